@@ -16,16 +16,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::{mpsc, oneshot};
 
 /// Capacity of the queue of audit entries that wait to be written.
-const WAITING_MAX: usize = 1_024;
+const QUEUED_ENTRIES_MAX: usize = 1_024;
 /// Maximum number of denials per second that get their own audit entry.
 const DENIALS_MAX: u32 = 20;
 
 /// An audit entry and the sender for the result of its write.
-type Wanted = (AuditEntry, oneshot::Sender<Result<(), Fault>>);
+type AuditWrite = (AuditEntry, oneshot::Sender<Result<(), Fault>>);
 
 /// The handle through which calls submit entries to the audit log.
 pub struct Audit {
-    entries: mpsc::Sender<Wanted>,
+    entries: mpsc::Sender<AuditWrite>,
 
     denials: Mutex<Denials>,
     /// Whether the most recent write to the audit log failed.
@@ -35,7 +35,7 @@ pub struct Audit {
 /// The writer's end of an [`Audit`].
 pub struct AuditQueue {
     /// Entries to write, each with the sender for the result of its write.
-    pub entries: mpsc::Receiver<Wanted>,
+    pub entries: mpsc::Receiver<AuditWrite>,
     /// To be set by the writer while its last write has failed.
     pub is_failing: Arc<AtomicBool>,
 }
@@ -67,7 +67,7 @@ impl Denials {
 impl Audit {
     /// Returns the end for callers and the end for the task that writes the audit topic.
     pub fn new() -> (Audit, AuditQueue) {
-        let (tx, rx) = mpsc::channel(WAITING_MAX);
+        let (tx, rx) = mpsc::channel(QUEUED_ENTRIES_MAX);
         let is_failing = Arc::new(AtomicBool::new(false));
         let queue = AuditQueue { entries: rx, is_failing: Arc::clone(&is_failing) };
         (Audit { entries: tx, denials: Mutex::default(), is_failing }, queue)
@@ -86,7 +86,7 @@ impl Audit {
 
     /// Queues a denial for the audit log without waiting. Only counts it if the queue is full or
     /// the rate limit is exceeded.
-    pub(crate) fn denied_meanwhile(&self, entry: AuditEntry) {
+    pub(crate) fn denied_without_waiting(&self, entry: AuditEntry) {
         let mut denials = self.denials.lock();
         let Some(missed) = denials.take(entry.at) else { return };
         let (written, _) = oneshot::channel();

@@ -4,7 +4,7 @@ use crate::peer::Peer;
 use axum::http::HeaderMap;
 use danube_broker_telemetry::Clock;
 use danube_core::{Fault, FaultKind};
-use danube_keys::{BrokerTrust, NoBroker};
+use danube_keys::{BrokerTrust, PeerAuthError};
 use danube_wire::peer::HANDED_ON;
 
 /// Verifies the TLS certificate and the identity header of another broker. If the cluster has no
@@ -22,11 +22,11 @@ impl BrokerAuth {
     /// `Unauthenticated`, with the reason.
     pub fn admit(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<(), Fault> {
         let Some(trust) = &self.0 else { return Ok(()) };
-        let peer = peer.ok_or_else(|| no_broker(NoBroker::NoCertificate))?;
+        let peer = peer.ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
         if !peer.is_broker() {
-            let said =
-                headers.get(HANDED_ON).and_then(|said| said.to_str().ok()).unwrap_or_default();
-            trust.check(peer.certificates(), said, Clock::wall()).map_err(no_broker)?;
+            let header =
+                headers.get(HANDED_ON).and_then(|header| header.to_str().ok()).unwrap_or_default();
+            trust.check(peer.certificates(), header, Clock::wall()).map_err(no_broker)?;
             peer.calls_as_broker();
         }
         Ok(())
@@ -34,7 +34,7 @@ impl BrokerAuth {
 }
 
 /// Builds the `Unauthenticated` error for a caller that falsely claims to be a broker.
-pub(crate) fn no_broker(why: NoBroker) -> Fault {
+pub(crate) fn no_broker(why: PeerAuthError) -> Fault {
     Fault::new(
         FaultKind::Unauthenticated,
         format!("the caller is not a broker of this cluster: {why}"),

@@ -10,10 +10,10 @@
 
 mod handshakes;
 
-use crate::peer::{Peer, Peers, Present};
-use danube_broker_telemetry::metrics::{ADDRESSES, FAILURES};
+use crate::peer::{Peer, Peers, PeerRegistration};
+use danube_broker_telemetry::metrics::{LISTENER_LABELS, HANDSHAKE_FAILURE_LABELS};
 use futures::{Stream, StreamExt, stream};
-use handshakes::{Failure, Failures, Handshakes};
+use handshakes::{HandshakeFailure, Failures, Handshakes};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use std::collections::HashMap;
@@ -45,26 +45,26 @@ const OPERATORS_MAX: u64 = 1_024;
 /// Maximum number of connections from other brokers.
 const BROKERS_MAX: usize = 256;
 /// Delay before accepting connections again after `accept` fails.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Idle time after which TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 /// Timeout for a new connection's TLS handshake, and again for its first `PREFACE_LEN` bytes.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Length of the HTTP/2 connection preface in bytes, which is enough to detect the protocol.
-const GREETING_LEN: usize = 24;
+const PREFACE_LEN: usize = 24;
 /// Time that a connection has to present a valid token after its first bytes, if authentication is
 /// on.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Unauthenticated connections from one network may hold a listener's slots divided by this number.
-const PART: usize = 8;
+const UNAUTHENTICATED_DIVISOR: usize = 8;
 
 /// The connection slots of the client, admin and HTTP listeners, in that order.
 #[derive(Debug)]
-pub struct Connections(pub [Arc<Seats>; 3]);
+pub struct Connections(pub [Arc<ConnectionSlots>; 3]);
 
 /// The connection limit and the open connections of one listener.
 #[derive(Debug)]
-pub struct Seats {
+pub struct ConnectionSlots {
     name: &'static str,
     max: usize,
     free: Arc<Semaphore>,
@@ -72,8 +72,8 @@ pub struct Seats {
     /// Whether connections must present a valid token before a timeout.
     wants_token: bool,
     /// Maximum number of unauthenticated connections from one network.
-    strangers_max: usize,
-    strangers: Mutex<HashMap<IpAddr, usize>>,
+    unauthenticated_max: usize,
+    unauthenticated: Mutex<HashMap<IpAddr, usize>>,
     failures: Failures,
     /// The open connections of this listener.
     peers: Arc<Peers>,
@@ -111,67 +111,67 @@ impl Connections {
     /// that calls need a token.
     pub fn new(has_admin_address: bool, is_secured: bool) -> Connections {
         let shares = shares(descriptors(), has_admin_address);
-        let seats = |at: usize| {
+        let slots = |at: usize| {
             let max = usize::try_from(shares[at]).unwrap_or(usize::MAX);
-            Arc::new(Seats {
-                name: ADDRESSES[at],
+            Arc::new(ConnectionSlots {
+                name: LISTENER_LABELS[at],
                 max,
                 free: Arc::new(Semaphore::new(max)),
                 refused: AtomicU64::new(0),
                 // The HTTP listener has no token timeout: users need time to sign in to the
                 // console.
                 wants_token: is_secured && at < 2,
-                strangers_max: if is_secured { max / PART } else { max },
-                strangers: Mutex::default(),
+                unauthenticated_max: if is_secured { max / UNAUTHENTICATED_DIVISOR } else { max },
+                unauthenticated: Mutex::default(),
                 failures: Failures::default(),
                 peers: Arc::default(),
             })
         };
-        Connections([seats(0), seats(1), seats(2)])
+        Connections([slots(0), slots(1), slots(2)])
     }
 
     /// Returns the open connections of the client, admin and HTTP listeners.
     pub fn peers(&self) -> Vec<Peer> {
-        self.0.iter().flat_map(|seats| seats.peers.all()).collect()
+        self.0.iter().flat_map(|slots| slots.peers.all()).collect()
     }
 
     /// Returns the numbers of open and of refused connections for each listener.
     pub fn counts(&self) -> [(u64, u64); 3] {
-        self.0.each_ref().map(|seats| {
-            let open = seats.max - seats.free.available_permits();
-            (open as u64, seats.refused.load(Relaxed))
+        self.0.each_ref().map(|slots| {
+            let open = slots.max - slots.free.available_permits();
+            (open as u64, slots.refused.load(Relaxed))
         })
     }
 
     /// Returns the failed handshakes of all listeners, counted by reason in the order of
     /// [`FAILURES`].
-    pub fn failures(&self) -> [u64; FAILURES.len()] {
-        let counts = self.0.each_ref().map(|seats| seats.failures.counts());
+    pub fn failures(&self) -> [u64; HANDSHAKE_FAILURE_LABELS.len()] {
+        let counts = self.0.each_ref().map(|slots| slots.failures.counts());
         std::array::from_fn(|at| counts.iter().map(|count| count[at]).sum())
     }
 }
 
-impl Seats {
+impl ConnectionSlots {
     /// Creates the connection slots for other brokers. In a secured cluster, they must authenticate
     /// before a timeout.
-    pub fn of_brokers(is_secured: bool) -> Arc<Seats> {
-        Arc::new(Seats {
+    pub fn of_brokers(is_secured: bool) -> Arc<ConnectionSlots> {
+        Arc::new(ConnectionSlots {
             name: "raft",
             max: BROKERS_MAX,
             free: Arc::new(Semaphore::new(BROKERS_MAX)),
             refused: AtomicU64::new(0),
             wants_token: is_secured,
-            strangers_max: if is_secured { BROKERS_MAX / PART } else { BROKERS_MAX },
-            strangers: Mutex::default(),
+            unauthenticated_max: if is_secured { BROKERS_MAX / UNAUTHENTICATED_DIVISOR } else { BROKERS_MAX },
+            unauthenticated: Mutex::default(),
             failures: Failures::default(),
             peers: Arc::default(),
         })
     }
 
     fn take(&self) -> Option<OwnedSemaphorePermit> {
-        let seat = Arc::clone(&self.free).try_acquire_owned().ok();
+        let slot = Arc::clone(&self.free).try_acquire_owned().ok();
         // Log only the first refusal, because refused clients keep retrying.
-        if seat.is_none() && self.refused.fetch_add(1, Relaxed) == 0 {
+        if slot.is_none() && self.refused.fetch_add(1, Relaxed) == 0 {
             tracing::warn!(
                 address = self.name,
                 max = self.max,
@@ -180,21 +180,21 @@ impl Seats {
                  counts refused connections"
             );
         }
-        seat
+        slot
     }
 
     /// Counts a new unauthenticated connection against its network. Returns `None` if that network
     /// is at its limit.
-    fn greet(self: &Arc<Seats>, from: IpAddr) -> Option<Stranger> {
+    fn admit_unauthenticated(self: &Arc<ConnectionSlots>, from: IpAddr) -> Option<UnauthenticatedGuard> {
         let network = network(from);
-        let mut strangers = self.strangers.lock();
-        let count = strangers.entry(network).or_default();
-        if *count >= self.strangers_max {
-            self.failures.count(Failure::TooMany);
+        let mut unauthenticated = self.unauthenticated.lock();
+        let count = unauthenticated.entry(network).or_default();
+        if *count >= self.unauthenticated_max {
+            self.failures.count(HandshakeFailure::TooMany);
             return None;
         }
         *count += 1;
-        Some(Stranger { network, seats: Arc::clone(self) })
+        Some(UnauthenticatedGuard { network, slots: Arc::clone(self) })
     }
 }
 
@@ -208,82 +208,82 @@ fn network(address: IpAddr) -> IpAddr {
 }
 
 /// Guard that counts a connection against its network's limit until it authenticates.
-struct Stranger {
+struct UnauthenticatedGuard {
     network: IpAddr,
-    seats: Arc<Seats>,
+    slots: Arc<ConnectionSlots>,
 }
 
-impl Drop for Stranger {
+impl Drop for UnauthenticatedGuard {
     fn drop(&mut self) {
-        let mut strangers = self.seats.strangers.lock();
-        if let Some(count) = strangers.get_mut(&self.network) {
+        let mut unauthenticated = self.slots.unauthenticated.lock();
+        if let Some(count) = unauthenticated.get_mut(&self.network) {
             *count -= 1;
             if *count == 0 {
-                strangers.remove(&self.network);
+                unauthenticated.remove(&self.network);
             }
         }
     }
 }
 
 /// A TCP listener that enforces a connection limit and optionally terminates TLS.
-pub struct Door {
+pub struct LimitedListener {
     incoming: TcpIncoming,
-    seats: Arc<Seats>,
+    slots: Arc<ConnectionSlots>,
     /// Pending TLS handshakes; `None` on a plaintext listener.
     handshakes: Option<Handshakes>,
 }
 
-impl Door {
-    pub fn new(listener: TcpListener, seats: &Arc<Seats>, tls: Option<Arc<ServerConfig>>) -> Door {
+impl LimitedListener {
+    pub fn new(listener: TcpListener, slots: &Arc<ConnectionSlots>, tls: Option<Arc<ServerConfig>>) -> LimitedListener {
         let incoming = TcpIncoming::from(listener);
         let incoming = incoming.with_nodelay(Some(true)).with_keepalive(Some(KEEPALIVE));
-        let handshakes = tls.map(|tls| Handshakes::new(tls, seats));
-        Door { incoming, seats: Arc::clone(seats), handshakes }
+        let handshakes = tls.map(|tls| Handshakes::new(tls, slots));
+        LimitedListener { incoming, slots: Arc::clone(slots), handshakes }
     }
 
-    async fn next(&mut self) -> Seated {
-        let Door { incoming, seats, handshakes } = self;
+    async fn next(&mut self) -> AcceptedConnection {
+        let LimitedListener { incoming, slots, handshakes } = self;
         let Some(handshakes) = handshakes else {
-            let Arrived { stream, from, stranger, seat } = accept(incoming, seats).await;
-            return Seated::new(
+            let PendingConnection { stream, from, unauthenticated, slot } = accept(incoming, slots).await;
+            return AcceptedConnection::new(
                 Either::Left(stream),
                 Peer::new(from, false, Vec::new()),
-                stranger,
-                seat,
+                unauthenticated,
+                slot,
             );
         };
         loop {
             tokio::select! {
-                arrived = accept(incoming, seats) => handshakes.begin(arrived),
-                Some(seated) = handshakes.next() => return seated,
+                arrived = accept(incoming, slots) => handshakes.begin(arrived),
+                Some(connection) = handshakes.next() => return connection,
             }
         }
     }
 
     /// Converts the listener into a stream of accepted connections.
-    pub fn stream(self) -> impl Stream<Item = io::Result<Seated>> {
-        stream::unfold(self, |mut door| async move { Some((Ok(door.next().await), door)) })
+    pub fn stream(self) -> impl Stream<Item = io::Result<AcceptedConnection>> {
+        stream::unfold(self, |mut limited| async move { Some((Ok(limited.next().await), limited)) })
     }
 }
 
 /// An accepted TCP connection that holds a slot, before TLS detection and handshake.
-struct Arrived {
+struct PendingConnection {
     stream: TcpStream,
     from: SocketAddr,
-    stranger: Stranger,
-    seat: OwnedSemaphorePermit,
+    unauthenticated: UnauthenticatedGuard,
+    slot: OwnedSemaphorePermit,
 }
 
-async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
+async fn accept(incoming: &mut TcpIncoming, slots: &Arc<ConnectionSlots>) -> PendingConnection {
     loop {
         match incoming.next().await {
             Some(Ok(stream)) => {
                 // `peer_addr` fails if the client has already disconnected.
                 if let Ok(from) = stream.peer_addr()
-                    && let Some(stranger) = seats.greet(from.ip())
-                    && let Some(seat) = seats.take()
+                    && let Some(unauthenticated) = slots.admit_unauthenticated(from.ip())
+                    && let Some(slot) = slots.take()
                 {
-                    return Arrived { stream, from, stranger, seat };
+                    return PendingConnection { stream, from, unauthenticated, slot };
                 }
             }
             // The client disconnected before the connection was accepted.
@@ -294,8 +294,8 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
                 ) => {}
             // Back off: an immediate retry would fail the same way and spin.
             Some(Err(error)) => {
-                tracing::debug!(address = seats.name, %error, "cannot accept a connection");
-                tokio::time::sleep(PAUSE).await;
+                tracing::debug!(address = slots.name, %error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
             None => std::future::pending().await,
         }
@@ -306,36 +306,36 @@ async fn accept(incoming: &mut TcpIncoming, seats: &Arc<Seats>) -> Arrived {
 type Pipe = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
 
 /// An accepted connection. Dropping it frees its connection slot.
-pub struct Seated {
+pub struct AcceptedConnection {
     stream: Pipe,
     /// Present until the connection has sent its first bytes and, if required, authenticated.
-    newcomer: Option<Newcomer>,
-    present: Present,
-    _seat: OwnedSemaphorePermit,
+    setup: Option<ConnectionSetup>,
+    present: PeerRegistration,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// What a new connection must still send before its deadline.
-struct Newcomer {
+struct ConnectionSetup {
     /// Bytes still to be received before the protocol can be detected.
     missing: usize,
     /// Present if the connection must also authenticate.
-    stranger: Option<Stranger>,
+    unauthenticated: Option<UnauthenticatedGuard>,
     until: Pin<Box<Sleep>>,
 }
 
-impl Seated {
-    fn new(stream: Pipe, peer: Peer, stranger: Stranger, seat: OwnedSemaphorePermit) -> Seated {
-        let seats = Arc::clone(&stranger.seats);
-        let newcomer = Newcomer {
-            missing: GREETING_LEN,
-            stranger: Some(stranger).filter(|_| seats.wants_token),
-            until: Box::pin(tokio::time::sleep(GREETING_TIMEOUT)),
+impl AcceptedConnection {
+    fn new(stream: Pipe, peer: Peer, unauthenticated: UnauthenticatedGuard, slot: OwnedSemaphorePermit) -> AcceptedConnection {
+        let slots = Arc::clone(&unauthenticated.slots);
+        let newcomer = ConnectionSetup {
+            missing: PREFACE_LEN,
+            unauthenticated: Some(unauthenticated).filter(|_| slots.wants_token),
+            until: Box::pin(tokio::time::sleep(PREFACE_TIMEOUT)),
         };
-        Seated { stream, newcomer: Some(newcomer), present: seats.peers.enter(peer), _seat: seat }
+        AcceptedConnection { stream, setup: Some(newcomer), present: slots.peers.enter(peer), _slot: slot }
     }
 }
 
-impl Connected for Seated {
+impl Connected for AcceptedConnection {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
@@ -343,19 +343,19 @@ impl Connected for Seated {
     }
 }
 
-impl AsyncRead for Seated {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Seated { stream, newcomer, present, .. } = &mut *self;
-        if let Some(Newcomer { missing: 0, stranger, .. }) = newcomer
-            && (stranger.is_none() || present.peer.is_known())
+        let AcceptedConnection { stream, setup: newcomer, present, .. } = &mut *self;
+        if let Some(ConnectionSetup { missing: 0, unauthenticated, .. }) = newcomer
+            && (unauthenticated.is_none() || present.peer.is_authenticated())
         {
             *newcomer = None;
         }
-        let Some(Newcomer { missing, until, .. }) = newcomer else {
+        let Some(ConnectionSetup { missing, until, .. }) = newcomer else {
             return Pin::new(stream).poll_read(context, into);
         };
         if until.as_mut().poll(context).is_ready() {
@@ -373,7 +373,7 @@ impl AsyncRead for Seated {
     }
 }
 
-impl AsyncWrite for Seated {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_party_is_counted_as_one_whichever_of_its_addresses_it_uses() {
+    fn addresses_are_grouped_by_network() {
         let of = |text: &str| network(text.parse().expect("an address"));
         assert_eq!(of("2001:db8:1:2::1"), of("2001:db8:1:2:ffff::9"));
         assert_ne!(of("2001:db8:1:2::1"), of("2001:db8:1:3::1"));
@@ -435,45 +435,45 @@ mod tests {
     }
 
     #[test]
-    fn strangers_of_one_network_leave_room_for_another() {
-        let Connections([seats, _, http]) = Connections::new(false, true);
+    fn unauthenticated_limit_is_per_network() {
+        let Connections([slots, _, http]) = Connections::new(false, true);
         let [one, other] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().expect("an address"));
-        let mut strangers: Vec<_> = std::iter::from_fn(|| seats.greet(one)).collect();
-        assert_eq!(strangers.len(), seats.max / PART);
-        assert!(seats.greet(other).is_some());
-        strangers.pop();
-        assert!(seats.greet(one).is_some(), "one of them is known now");
-        assert!(seats.wants_token && !http.wants_token);
+        let mut unauthenticated: Vec<_> = std::iter::from_fn(|| slots.admit_unauthenticated(one)).collect();
+        assert_eq!(unauthenticated.len(), slots.max / UNAUTHENTICATED_DIVISOR);
+        assert!(slots.admit_unauthenticated(other).is_some());
+        unauthenticated.pop();
+        assert!(slots.admit_unauthenticated(one).is_some(), "one of them is known now");
+        assert!(slots.wants_token && !http.wants_token);
         let Connections([open, ..]) = Connections::new(false, false);
-        assert_eq!(open.strangers_max, open.max);
+        assert_eq!(open.unauthenticated_max, open.max);
     }
 
     /// Expires the connection's deadline, then reads one byte.
-    async fn read_late(seated: &mut Seated) -> io::Result<u8> {
-        if let Some(newcomer) = &mut seated.newcomer {
+    async fn read_late(connection: &mut AcceptedConnection) -> io::Result<u8> {
+        if let Some(newcomer) = &mut connection.setup {
             newcomer.until = Box::pin(tokio::time::sleep(Duration::ZERO));
             newcomer.until.as_mut().await;
         }
-        seated.read_u8().await
+        connection.read_u8().await
     }
 
     #[tokio::test]
-    async fn who_is_not_known_in_time_is_cut_off_and_who_is_stays() {
-        let Connections([seats, ..]) = Connections::new(false, true);
+    async fn only_unauthenticated_connections_time_out() {
+        let Connections([slots, ..]) = Connections::new(false, true);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let at = listener.local_addr().expect("it is bound");
-        let mut door = Door::new(listener, &seats, None);
+        let mut limited = LimitedListener::new(listener, &slots, None);
         for is_known in [false, true] {
             let mut client = TcpStream::connect(at).await.expect("it listens");
-            client.write_all(&[7; GREETING_LEN + 1]).await.expect("it reads");
-            let mut seated = door.next().await;
-            seated.read_exact(&mut [0; GREETING_LEN]).await.expect("it was sent");
+            client.write_all(&[7; PREFACE_LEN + 1]).await.expect("it reads");
+            let mut connection = limited.next().await;
+            connection.read_exact(&mut [0; PREFACE_LEN]).await.expect("it was sent");
             if is_known {
-                seated.present.peer.calls_as(&Arc::default(), &ann()).expect("no quota");
+                connection.present.peer.calls_as(&Arc::default(), &ann()).expect("no quota");
             }
-            let read = read_late(&mut seated).await.map_err(|error| error.kind());
+            let read = read_late(&mut connection).await.map_err(|error| error.kind());
             assert_eq!(read, if is_known { Ok(7) } else { Err(ErrorKind::TimedOut) });
-            assert_eq!(seats.strangers.lock().is_empty(), is_known);
+            assert_eq!(slots.unauthenticated.lock().is_empty(), is_known);
         }
     }
 }

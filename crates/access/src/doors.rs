@@ -32,10 +32,10 @@ const CLIENT_PACKAGES: [&str; 4] =
 
 /// Adds a fallback to the gRPC `routes` served at `here` that names the correct port for unmatched
 /// requests.
-pub fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router {
+pub fn with_wrong_port_fallback(routes: Routes, here: SocketAddr, at: Addresses) -> Router {
     let stranger = move |request: Request| async move {
         if is_grpc(request.headers()) {
-            return elsewhere(request.uri().path(), here, at);
+            return wrong_port_response(request.uri().path(), here, at);
         }
         let port = at.http.port();
         let sentence = format!(
@@ -48,10 +48,10 @@ pub fn tell_strangers(routes: Routes, here: SocketAddr, at: Addresses) -> Router
 }
 
 /// Makes the HTTP `router` reject gRPC requests with an error that names the correct port.
-pub fn tell_callers(router: Router, at: Addresses) -> Router {
+pub fn reject_grpc(router: Router, at: Addresses) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| async move {
         match is_grpc(request.headers()) {
-            true => elsewhere(request.uri().path(), at.http, at),
+            true => wrong_port_response(request.uri().path(), at.http, at),
             false => next.run(request).await,
         }
     }))
@@ -59,7 +59,7 @@ pub fn tell_callers(router: Router, at: Addresses) -> Router {
 
 /// Returns a predicate for the plaintext requests that a TLS-enabled HTTP listener still serves:
 /// loopback clients, probes, and metrics if `open_metrics` is set.
-pub fn may_be_read(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
+pub fn plaintext_exemptions(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
     move |peer, path| {
         peer.address().ip().to_canonical().is_loopback()
             || PROBES.contains(&path)
@@ -69,10 +69,10 @@ pub fn may_be_read(open_metrics: bool) -> impl Fn(&Peer, &str) -> bool + Clone {
 
 /// Makes `router` reject plaintext requests on a TLS listener unless `allows_plaintext` accepts
 /// them. The error names `authority`, the CA certificate file that clients need.
-pub fn tell_the_exposed(
+pub fn reject_plaintext(
     router: Router,
     authority: Option<&Path>,
-    may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+    allows_plaintext: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
 ) -> Router {
     let with = authority.map_or_else(String::new, |file| {
         format!(", with the certificate in {} on the broker's machine", file.display())
@@ -80,11 +80,11 @@ pub fn tell_the_exposed(
     let sentence: Arc<str> =
         format!("this address speaks TLS: connect to https:// instead of http://{with}").into();
     router.layer(from_fn(move |request: Request, next: Next| {
-        let (sentence, may_be_read) = (Arc::clone(&sentence), may_be_read.clone());
+        let (sentence, allows_plaintext) = (Arc::clone(&sentence), allows_plaintext.clone());
         async move {
             let peer = request.extensions().get::<Peer>();
             match peer {
-                Some(peer) if !peer.is_exposed() || may_be_read(peer, request.uri().path()) => {
+                Some(peer) if !peer.is_exposed() || allows_plaintext(peer, request.uri().path()) => {
                     next.run(request).await
                 }
                 _ if is_grpc(request.headers()) => refused(Status::unauthenticated(&*sentence)),
@@ -99,8 +99,8 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
 }
 
-fn elsewhere(path: &str, here: SocketAddr, at: Addresses) -> Response {
-    refused(Status::unimplemented(sentence(path, here, at)))
+fn wrong_port_response(path: &str, here: SocketAddr, at: Addresses) -> Response {
+    refused(Status::unimplemented(wrong_port_message(path, here, at)))
 }
 
 fn refused(status: Status) -> Response {
@@ -110,7 +110,7 @@ fn refused(status: Status) -> Response {
 
 /// Builds the error message for a gRPC call that this port does not serve. `path` is
 /// `/package.Service/Method`.
-fn sentence(path: &str, here: SocketAddr, at: Addresses) -> String {
+fn wrong_port_message(path: &str, here: SocketAddr, at: Addresses) -> String {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     let package = service.rsplit_once('.').map_or("", |(package, _)| package);
     let place = match package {

@@ -4,7 +4,7 @@
 //! Handlers register a [`RoleSource`] once and are queried on demand, so this is not on the message
 //! path.
 
-use crate::quota::{Connected, Quotas};
+use crate::quota::{ConnectionQuotaGuard, Quotas};
 use danube_broker_telemetry::Clock;
 use danube_catalog::security::Principal;
 use danube_core::{ConsumerId, Fault, ProducerId, SubscriptionName, TopicId, WallMs};
@@ -25,7 +25,7 @@ const CLIENT_LEN_MAX: usize = 120;
 
 /// The protocol that a client uses. If it uses several, the last variant in this order is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wire {
+enum ClientProtocol {
     /// The client has not sent a request yet.
     Silent,
     Http,
@@ -35,29 +35,29 @@ enum Wire {
 }
 
 /// The name of each protocol, indexed by its discriminant.
-const WIRES: [(Wire, &str); 5] = [
-    (Wire::Silent, ""),
-    (Wire::Http, "http"),
-    (Wire::Administration, "administration"),
-    (Wire::Compatible, "compatible"),
-    (Wire::Native, "native"),
+const WIRES: [(ClientProtocol, &str); 5] = [
+    (ClientProtocol::Silent, ""),
+    (ClientProtocol::Http, "http"),
+    (ClientProtocol::Administration, "administration"),
+    (ClientProtocol::Compatible, "compatible"),
+    (ClientProtocol::Native, "native"),
 ];
 
-impl Wire {
+impl ClientProtocol {
     /// Classifies a request by its path, which for gRPC is `/package.Service/Method`.
-    fn of(path: &str) -> Wire {
+    fn of(path: &str) -> ClientProtocol {
         let begins = |package: &str| path.starts_with(package);
         match () {
-            () if begins("/danube.stream.") => Wire::Native,
+            () if begins("/danube.stream.") => ClientProtocol::Native,
             // All kinds of clients use the schema service, so it does not imply the compatible API.
             () if ["/danube_admin.", "/danube.control.", "/danube_schema."]
                 .into_iter()
                 .any(begins) =>
             {
-                Wire::Administration
+                ClientProtocol::Administration
             }
-            () if begins("/danube.") => Wire::Compatible,
-            () => Wire::Http,
+            () if begins("/danube.") => ClientProtocol::Compatible,
+            () => ClientProtocol::Http,
         }
     }
 }
@@ -89,13 +89,13 @@ impl Role {
 }
 
 /// A handler that can list the producers and consumers that it serves for a client.
-pub trait Serves: Send + Sync {
+pub trait RoleSource: Send + Sync {
     /// Appends the client's open producers and consumers to `roles`.
-    fn tell(&self, roles: &mut Vec<Role>);
+    fn append_roles(&self, roles: &mut Vec<Role>);
 }
 
-impl Serves for Role {
-    fn tell(&self, roles: &mut Vec<Role>) {
+impl RoleSource for Role {
+    fn append_roles(&self, roles: &mut Vec<Role>) {
         roles.push(self.clone());
     }
 }
@@ -107,9 +107,9 @@ pub struct Connection(pub u64);
 
 /// The client of one connection. Cheap to clone.
 #[derive(Clone)]
-pub struct Peer(Arc<Known>);
+pub struct Peer(Arc<PeerState>);
 
-struct Known {
+struct PeerState {
     address: SocketAddr,
     connection: Connection,
     is_exposed: bool,
@@ -122,14 +122,14 @@ struct Known {
     /// The URL that the client dialled, which may be a load balancer's.
     dialled: OnceLock<String>,
     /// The principal of the first authenticated call on this connection.
-    principal: OnceLock<Connected>,
-    open: Mutex<Open>,
+    principal: OnceLock<ConnectionQuotaGuard>,
+    open: Mutex<OpenRoles>,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenRoles {
     /// The handlers that serve this client. Each is dropped when its stream closes.
-    servers: Vec<Weak<dyn Serves>>,
+    servers: Vec<Weak<dyn RoleSource>>,
     /// Producers of the compatible API. They are never closed explicitly; only their topic knows
     /// whether they are alive.
     producers: BTreeSet<ProducerId>,
@@ -149,14 +149,14 @@ impl Peer {
         is_exposed: bool,
         certificates: Vec<CertificateDer<'static>>,
     ) -> Peer {
-        Peer(Arc::new(Known {
+        Peer(Arc::new(PeerState {
             address,
             connection: Connection(RandomState::new().hash_one(address)),
             is_exposed,
             certificates,
             is_broker: AtomicBool::new(false),
             since: Clock::wall(),
-            wire: AtomicU8::new(Wire::Silent as u8),
+            wire: AtomicU8::new(ClientProtocol::Silent as u8),
             client: OnceLock::new(),
             dialled: OnceLock::new(),
             principal: OnceLock::new(),
@@ -199,7 +199,7 @@ impl Peer {
 
     /// Returns the connection's authenticated principal; empty if there is none.
     pub fn principal(&self) -> &str {
-        self.0.principal.get().map_or("", Connected::name)
+        self.0.principal.get().map_or("", ConnectionQuotaGuard::name)
     }
 
     /// Returns the client's TLS certificate chain. The client holds the key of the first
@@ -220,7 +220,7 @@ impl Peer {
     }
 
     /// Returns whether the peer has presented a valid token or authenticated as a broker.
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_authenticated(&self) -> bool {
         self.0.principal.get().is_some() || self.is_broker()
     }
 
@@ -229,12 +229,12 @@ impl Peer {
     /// # Errors
     /// As [`Quotas::connect`].
     pub(crate) fn calls_as(&self, quotas: &Arc<Quotas>, who: &Principal) -> Result<(), Fault> {
-        if self.is_known() {
+        if self.is_authenticated() {
             return Ok(());
         }
         // Serialize concurrent first calls, or the connection would be counted twice.
         let _turn = self.0.open.lock();
-        if !self.is_known() {
+        if !self.is_authenticated() {
             // Cannot fail: the principal is unset and the lock is held.
             let _ = self.0.principal.set(quotas.connect(who)?);
         }
@@ -243,8 +243,8 @@ impl Peer {
 
     /// Records the client's protocol, dialled URL and `User-Agent`. Does nothing once this protocol
     /// or a higher-ranked one has been seen.
-    fn hear(&self, uri: &Uri, headers: &HeaderMap) {
-        let wire = Wire::of(uri.path()) as u8;
+    fn observe_request(&self, uri: &Uri, headers: &HeaderMap) {
+        let wire = ClientProtocol::of(uri.path()) as u8;
         if wire <= self.0.wire.load(Relaxed) {
             return;
         }
@@ -261,7 +261,7 @@ impl Peer {
 
     /// Registers a handler to be queried for the client's producers and consumers until it is
     /// dropped.
-    pub fn served_by(&self, server: Weak<dyn Serves>) {
+    pub fn served_by(&self, server: Weak<dyn RoleSource>) {
         let servers = &mut self.0.open.lock().servers;
         if servers.len() == servers.capacity() {
             servers.retain(|server| server.strong_count() > 0);
@@ -288,7 +288,7 @@ impl Peer {
         let topics = producers.into_iter().filter_map(ProducerId::topic);
         let mut roles = topics.map(Role::Producer).collect();
         for server in servers.iter().filter_map(Weak::upgrade) {
-            server.tell(&mut roles);
+            server.append_roles(&mut roles);
         }
         roles
     }
@@ -296,9 +296,9 @@ impl Peer {
 
 /// Records the client details of `request` in its connection's [`Peer`], and returns the request
 /// unchanged.
-pub fn hear<B>(request: Request<B>) -> Request<B> {
+pub fn observe_request<B>(request: Request<B>) -> Request<B> {
     if let Some(peer) = request.extensions().get::<Peer>() {
-        peer.hear(request.uri(), request.headers());
+        peer.observe_request(request.uri(), request.headers());
     }
     request
 }
@@ -309,11 +309,11 @@ pub struct Peers(Mutex<(u64, BTreeMap<u64, Peer>)>);
 
 impl Peers {
     /// Registers `peer` until the returned guard is dropped.
-    pub(crate) fn enter(self: &Arc<Peers>, peer: Peer) -> Present {
+    pub(crate) fn enter(self: &Arc<Peers>, peer: Peer) -> PeerRegistration {
         let (last, open) = &mut *self.0.lock();
         *last += 1;
         open.insert(*last, peer.clone());
-        Present { peer, number: *last, peers: Arc::clone(self) }
+        PeerRegistration { peer, number: *last, peers: Arc::clone(self) }
     }
 
     /// Returns all open connections, oldest first.
@@ -323,13 +323,13 @@ impl Peers {
 }
 
 /// Guard that keeps a connection listed in [`Peers`] until it is dropped.
-pub(crate) struct Present {
+pub(crate) struct PeerRegistration {
     pub(crate) peer: Peer,
     number: u64,
     peers: Arc<Peers>,
 }
 
-impl Drop for Present {
+impl Drop for PeerRegistration {
     fn drop(&mut self) {
         self.peers.0.lock().1.remove(&self.number);
     }
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_what_it_has_spoken_most() {
+    fn a_peer_reports_its_highest_ranked_protocol() {
         for (at, (wire, _)) in WIRES.iter().enumerate() {
             assert_eq!(*wire as usize, at);
         }
@@ -357,13 +357,13 @@ mod tests {
             ("/danube.stream.v1.Stream/Session", "native"),
             ("/danube.control.v1.Control/Overview", "native"),
         ] {
-            peer.hear(&Uri::from_static(path), &headers);
+            peer.observe_request(&Uri::from_static(path), &headers);
             assert_eq!((peer.wire(), peer.client()), (wire, "danube/1"), "{path}");
         }
     }
 
     #[test]
-    fn what_is_closed_is_told_no_more() {
+    fn closed_roles_are_not_listed() {
         let peer = peer();
         let [one, other] = [1, 2].map(|topic| Arc::new(Role::Producer(TopicId(topic))));
         for role in [&one, &other] {

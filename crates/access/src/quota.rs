@@ -13,18 +13,18 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Number of tracked principals at which those without connections are evicted.
-const GONE_MAX: usize = 10_000;
+const TRACKED_PRINCIPALS_MAX: usize = 10_000;
 
 /// The quota usage of all principals on this broker.
 #[derive(Debug, Default)]
 pub struct Quotas {
     quota: Quota,
-    used: Mutex<HashMap<Principal, Used>>,
+    used: Mutex<HashMap<Principal, QuotaUsage>>,
 }
 
 /// The quota usage of one principal.
 #[derive(Debug)]
-struct Used {
+struct QuotaUsage {
     connections: u32,
     publishes: RateLimit,
 }
@@ -34,23 +34,23 @@ impl Quotas {
         Quotas { quota, used: Mutex::default() }
     }
 
-    fn with<T>(&self, who: &Principal, look: impl FnOnce(&mut Used) -> T) -> T {
+    fn with<T>(&self, who: &Principal, update: impl FnOnce(&mut QuotaUsage) -> T) -> T {
         let mut used = self.used.lock();
-        if let Some(known) = used.get_mut(who) {
-            return look(known);
+        if let Some(usage) = used.get_mut(who) {
+            return update(usage);
         }
-        if used.len() >= GONE_MAX {
+        if used.len() >= TRACKED_PRINCIPALS_MAX {
             used.retain(|_, used| used.connections > 0);
         }
         let publishes = RateLimit::new(self.quota.max_publish_rate);
-        look(used.entry(who.clone()).or_insert(Used { connections: 0, publishes }))
+        update(used.entry(who.clone()).or_insert(QuotaUsage { connections: 0, publishes }))
     }
 
     /// Counts a connection against the quota of `who` until the returned guard is dropped.
     ///
     /// # Errors
     /// `Exhausted` if the principal is at its connection limit.
-    pub(crate) fn connect(self: &Arc<Quotas>, who: &Principal) -> Result<Connected, Fault> {
+    pub(crate) fn connect(self: &Arc<Quotas>, who: &Principal) -> Result<ConnectionQuotaGuard, Fault> {
         let max = self.quota.max_connections;
         self.with(who, |used| {
             if max > 0 && used.connections >= max {
@@ -62,7 +62,7 @@ impl Quotas {
             used.connections += 1;
             Ok(())
         })?;
-        Ok(Connected { quotas: Arc::clone(self), who: who.clone(), name: who.to_string() })
+        Ok(ConnectionQuotaGuard { quotas: Arc::clone(self), who: who.clone(), name: who.to_string() })
     }
 
     /// Charges `count` messages to the publish quota of `who`.
@@ -99,20 +99,20 @@ impl Quotas {
 
 /// Guard that counts one connection against a principal's quota until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Connected {
+pub(crate) struct ConnectionQuotaGuard {
     quotas: Arc<Quotas>,
     who: Principal,
     name: String,
 }
 
-impl Connected {
+impl ConnectionQuotaGuard {
     /// Returns the name of the connection's principal.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 }
 
-impl Drop for Connected {
+impl Drop for ConnectionQuotaGuard {
     fn drop(&mut self) {
         self.quotas.with(&self.who, |used| used.connections = used.connections.saturating_sub(1));
     }

@@ -7,10 +7,10 @@ use danube_core::Fault;
 use danube_core::name::{BindingId, PrincipalName, RoleName};
 use danube_wire::proto::danube_admin as proto;
 
-pub fn role(said: Option<&proto::RoleDefinition>) -> Result<Role, Fault> {
-    let said = said.ok_or_else(|| Fault::invalid("the request has no role"))?;
-    let permissions = Permissions::parse(&said.permissions)?;
-    Ok(Role { name: RoleName::parse(&said.name)?, permissions })
+pub fn role(definition: Option<&proto::RoleDefinition>) -> Result<Role, Fault> {
+    let definition = definition.ok_or_else(|| Fault::invalid("the request has no role"))?;
+    let permissions = Permissions::parse(&definition.permissions)?;
+    Ok(Role { name: RoleName::parse(&definition.name)?, permissions })
 }
 
 pub fn role_definition(role: &Role) -> proto::RoleDefinition {
@@ -30,14 +30,14 @@ pub fn principal(kind: &str, name: &str) -> Result<Principal, Fault> {
     Ok(Principal { kind: PrincipalKind::parse(kind)?, name: PrincipalName::parse(name)? })
 }
 
-pub fn binding(said: Option<&proto::BindingDefinition>) -> Result<Binding, Fault> {
-    let said = said.ok_or_else(|| Fault::invalid("the request has no binding"))?;
-    let BindingKey { scope, id } = key(&said.scope, &said.resource_name, &said.id)?;
+pub fn binding(definition: Option<&proto::BindingDefinition>) -> Result<Binding, Fault> {
+    let definition = definition.ok_or_else(|| Fault::invalid("the request has no binding"))?;
+    let BindingKey { scope, id } = key(&definition.scope, &definition.resource_name, &definition.id)?;
     // One role over the limit is enough for validation to reject the binding.
-    let roles = said.role_names.iter().take(BINDING_ROLES_MAX + 1);
+    let roles = definition.role_names.iter().take(BINDING_ROLES_MAX + 1);
     Ok(Binding {
         id,
-        principal: principal(&said.principal_type, &said.principal_name)?,
+        principal: principal(&definition.principal_type, &definition.principal_name)?,
         roles: roles.map(|name| RoleName::parse(name)).collect::<Result<_, Fault>>()?,
         scope,
     })

@@ -52,8 +52,8 @@ async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
                 FaultKind::Denied => StatusCode::FORBIDDEN,
                 _ => StatusCode::SERVICE_UNAVAILABLE,
             };
-            let ask = [(header::WWW_AUTHENTICATE, "Bearer")];
-            return (status, ask, format!("{}\n", fault.message)).into_response();
+            let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+            return (status, challenge, format!("{}\n", fault.message)).into_response();
         }
     }
     // Called for its side effect: it probes a failing disk, so that recovery is detected.

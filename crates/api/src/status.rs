@@ -5,12 +5,12 @@ use danube_broker_node::Availability;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
-use danube_broker_telemetry::metrics::{Figures, HISTORY_PAUSE, Process, Selector, Told};
+use danube_broker_telemetry::metrics::{BrokerWideStats, HISTORY_PAUSE, ProcessUsage, Selector, SeriesHistory};
 use danube_broker_topics::Topics;
 use danube_core::WallMs;
 use danube_core::position::Rfc3339;
 use danube_keys::TlsServer;
-use danube_store::Failing;
+use danube_store::DiskFailure;
 use danube_store::Store;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -31,8 +31,8 @@ pub struct BrokerStatus {
 impl BrokerStatus {
     /// Spawns a task that samples the metrics periodically, to keep one hour of history. It ends
     /// when the broker is dropped.
-    pub fn start_keeping_figures(self: &Arc<Self>) {
-        self.metrics.keep(self.figures(), self.clock.elapsed(), Clock::wall());
+    pub fn start_metrics_history(self: &Arc<Self>) {
+        self.metrics.record_history(self.broker_stats(), self.clock.elapsed(), Clock::wall());
         let status = Arc::downgrade(self);
         tokio::spawn(async move {
             loop {
@@ -40,7 +40,7 @@ impl BrokerStatus {
                 let Some(status) = status.upgrade() else { return };
                 // Sampling is slow with many loaded topics, so keep it off the async workers.
                 let keep = move || {
-                    status.metrics.keep(status.figures(), status.clock.elapsed(), Clock::wall());
+                    status.metrics.record_history(status.broker_stats(), status.clock.elapsed(), Clock::wall());
                 };
                 if let Err(error) = tokio::task::spawn_blocking(keep).await {
                     tracing::error!(%error, "statistics collection has stopped");
@@ -53,7 +53,7 @@ impl BrokerStatus {
     /// Returns the reason if writes to the log are failing. In that case it also starts a
     /// background probe to detect recovery.
     pub(crate) fn log_failing(self: &Arc<Self>) -> Option<String> {
-        let Failing { since, why } = self.store.failing()?;
+        let DiskFailure { since, why } = self.store.disk_failure()?;
         let status = Arc::clone(self);
         // Do not await the probe: a failing disk can block indefinitely.
         drop(tokio::task::spawn_blocking(move || status.store.probe()));
@@ -61,34 +61,34 @@ impl BrokerStatus {
     }
 
     /// Collects the current broker-wide statistics.
-    fn figures(&self) -> Figures {
+    fn broker_stats(&self) -> BrokerWideStats {
         let tls = self.tls.as_ref();
         let days = |expires: WallMs| (expires.0 as f64 - Clock::wall().0 as f64) / 86_400_000.0;
-        Figures {
+        BrokerWideStats {
             node: self.catalog.node(),
             topics_owned: self.catalog.view().topics_owned(self.catalog.node()),
             topics_loaded: self.topics.len() as u64,
             store: self.store.stats(),
             meta: self.catalog.meta().stats(),
-            process: Process::read(),
-            log_failing: self.store.failing().is_some().into(),
+            process: ProcessUsage::read(),
+            log_failing: self.store.disk_failure().is_some().into(),
             connections: self.connections.counts(),
             handshakes_failed: self.connections.failures(),
-            certificate_days: tls.map(|tls| days(tls.shown().expires_at())),
+            certificate_days: tls.map(|tls| days(tls.certificate().expires_at())),
             certificates_refused: tls.map_or(0, TlsServer::refused),
-            ..Figures::default()
+            ..BrokerWideStats::default()
         }
     }
 
     /// Renders all metrics as OpenMetrics text.
     pub fn scrape(&self) -> String {
-        self.metrics.render(self.figures(), self.clock.elapsed(), Clock::wall())
+        self.metrics.render(self.broker_stats(), self.clock.elapsed(), Clock::wall())
     }
 
     /// Returns the current value of each metric series that `selectors` match, with its samples
     /// since `since`.
-    pub(crate) fn history(&self, selectors: &[Selector], now: WallMs, since: WallMs) -> Vec<Told> {
-        self.metrics.tell((self.figures(), self.clock.elapsed(), now), selectors, since)
+    pub(crate) fn history(&self, selectors: &[Selector], now: WallMs, since: WallMs) -> Vec<SeriesHistory> {
+        self.metrics.query_history((self.broker_stats(), self.clock.elapsed(), now), selectors, since)
     }
 
     /// Returns why the broker is not ready, or `None` if it is.
@@ -104,7 +104,7 @@ impl BrokerStatus {
                 .meta()
                 .failure()
                 .filter(|_| self.catalog.in_cluster())
-                .map(|it| it.message.clone())
+                .map(|fault| fault.message.clone())
         };
         self.log_failing().or_else(stale).or_else(cut_off)
     }

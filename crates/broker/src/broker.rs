@@ -28,9 +28,9 @@ use danube_catalog::change::{
 use danube_core::{Fault, FaultKind, Incarnation, NamespaceName};
 use danube_meta::{Meta, MetaOptions};
 use danube_store::disk::OsDisk;
-use danube_store::started::{self, Started};
+use danube_store::started::{self, StartMarker};
 use danube_store::{RecoveryProgress, Store, StoreOptions};
-use danube_tier::AwayDisk;
+use danube_tier::TieredDisk;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 /// Delay at shutdown between ending the streams and closing the connections. A consumer of the
 /// upstream client libraries reopens its stream at once. During this delay it gets `UNAVAILABLE`,
 /// which it retries; a closing connection would give it `CANCELLED`, which it treats as fatal.
-const REOPEN_PAUSE: Duration = Duration::from_millis(250);
+const STREAM_REOPEN_GRACE: Duration = Duration::from_millis(250);
 /// How long connections may take to drain when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ impl Broker {
         pages: impl FnOnce(Inside) -> axum::Router + Send,
         mut progress: impl FnMut(String) + Send,
     ) -> Result<Broker, StartError> {
-        check(&options)?;
+        validate_options(&options)?;
         connections::check().map_err(StartError::Options)?;
         let mut listeners = Listeners::bind(&options).await?;
         make_dir(&options.data_dir)?;
@@ -97,10 +97,10 @@ impl Broker {
             register(&meta, cluster, advertised).await?;
         }
         let log_dir = options.log_dir();
-        let found = Started::read(&OsDisk, &log_dir)?;
+        let found = StartMarker::read(&OsDisk, &log_dir)?;
         let view = meta.view();
         started::check(&log_dir, found, view.incarnation(), view.log_opened_by(meta.node()))?;
-        if let Some(Started { incarnation: last_start, accepted: true }) = found {
+        if let Some(StartMarker { incarnation: last_start, accepted: true }) = found {
             tracing::warn!(log = %log_dir.display(), "opening the log as it is, because the operator accepted the data loss");
             let accept = AcceptLog { last_start, is_empty: last_start.0 == 0 };
             meta.propose(accept, Clock::wall()).await?;
@@ -111,11 +111,11 @@ impl Broker {
         for namespace in &options.bootstrap_namespaces {
             create_namespace(&meta, namespace).await?;
         }
-        let disk = Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+        let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
         let store = open_store(&options, &log_dir, incarnation, &disk, &mut progress)?;
         // Record the start in the log before the catalog, so that a crash in between is not
         // mistaken for a mismatch.
-        Started { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
+        StartMarker { incarnation, accepted: false }.write(&OsDisk, &log_dir)?;
         meta.propose(OpenLog { incarnation }, Clock::wall()).await?;
         if options.cluster.is_none() && meta.view().level() < TASKS_LEVEL {
             meta.propose(UseTasks {}, Clock::wall()).await?;
@@ -130,16 +130,16 @@ impl Broker {
             broker_url,
         };
         let parts = Parts::start(&options, opened);
-        crate::restore::settle(&log_dir, &parts.catalog, &parts.storage, progress).await;
+        crate::restore::wait_for_first_upload(&log_dir, &parts.catalog, &parts.storage, progress).await;
         crate::cluster_tasks::start(&options, &parts);
 
         let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
         let topics = Arc::clone(&parts.topics);
-        servers.spawn(async move { topics.load_waiting().await });
-        let (channel, called) = inside::pair();
+        servers.spawn(async move { topics.load_backlogged().await });
+        let (channel, in_process) = inside::pair();
         let pages = pages(Inside { addresses, stopping: parts.stopping.clone(), channel });
         Servers { options: &options, parts: &parts, addresses, tasks: &mut servers, stop: &stop }
-            .serve(listeners, called, pages);
+            .serve(listeners, in_process, pages);
         Ok(Broker { parts, addresses, servers, stop })
     }
 
@@ -164,17 +164,17 @@ impl Broker {
     /// # Errors
     /// Returns [`StopError`] if shutdown times out or the log does not close cleanly.
     pub async fn stop(self) -> Result<(), StopError> {
-        let stopped = tokio::time::timeout(STOP_TIMEOUT, self.wind_down()).await;
+        let stopped = tokio::time::timeout(STOP_TIMEOUT, self.shut_down()).await;
         stopped.unwrap_or(Err(StopError::Timeout))
     }
 
-    async fn wind_down(mut self) -> Result<(), StopError> {
+    async fn shut_down(mut self) -> Result<(), StopError> {
         self.parts.stopping.cancel();
         // Streams end first, so that the connections have nothing left to wait for.
         if tokio::time::timeout(DRAIN_TIMEOUT, self.parts.topics.stop_all()).await.is_err() {
             tracing::warn!("the log has not confirmed the last writes of some topics");
         }
-        tokio::time::sleep(REOPEN_PAUSE).await;
+        tokio::time::sleep(STREAM_REOPEN_GRACE).await;
         self.stop.cancel();
         let drained = async { while self.servers.join_next().await.is_some() {} };
         if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
@@ -189,7 +189,7 @@ impl Broker {
     }
 }
 
-fn check(options: &BrokerOptions) -> Result<(), StartError> {
+fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {
     let window = options.dispatch.max_unacked_messages;
     if !(1..=UNACKED_MESSAGES_MAX).contains(&window) {
         return Err(StartError::Options(format!(
@@ -250,7 +250,7 @@ fn open_store(
     options: &BrokerOptions,
     dir: &Path,
     incarnation: Incarnation,
-    disk: &Arc<AwayDisk>,
+    disk: &Arc<TieredDisk>,
     progress: &mut (impl FnMut(String) + Send),
 ) -> Result<Store, StartError> {
     let mut store = StoreOptions::new(dir, incarnation);
@@ -260,7 +260,7 @@ fn open_store(
     store.flush_max_batch_bytes = bytes(options.storage.flush_max_batch_bytes);
     store.cache_bytes_max = bytes(options.storage.cache_bytes);
     store.clock = Arc::new(Clock::start());
-    let mut tell = |at: RecoveryProgress| {
+    let mut report_progress = |at: RecoveryProgress| {
         progress(format!(
             "recovering the log: file {} of {}, {} of {} MiB",
             at.files,
@@ -269,7 +269,7 @@ fn open_store(
             at.bytes_total >> 20
         ));
     };
-    Ok(Store::open_on(Arc::clone(disk) as _, store, &mut tell)?)
+    Ok(Store::open_on(Arc::clone(disk) as _, store, &mut report_progress)?)
 }
 
 fn bytes(count: u64) -> usize {

@@ -2,7 +2,7 @@
 
 use crate::error::StartError;
 use crate::options::BrokerOptions;
-use danube_broker_cluster::{ClusterOptions, JoinError, Joining, Links, PeerGuard};
+use danube_broker_cluster::{ClusterOptions, JoinError, ClusterJoin, PeerConnections, PeerGuard};
 use danube_broker_node::Addresses;
 use danube_catalog::BrokerAddresses;
 use danube_meta::Meta;
@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 
 /// A broker's connections to the other members of its cluster.
 pub(crate) struct Membership {
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerConnections>,
     pub(crate) guard: PeerGuard,
     /// The address at which other brokers reach this broker's Raft port.
     pub(crate) raft_address: String,
@@ -31,9 +31,9 @@ pub(crate) async fn join(
         || cluster.raft_addr.ip().to_string(),
         |host| host.trim_matches(['[', ']']).to_owned(),
     );
-    let links = Arc::new(Links::new(&options.security, host).map_err(StartError::Options)?);
+    let links = Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()));
-    let joining = Joining {
+    let joining = ClusterJoin {
         cluster,
         security: &options.security,
         catalog_dir: options.data_dir.join("raft"),
@@ -42,7 +42,7 @@ pub(crate) async fn join(
         links: Arc::clone(&links),
         guard: guard.clone(),
         listener,
-        doors: public,
+        client_listeners: public,
     };
     let meta = joining.open(progress).await.map_err(|error| match error {
         JoinError::Catalog(error) => StartError::Catalog(error),

@@ -2,7 +2,7 @@
 
 use danube_core::Fault;
 use danube_meta::MetaError;
-use danube_store::started::Apart;
+use danube_store::started::LogMismatch;
 use danube_store::{CloseError, OpenError};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ pub enum StartError {
     Log(#[from] OpenError),
     /// The log and the catalog do not match, for example because one is an older copy.
     #[error(transparent)]
-    Apart(#[from] Apart),
+    Apart(#[from] LogMismatch),
     /// A configuration setting is invalid.
     #[error("{0}")]
     Options(String),

@@ -12,7 +12,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
 /// Capacity of the accept queue for in-process connections. Only one is in use at a time.
-const WAITING_MAX: usize = 4;
+const ACCEPT_QUEUE_MAX: usize = 4;
 /// Buffer size in bytes for each direction of an in-process connection.
 const PIPE_LEN: usize = 64 << 10;
 
@@ -28,21 +28,21 @@ pub struct Inside {
 }
 
 /// The stream of incoming in-process connections.
-pub(crate) type Called = ReceiverStream<io::Result<DuplexStream>>;
+pub(crate) type InProcessIncoming = ReceiverStream<io::Result<DuplexStream>>;
 
 /// Creates an in-process gRPC channel and the stream of connections that the server accepts from
 /// it.
-pub(crate) fn pair() -> (Channel, Called) {
-    let (callers, called) = mpsc::channel(WAITING_MAX);
+pub(crate) fn pair() -> (Channel, InProcessIncoming) {
+    let (callers, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
     let connect = service_fn(move |_: Uri| {
         let callers = callers.clone();
         async move {
-            let (ours, theirs) = tokio::io::duplex(PIPE_LEN);
-            let sent = callers.send(Ok(theirs)).await;
+            let (client_end, server_end) = tokio::io::duplex(PIPE_LEN);
+            let sent = callers.send(Ok(server_end)).await;
             sent.map_err(|_| io::Error::from(ErrorKind::ConnectionRefused))?;
-            io::Result::Ok(TokioIo::new(ours))
+            io::Result::Ok(TokioIo::new(client_end))
         }
     });
     let channel = Endpoint::from_static("http://inside").connect_with_connector_lazy(connect);
-    (channel, ReceiverStream::new(called))
+    (channel, ReceiverStream::new(incoming))
 }

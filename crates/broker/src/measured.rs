@@ -40,7 +40,7 @@ const PRODUCER: u32 = 1;
 const CONSUMER: u32 = 1;
 const QUEUE: u32 = 1;
 /// Timeout for each benchmark step; reached only if the broker hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Protobuf field numbers of `BrokerFrame` and `Deliveries`, pinned by the protocol's golden test.
 const ACKS: u64 = 2;
@@ -99,7 +99,7 @@ impl Stand {
     }
 
     fn wait<T>(&self, work: impl Future<Output = T>) -> T {
-        let work = async { tokio::time::timeout(PATIENCE, work).await };
+        let work = async { tokio::time::timeout(STEP_TIMEOUT, work).await };
         self.runtime.block_on(work).expect("what is waited for comes")
     }
 
@@ -109,7 +109,7 @@ impl Stand {
     }
 
     /// Opens a native protocol session with `feed` as its request body.
-    async fn call(&self, feed: &Feed) -> Replies {
+    async fn call(&self, feed: &RequestFeed) -> Replies {
         let request = Request::post("/danube.stream.v1.Stream/Session")
             .header("content-type", "application/grpc")
             .body(tonic::body::Body::new(Body::from_stream(feed.clone())))
@@ -121,15 +121,15 @@ impl Stand {
 
 /// The request body of a session, to which the benchmark pushes encoded frames.
 #[derive(Clone, Default)]
-struct Feed(Arc<Mutex<Fed>>);
+struct RequestFeed(Arc<Mutex<RequestFeedState>>);
 
 #[derive(Default)]
-struct Fed {
+struct RequestFeedState {
     pieces: VecDeque<Bytes>,
     waker: Option<Waker>,
 }
 
-impl Feed {
+impl RequestFeed {
     fn push(&self, piece: Bytes) {
         let mut fed = self.0.lock();
         fed.pieces.push_back(piece);
@@ -141,7 +141,7 @@ impl Feed {
     }
 }
 
-impl Stream for Feed {
+impl Stream for RequestFeed {
     type Item = Result<Bytes, Infallible>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -167,8 +167,8 @@ impl Replies {
             rest.advance(1);
             let len = rest.get_u32() as usize;
             let (frame, behind) = rest.split_at(len);
-            walk(frame, |field, content| match field {
-                DELIVERIES => walk(content, |field, _| {
+            for_each_field(frame, |field, content| match field {
+                DELIVERIES => for_each_field(content, |field, _| {
                     if field == MESSAGES {
                         each(DELIVERIES);
                     }
@@ -181,7 +181,7 @@ impl Replies {
 }
 
 /// Calls `each` with the number and content of every field of a protobuf message.
-fn walk(mut message: &[u8], mut each: impl FnMut(u64, &[u8])) {
+fn for_each_field(mut message: &[u8], mut each: impl FnMut(u64, &[u8])) {
     while !message.is_empty() {
         let tag = varint(&mut message);
         let value = varint(&mut message);
@@ -217,7 +217,7 @@ fn framed(batches: Vec<Batch>, rest: proto::ClientFrame) -> Bytes {
 struct Publisher {
     load: Load,
     messages: EncodedMessages,
-    feed: Feed,
+    feed: RequestFeed,
     replies: Replies,
     /// Sequence number of the first message that is not yet encoded in a frame.
     next: u64,
@@ -226,7 +226,7 @@ struct Publisher {
 
 impl Publisher {
     async fn open(stand: &Stand, topic: &str, delivery: proto::Delivery, load: &Load) -> Publisher {
-        let feed = Feed::default();
+        let feed = RequestFeed::default();
         let open = proto::OpenProducer {
             producer: PRODUCER,
             topic: topic.to_owned(),
@@ -278,17 +278,17 @@ fn messages(load: &Load) -> EncodedMessages {
 }
 
 /// A simulated consumer with its own subscription.
-struct Taker {
-    feed: Feed,
+struct BenchConsumer {
+    feed: RequestFeed,
     replies: Replies,
     /// Offset of the first message for which no ack frame is prepared yet.
     next: u64,
     frames: VecDeque<Bytes>,
 }
 
-impl Taker {
-    async fn open(stand: &Stand, topic: &str, subscription: String, credit: u32) -> Taker {
-        let feed = Feed::default();
+impl BenchConsumer {
+    async fn open(stand: &Stand, topic: &str, subscription: String, credit: u32) -> BenchConsumer {
+        let feed = RequestFeed::default();
         let open = proto::OpenConsumer {
             consumer: CONSUMER,
             subscription,
@@ -298,7 +298,7 @@ impl Taker {
         let rest = proto::ClientFrame {
             open_consumers: vec![open],
             joins: vec![proto::Join { consumer: CONSUMER, topics: vec![topic.to_owned()] }],
-            credits: vec![room_for(credit)],
+            credits: vec![credit_for(credit)],
             ..Default::default()
         };
         feed.push(framed(Vec::new(), rest));
@@ -311,12 +311,12 @@ impl Taker {
             };
             replies.next(each).await;
         }
-        Taker { feed, replies, next: 0, frames: VecDeque::new() }
+        BenchConsumer { feed, replies, next: 0, frames: VecDeque::new() }
     }
 
     /// Encodes the consumer's frames for one round: credit for `messages`, then their acks.
     fn prepare(&mut self, messages: u32) {
-        let rest = proto::ClientFrame { credits: vec![room_for(messages)], ..Default::default() };
+        let rest = proto::ClientFrame { credits: vec![credit_for(messages)], ..Default::default() };
         self.frames.push_back(framed(Vec::new(), rest));
         for _ in 0..messages / ACK_LEN {
             let range = proto::Range { first: self.next, count: ACK_LEN, attempt: 1, epoch: 0 };
@@ -351,8 +351,8 @@ impl Taker {
             };
             self.replies.next(each).await;
             let made = self.frames.len() as u32 * ACK_LEN;
-            let asked = messages - made;
-            (0..(seen - asked) / ACK_LEN).for_each(|_| {
+            let acks_sent = messages - made;
+            (0..(seen - acks_sent) / ACK_LEN).for_each(|_| {
                 self.feed.push(self.frames.pop_front().expect("an ack was made for each"));
             });
         }
@@ -360,7 +360,7 @@ impl Taker {
     }
 }
 
-fn room_for(messages: u32) -> proto::Credit {
+fn credit_for(messages: u32) -> proto::Credit {
     proto::Credit { consumer: CONSUMER, messages, bytes: CREDIT_BYTES }
 }
 
@@ -396,7 +396,7 @@ impl Round for Publishing<'_> {
 pub struct Delivering<'a> {
     stand: &'a Stand,
     publisher: Publisher,
-    takers: Vec<Taker>,
+    takers: Vec<BenchConsumer>,
 }
 
 impl Delivering<'_> {
@@ -438,7 +438,7 @@ impl Round for Delivering<'_> {
 pub struct FanningOut<'a> {
     stand: &'a Stand,
     publisher: Publisher,
-    takers: Vec<Taker>,
+    takers: Vec<BenchConsumer>,
 }
 
 impl FanningOut<'_> {
@@ -473,12 +473,12 @@ async fn open(
     load: &Load,
     subscriptions: u32,
     credit: u32,
-) -> (Publisher, Vec<Taker>) {
+) -> (Publisher, Vec<BenchConsumer>) {
     let topic = stand.topic();
     let publisher = Publisher::open(stand, &topic, delivery, load).await;
     let mut takers = Vec::new();
     for number in 0..subscriptions {
-        takers.push(Taker::open(stand, &topic, format!("s{number}"), credit).await);
+        takers.push(BenchConsumer::open(stand, &topic, format!("s{number}"), credit).await);
     }
     (publisher, takers)
 }

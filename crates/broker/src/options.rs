@@ -68,7 +68,7 @@ pub struct BrokerOptions {
 
 /// Default limit of unacknowledged messages for a subscription that no native protocol consumer has
 /// opened.
-const WINDOW: u32 = 64;
+const DEFAULT_WINDOW: u32 = 64;
 /// Default limit of unacknowledged messages once a native protocol consumer has opened the
 /// subscription. It is larger because those clients do their own flow control with credit.
 const NATIVE_WINDOW: u32 = 2_048;
@@ -191,7 +191,7 @@ impl DispatchOptions {
     /// protocol consumer.
     pub(crate) fn native_window(&self) -> u32 {
         match self.max_unacked_messages {
-            WINDOW => NATIVE_WINDOW,
+            DEFAULT_WINDOW => NATIVE_WINDOW,
             configured => configured,
         }
     }
@@ -199,7 +199,7 @@ impl DispatchOptions {
 
 impl Default for DispatchOptions {
     fn default() -> DispatchOptions {
-        DispatchOptions { max_unacked_messages: WINDOW }
+        DispatchOptions { max_unacked_messages: DEFAULT_WINDOW }
     }
 }
 

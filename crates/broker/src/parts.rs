@@ -17,7 +17,7 @@ use danube_broker_cluster::gateway::Gateway;
 use danube_broker_cluster::{
     Inspector, Lease, LoadManager, PeerService, Peers, StorageChecks, Transfers,
 };
-use danube_broker_node::storage::{self, RemoteStorage, Shipper};
+use danube_broker_node::storage::{self, RemoteStorage, UploadSupervisor};
 use danube_broker_node::tuning::{self, LogTuner};
 use danube_broker_node::{Addresses, Availability, CatalogClient};
 use danube_broker_registry::Schemas;
@@ -29,7 +29,7 @@ use danube_broker_topics::{Topics, TopicsConfig, reconcile};
 use danube_core::Incarnation;
 use danube_meta::Meta;
 use danube_store::Store;
-use danube_tier::AwayDisk;
+use danube_tier::TieredDisk;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -42,7 +42,7 @@ pub(crate) struct Opened {
     pub(crate) meta: Meta,
     pub(crate) store: Store,
     /// The log's disk, if segments can be offloaded from it to remote storage.
-    pub(crate) disk: Option<Arc<AwayDisk>>,
+    pub(crate) disk: Option<Arc<TieredDisk>>,
     pub(crate) incarnation: Incarnation,
     /// `None` for a standalone broker.
     pub(crate) membership: Option<Membership>,
@@ -242,7 +242,7 @@ impl Parts {
         topics.start_unloading();
         topics.start_expiring();
         topics.start_audit_writer(audit_queue);
-        status.start_keeping_figures();
+        status.start_metrics_history();
         if let Some(membership) = &membership {
             membership.guard.audit_to(&access);
         }
@@ -274,33 +274,33 @@ impl Parts {
     }
 
     /// Starts the task that uploads the log to the remote storage that the catalog names.
-    fn start_uploading(&self, options: &BrokerOptions, disk: Option<Arc<AwayDisk>>) {
+    fn start_uploading(&self, options: &BrokerOptions, disk: Option<Arc<TieredDisk>>) {
         let retention = tuning::start(&self.tuner, disk.clone());
         if let Some(disk) = disk {
             // Older messages may exist only in remote storage, and a consumer may read them at once.
             let view = self.catalog.view();
             let remote = view
                 .storage()
-                .and_then(|storage| storage::place(storage, self.catalog.node()).ok()?.open().ok());
-            remote.into_iter().for_each(|remote| disk.serve_from(remote));
-            self.storage.has(disk);
+                .and_then(|storage| storage::log_location(storage, self.catalog.node()).ok()?.open().ok());
+            remote.into_iter().for_each(|remote| disk.set_remote_store(remote));
+            self.storage.set_disk(disk);
         }
         let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
         let topics = Arc::downgrade(&self.topics);
-        let shipper = Shipper {
-            buffer_cutter: Box::new(move |from| Some(buffered.upgrade()?.buffer_cutter(from))),
+        let shipper = UploadSupervisor {
+            open_buffer_reader: Box::new(move |from| Some(buffered.upgrade()?.buffer_wal_reader(from))),
             fence: Box::new(move || topics.upgrade().iter().for_each(Topics::fence)),
             shared: Arc::clone(&self.storage),
             meta: self.catalog.meta().clone(),
             dir: options.log_dir(),
-            has_heirs: self.catalog.in_cluster(),
+            has_successors: self.catalog.in_cluster(),
             retention,
         };
         let task = tokio::spawn(shipper.run(move || {
             let store = store.upgrade()?;
-            Some((store.cutter(), store.bases()))
+            Some((store.wal_reader(), store.snapshotter()))
         }));
-        self.storage.is_run_by(task.abort_handle());
+        self.storage.set_upload_task(task.abort_handle());
     }
 
     /// Syncs the log, waits briefly for its end to reach remote storage, and stops the upload.

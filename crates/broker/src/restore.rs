@@ -20,14 +20,14 @@ use danube_core::{Fault, Incarnation, NodeId};
 use danube_meta::MetaError;
 use danube_store::OpenError;
 use danube_store::disk::OsDisk;
-use danube_store::started::Started;
-use danube_tier::{Backend, Owner, Place, PlaceError, RestoreError, Restored};
+use danube_store::started::StartMarker;
+use danube_tier::{RemoteBackend, RestoreMode, StorageLocation, StorageLocationError, RestoreError, RestoredLog};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// Start record that marks an incomplete restore. No catalog reaches this incarnation, so startup
 /// rejects it.
-const UNFINISHED: Started = Started { incarnation: Incarnation(u32::MAX), accepted: false };
+const UNFINISHED: StartMarker = StartMarker { incarnation: Incarnation(u32::MAX), accepted: false };
 
 /// Name of an empty marker file that stays in a restored log's directory until its first remote
 /// checkpoint is uploaded.
@@ -53,7 +53,7 @@ pub enum RestoreFailed {
     Cluster(String),
     /// Remote storage cannot be opened.
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Place(#[from] StorageLocationError),
     /// The uploaded log cannot be restored.
     #[error(transparent)]
     Log(#[from] RestoreError),
@@ -88,13 +88,13 @@ pub enum RestoreFailed {
 /// retried.
 pub async fn restore(
     options: &BrokerOptions,
-    place: &Place,
-    owner: Owner,
+    place: &StorageLocation,
+    owner: RestoreMode,
     buffer: Option<&str>,
     progress: impl FnMut(u64),
 ) -> Result<Option<u64>, RestoreFailed> {
     let (raft, log) = (options.data_dir.join("raft"), options.log_dir());
-    match Started::read(&OsDisk, &log)? {
+    match StartMarker::read(&OsDisk, &log)? {
         Some(UNFINISHED) => {
             for dir in [&raft, &log] {
                 clear(dir).map_err(|error| RestoreFailed::Disk { path: dir.clone(), error })?;
@@ -107,10 +107,10 @@ pub async fn restore(
             }
         }
     }
-    let store = place.open_patiently()?;
+    let store = place.open_with_unlimited_retries()?;
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
-    let is_first = options.cluster.as_ref().is_some_and(|it| it.seeds.is_empty() && !it.join);
-    if !brokers.is_empty() && (!is_first || owner == Owner::Stays) {
+    let is_first = options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
+    if !brokers.is_empty() && (!is_first || owner == RestoreMode::Copy) {
         return Err(RestoreFailed::Cluster(place.to_string()));
     }
     data_dir::prepare(&options.data_dir)
@@ -118,67 +118,67 @@ pub async fn restore(
     data_dir::create_private(&log)
         .map_err(|error| RestoreFailed::Disk { path: log.clone(), error })?;
     UNFINISHED.write(&OsDisk, &log)?;
-    let buffered = |beside: &[u8]| {
-        let catalog = Catalog::decode(beside).ok()?;
-        let known = catalog.write_buffer().filter(|_| buffer != Some(NO_BUFFER))?;
-        Some(storage::buffer(&at(known, buffer)))
+    let buffered = |snapshot: &[u8]| {
+        let catalog = Catalog::decode(snapshot).ok()?;
+        let configured = catalog.write_buffer().filter(|_| buffer != Some(NO_BUFFER))?;
+        Some(storage::buffer(&with_endpoint_override(configured, buffer)))
     };
     let url = place.to_string();
     let (node, found) = match brokers.is_empty() {
         true => {
             let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress);
-            (NodeId::ALONE, found.await?)
+            (NodeId::STANDALONE, found.await?)
         }
         false => {
-            (danube_broker_cluster::new_node(), catalog_of_cluster(place, brokers, owner).await?)
+            (danube_broker_cluster::new_node_id(), catalog_of_cluster(place, brokers, owner).await?)
         }
     };
-    let mut catalog = Catalog::decode(&found.beside)?;
-    let known = catalog.write_buffer().map(|known| at(known, buffer));
+    let mut catalog = Catalog::decode(&found.catalog_snapshot)?;
+    let configured = catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
         let change = ConfigureStorage { storage, force: true };
         catalog.apply(&Command::new(change.into(), Clock::wall()))
     };
     configure(Some(storage_at(place)))?;
-    if owner == Owner::Stays {
+    if owner == RestoreMode::Copy {
         // The copy has no remote storage of its own yet, so no topic can rely on remote durability.
         configure(None)?;
-    } else if let Some(known) = known {
-        let change = ConfigureWriteBuffer { buffer: Some(known) };
+    } else if let Some(configured) = configured {
+        let change = ConfigureWriteBuffer { buffer: Some(configured) };
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
     danube_meta::restore(&raft, &catalog, node)?;
-    if owner != Owner::Stays {
+    if owner != RestoreMode::Copy {
         // Writing the start record below syncs the directory, which makes this marker durable.
         let path = log.join(RESTORED_FILE);
         std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
     }
     // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
     // does so.
-    Started { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
+    StartMarker { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
 }
 
 /// Returns the newest catalog snapshot uploaded under `root` by any of `brokers` or by an earlier
 /// standalone broker.
 async fn catalog_of_cluster(
-    root: &Place,
+    root: &StorageLocation,
     brokers: Vec<NodeId>,
-    owner: Owner,
-) -> Result<Restored, RestoreFailed> {
+    owner: RestoreMode,
+) -> Result<RestoredLog, RestoreFailed> {
     let mut logs = Vec::new();
-    for node in brokers.into_iter().chain([NodeId::ALONE]) {
-        let place = storage::place(&storage_at(root), node)?;
-        logs.push((place.open_patiently()?, place.to_string()));
+    for node in brokers.into_iter().chain([NodeId::STANDALONE]) {
+        let place = storage::log_location(&storage_at(root), node)?;
+        logs.push((place.open_with_unlimited_retries()?, place.to_string()));
     }
-    let beside = danube_tier::newest_beside(&logs, owner).await?;
-    let beside = beside.ok_or_else(|| RestoreError::Nothing(root.to_string()))?;
-    Ok(Restored { bytes: beside.len() as u64, beside, last_start: Incarnation(0) })
+    let snapshot = danube_tier::newest_catalog_snapshot(&logs, owner).await?;
+    let snapshot = snapshot.ok_or_else(|| RestoreError::NoLog(root.to_string()))?;
+    Ok(RestoredLog { bytes: snapshot.len() as u64, catalog_snapshot: snapshot, last_start: Incarnation(0) })
 }
 
 /// Waits, after a restore, until the restored log has been uploaded to remote storage. Before that,
 /// a second restore would start from the same catalog and assign the same offsets again.
-pub(crate) async fn settle(
+pub(crate) async fn wait_for_first_upload(
     log_dir: &Path,
     catalog: &CatalogClient,
     storage: &RemoteStorage,
@@ -187,7 +187,7 @@ pub(crate) async fn settle(
     let path = log_dir.join(RESTORED_FILE);
     if path.exists() && catalog.view().storage().is_some() {
         progress("the restored log waits for the shared store to know of it".to_owned());
-        if storage.filled().await {
+        if storage.wait_for_initial_upload().await {
             // If the removal fails, the next start merely waits again.
             let _ = std::fs::remove_file(path);
         }
@@ -196,17 +196,17 @@ pub(crate) async fn settle(
 
 /// Returns the write buffer configuration, with its endpoints replaced by the URL in `buffer` if
 /// one is given.
-fn at(known: &WriteBuffer, buffer: Option<&str>) -> WriteBuffer {
+fn with_endpoint_override(configured: &WriteBuffer, buffer: Option<&str>) -> WriteBuffer {
     let url = buffer.filter(|url| *url != NO_BUFFER);
-    let endpoints = url.map_or_else(|| known.endpoints.clone(), |url| vec![url.to_owned()]);
-    WriteBuffer { endpoints, ..known.clone() }
+    let endpoints = url.map_or_else(|| configured.endpoints.clone(), |url| vec![url.to_owned()]);
+    WriteBuffer { endpoints, ..configured.clone() }
 }
 
-fn storage_at(place: &Place) -> Storage {
+fn storage_at(place: &StorageLocation) -> Storage {
     let backend = place.backend();
     Storage {
         mode: match backend {
-            Backend::Filesystem => StorageMode::SharedFs,
+            RemoteBackend::Filesystem => StorageMode::SharedFs,
             _ => StorageMode::ObjectStore,
         },
         backend: backend.as_str().to_owned(),

@@ -1,10 +1,10 @@
 //! Serves the broker's gRPC and HTTP services on its listeners.
 
-use crate::inside::Called;
+use crate::inside::InProcessIncoming;
 use crate::listeners::Listeners;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_access::connections::{Connections, Door, Seats};
+use danube_broker_access::connections::{Connections, LimitedListener, ConnectionSlots};
 use danube_broker_access::doors;
 use danube_broker_access::health;
 use danube_broker_access::peer::{self, Peer};
@@ -46,7 +46,7 @@ pub(crate) struct Servers<'a> {
 }
 
 impl Servers<'_> {
-    pub(crate) fn serve(&mut self, listeners: Listeners, called: Called, pages: axum::Router) {
+    pub(crate) fn serve(&mut self, listeners: Listeners, in_process: InProcessIncoming, pages: axum::Router) {
         let parts = self.parts;
         let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
         let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
@@ -72,7 +72,7 @@ impl Servers<'_> {
         let stop = self.stop.clone().cancelled_owned();
         let inside = Server::builder().add_routes(all.clone().into_internal_routes());
         self.tasks.spawn(async move {
-            if let Err(error) = inside.serve_with_incoming_shutdown(called, stop).await {
+            if let Err(error) = inside.serve_with_incoming_shutdown(in_process, stop).await {
                 tracing::error!(%error, "the console server has stopped");
             }
         });
@@ -92,8 +92,8 @@ impl Servers<'_> {
         let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
         let router = self.options.browser_guard(at.http).protect(router);
         self.serve_at(
-            doors::tell_callers(router, at),
-            doors::may_be_read(self.options.security.open_metrics),
+            doors::reject_grpc(router, at),
+            doors::plaintext_exemptions(self.options.security.open_metrics),
             // Do not request a client certificate: a browser would prompt its user for one.
             TlsServer::config,
             listeners.http,
@@ -120,18 +120,18 @@ impl Servers<'_> {
         &mut self,
         services: Services,
         listener: TcpListener,
-        seats: &Arc<Seats>,
-        here: SocketAddr,
+        slots: &Arc<ConnectionSlots>,
+        local_addr: SocketAddr,
     ) {
         let router =
-            doors::tell_strangers(services.into_routes(&self.parts.status), here, self.addresses);
-        let router = self.options.browser_guard(here).protect_grpc(router);
+            doors::with_wrong_port_fallback(services.into_routes(&self.parts.status), local_addr, self.addresses);
+        let router = self.options.browser_guard(local_addr).protect_grpc(router);
         let tls = if self.parts.catalog.in_cluster() {
             TlsServer::mutual_config
         } else {
             TlsServer::config
         };
-        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, seats);
+        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, slots);
     }
 
     /// Spawns a server for `router` on `listener`. If TLS is enabled, `plaintext_allowed` selects
@@ -139,21 +139,21 @@ impl Servers<'_> {
     fn serve_at(
         &mut self,
         router: axum::Router,
-        may_be_read: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+        plaintext_allowed: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
         tls: fn(&TlsServer) -> Arc<tokio_rustls::rustls::ServerConfig>,
         listener: TcpListener,
-        seats: &Arc<Seats>,
+        slots: &Arc<ConnectionSlots>,
     ) {
         let security = &self.options.security;
         let tls = security.tls.as_ref().map(tls);
         let router = match &tls {
-            Some(_) => doors::tell_the_exposed(router, security.authority.as_deref(), may_be_read),
+            Some(_) => doors::reject_plaintext(router, security.authority.as_deref(), plaintext_allowed),
             None => router,
         };
-        let door = Door::new(listener, seats, tls);
+        let door = LimitedListener::new(listener, slots, tls);
         let stop = self.stop.clone().cancelled_owned();
         self.tasks.spawn(async move {
-            let mut server = server().layer(MapRequestLayer::new(peer::hear));
+            let mut server = server().layer(MapRequestLayer::new(peer::observe_request));
             let router = server.add_routes(Routes::from(router));
             if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
                 tracing::error!(%error, "a listener has stopped");

@@ -131,13 +131,13 @@ impl Access {
     /// Returns whether the RPC is an administrative write, as opposed to a read or to routine
     /// producer and consumer traffic.
     pub fn is_administration(&self) -> bool {
-        let is_daily =
+        let is_data_plane =
             matches!(self.permission, Lookup | Produce | Consume | Permission::Replicate);
-        self.effect != Read && !is_daily
+        self.effect != Read && !is_data_plane
     }
 
     /// Returns the name of the required permission, or `none` if the RPC needs none.
-    pub fn needs(&self) -> &'static str {
+    pub fn permission_name(&self) -> &'static str {
         match self.resource {
             Caller => "none",
             _ => self.permission.as_str(),
@@ -307,7 +307,7 @@ pub const METRICS: Access = row("/metrics", Lookup, Cluster, Read);
 pub const fn of(call: &str) -> Access {
     let mut at = 0;
     while at < CALLS.len() {
-        if is_same(CALLS[at].call.as_bytes(), call.as_bytes()) {
+        if bytes_equal(CALLS[at].call.as_bytes(), call.as_bytes()) {
             return CALLS[at];
         }
         at += 1;
@@ -360,7 +360,7 @@ const fn is_method(call: &[u8], service: &[u8], method: &[u8]) -> bool {
     end > 0 && call[end - 1] == b'.'
 }
 
-const fn is_same(one: &[u8], other: &[u8]) -> bool {
+const fn bytes_equal(one: &[u8], other: &[u8]) -> bool {
     let mut at = 0;
     while at < one.len() && at < other.len() && one[at] == other[at] {
         at += 1;
@@ -374,7 +374,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_method_of_the_contract_has_one_row() {
+    fn every_rpc_has_exactly_one_rule() {
         let contract = include_str!("../../wire/contract.txt");
         let methods = contract.lines().filter_map(|line| line.trim().strip_prefix("rpc "));
         let methods = methods.filter_map(|line| line.split(' ').next());
@@ -388,7 +388,7 @@ mod tests {
     fn a_row_is_found_by_its_whole_path() {
         let access = of("/danube_admin.TopicAdmin/DeleteTopic");
         assert_eq!((access.permission, access.effect), (ManageTopic, Destructive));
-        assert!(!is_same(b"/a/b", b"/a/bc"));
+        assert!(!bytes_equal(b"/a/b", b"/a/bc"));
         for row in CALLS {
             let (service, method) = row.call.rsplit_once('/').expect("a path");
             let service = service.rsplit_once('.').expect("a package").1;

@@ -179,7 +179,7 @@ pub struct AppliedRecord {
 /// One administrative change in the catalog's audit trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TrailLine {
+pub struct TrailEntry {
     pub at: WallMs,
     /// The caller that requested the change, as identified by the broker.
     pub by: String,
@@ -189,7 +189,7 @@ pub struct TrailLine {
     pub object: ObjectKey,
 }
 
-impl TrailLine {
+impl TrailEntry {
     /// Returns whether this entry records a change to `key`. Write buffer and local log changes are
     /// stored under the storage key, although manifests do not declare them there, so they are told
     /// apart by the kind of change.
@@ -203,14 +203,14 @@ impl TrailLine {
 }
 
 /// The objects that one manifest owner has declared, with the last declaration of each.
-pub type Objects = Map<ObjectKey, AppliedRecord>;
+pub type DeclaredObjects = Map<ObjectKey, AppliedRecord>;
 
 /// The declarations of all manifest owners, and the audit trail.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Applied {
-    owners: Map<String, Objects>,
-    trail: Map<u64, TrailLine>,
+    owners: Map<String, DeclaredObjects>,
+    trail: Map<u64, TrailEntry>,
     next_line: u64,
 }
 
@@ -222,12 +222,12 @@ impl Applied {
 
 impl Catalog {
     /// Returns each manifest owner with the objects that it has declared.
-    pub fn owners(&self) -> impl Iterator<Item = (&str, &Objects)> {
+    pub fn owners(&self) -> impl Iterator<Item = (&str, &DeclaredObjects)> {
         self.applied.owners.iter().map(|(owner, objects)| (owner.as_str(), objects))
     }
 
     /// Returns the last declaration of each object in the manifests of `owner`.
-    pub fn applied_by(&self, owner: &str) -> Option<&Objects> {
+    pub fn applied_by(&self, owner: &str) -> Option<&DeclaredObjects> {
         self.applied.owners.get(owner)
     }
 
@@ -237,11 +237,11 @@ impl Catalog {
     }
 
     /// Returns the audit trail of recent administrative changes, oldest first.
-    pub fn trail(&self) -> impl DoubleEndedIterator<Item = &TrailLine> {
+    pub fn trail(&self) -> impl DoubleEndedIterator<Item = &TrailEntry> {
         self.applied.trail.values()
     }
 
-    pub(crate) fn remember(&mut self, line: TrailLine) {
+    pub(crate) fn append_to_trail(&mut self, line: TrailEntry) {
         let number = self.applied.next_line;
         self.applied.next_line += 1;
         self.applied.trail.insert_mut(number, line);

@@ -29,7 +29,7 @@ pub struct Broker {
     pub reason: String,
     /// When the broker became unreachable; `None` while it is reachable.
     #[serde(rename = "away_since", default, skip_serializing_if = "Option::is_none")]
-    pub away_since: Option<WallMs>,
+    pub unreachable_since: Option<WallMs>,
     /// The last incarnation (process start) of this broker that opened its log; 0 if none has. For
     /// a formerly standalone broker, the catalog's own `log_opened` applies instead.
     #[serde(default = "no_start", skip_serializing_if = "is_no_start")]
@@ -46,13 +46,13 @@ pub struct Broker {
     /// The topics that failed over from this broker, and whose remaining local messages it has not
     /// yet recovered.
     #[serde(rename = "tails", default, skip_serializing_if = "Map::is_empty")]
-    pub tails: Map<TopicId, Tail>,
+    pub unreplicated_suffixes: Map<TopicId, UnreplicatedSuffix>,
 }
 
 /// The end of a topic's log that may exist only on its former owner's disk after a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Tail {
+pub struct UnreplicatedSuffix {
     /// The first offset from which the former owner may hold acknowledged messages that the
     /// successor lacks. `None` if every publish waited for remote storage, so that none is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,20 +115,20 @@ fn is_no_start(start: &Incarnation) -> bool {
 
 impl Broker {
     /// Returns whether new topics may be placed on this broker: it is active and reachable.
-    pub fn takes_topics(&self) -> bool {
-        self.state == BrokerState::Active && self.away_since.is_none()
+    pub fn accepts_topics(&self) -> bool {
+        self.state == BrokerState::Active && self.unreachable_since.is_none()
     }
 }
 
 impl Topic {
     /// Returns whether the topic stores no messages, so that another broker can serve it
     /// immediately when its owner fails.
-    pub fn is_free_to_go(&self) -> bool {
+    pub fn is_stateless(&self) -> bool {
         self.persistence() == Persistence::None
     }
 
     /// Returns the broker that will own the topic once a pending move completes.
-    pub fn goes_to(&self) -> NodeId {
+    pub fn eventual_owner(&self) -> NodeId {
         self.moving_to.unwrap_or(self.owner)
     }
 }
@@ -163,7 +163,7 @@ impl Catalog {
 
     /// Chooses the owner of a new topic: the owner of a related partition or dead-letter topic,
     /// else the least loaded broker, else `proposer`.
-    pub(crate) fn owner_of_new(&self, name: &TopicName, proposer: NodeId) -> NodeId {
+    pub(crate) fn choose_owner(&self, name: &TopicName, proposer: NodeId) -> NodeId {
         if self.brokers.is_empty() || is_audit_topic(name) {
             return proposer;
         }
@@ -173,51 +173,51 @@ impl Catalog {
         let dead_letters = TopicName::parse(&dead_letters).ok();
         let related = [Some(base), source, dead_letters].into_iter().flatten();
         let related = related.flat_map(|name| self.partitions(&name).into_iter().take(1));
-        let mut owners = related.filter_map(|name| self.topic(&name)).map(Topic::goes_to);
+        let mut owners = related.filter_map(|name| self.topic(&name)).map(Topic::eventual_owner);
         owners.next().or_else(|| self.least_loaded(None)).unwrap_or(proposer)
     }
 
     /// Returns the brokers other than `from` that accept topics, each with its topic count.
-    pub(crate) fn takers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
-        let takers = self.brokers().filter(|(node, it)| it.takes_topics() && *node != from);
-        takers.map(|(node, _)| (node, self.topics_owned(node))).collect()
+    pub(crate) fn eligible_brokers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
+        let eligible = self.brokers().filter(|(node, broker)| broker.accepts_topics() && *node != from);
+        eligible.map(|(node, _)| (node, self.topics_owned(node))).collect()
     }
 
     /// Chooses a new owner for each of the given topics of broker `from`, always picking the broker
     /// with the fewest topics so far. Partitions and their dead-letter topics stay together.
     /// Returns `None` if no other broker accepts topics.
-    pub fn heirs<'a>(
+    pub fn choose_successors<'a>(
         &self,
         from: NodeId,
         topics: impl Iterator<Item = &'a TopicName>,
     ) -> Option<Vec<NodeId>> {
-        let mut owned = self.takers(from);
-        let mut together = BTreeMap::new();
-        let heirs = topics.map(|name| {
-            let heir = match together.entry(name.company()) {
-                Entry::Occupied(known) => *known.get(),
+        let mut owned = self.eligible_brokers(from);
+        let mut by_group = BTreeMap::new();
+        let successors = topics.map(|name| {
+            let successor = match by_group.entry(name.placement_group()) {
+                Entry::Occupied(chosen) => *chosen.get(),
                 Entry::Vacant(new) => {
                     let least = owned.iter().min_by_key(|(node, count)| (**count, **node));
                     *new.insert(*least?.0)
                 }
             };
-            *owned.entry(heir).or_default() += 1;
-            Some(heir)
+            *owned.entry(successor).or_default() += 1;
+            Some(successor)
         });
-        heirs.collect()
+        successors.collect()
     }
 
     /// Returns the broker with the fewest topics among those that accept topics, excluding
     /// `excluded`. A busy broker is chosen only if all are busy.
-    pub(crate) fn least_loaded(&self, not: Option<NodeId>) -> Option<NodeId> {
-        let takers =
-            self.brokers().filter(|(node, broker)| broker.takes_topics() && Some(*node) != not);
-        takers.min_by_key(|(node, it)| (it.is_busy, self.topics_owned(*node))).map(|(node, _)| node)
+    pub(crate) fn least_loaded(&self, excluded: Option<NodeId>) -> Option<NodeId> {
+        let eligible =
+            self.brokers().filter(|(node, broker)| broker.accepts_topics() && Some(*node) != excluded);
+        eligible.min_by_key(|(node, broker)| (broker.is_busy, self.topics_owned(*node))).map(|(node, _)| node)
     }
 
     /// Makes `owner` the topic's owner, increments the topic's epoch and clears any pending move or
     /// failover.
-    pub(crate) fn give(&mut self, name: &TopicName, owner: NodeId) {
+    pub(crate) fn transfer_ownership(&mut self, name: &TopicName, owner: NodeId) {
         let Some(topic) = self.topic_mut(name) else { return };
         let before = std::mem::replace(&mut topic.owner, owner);
         (topic.moving_to, topic.failover) = (None, None);
@@ -239,13 +239,13 @@ impl Catalog {
 
     /// Returns the error text for clients of a topic whose owner is unreachable, or `None` if the
     /// owner is reachable.
-    pub fn why_away(&self, topic: &Topic, now: WallMs) -> Option<String> {
+    pub fn unavailability_reason(&self, topic: &Topic, now: WallMs) -> Option<String> {
         let owner = topic.owner;
-        let since = self.broker(owner)?.away_since?;
+        let since = self.broker(owner)?.unreachable_since?;
         let seconds = now.0.saturating_sub(since.0) / 1000;
         let why = match (topic.failover, topic.persistence()) {
             (Some(failover), _) => {
-                format!("broker {} is taking the topic over from shared storage", failover.heir)
+                format!("broker {} is taking the topic over from shared storage", failover.successor)
             }
             (None, Persistence::Wal) => "its disk has the only copy".to_owned(),
             (None, _) => "no other broker can take the topic at the moment".to_owned(),

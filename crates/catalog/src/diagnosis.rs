@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 /// The voting status and liveness of one Raft member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Presence {
+pub struct RaftMemberStatus {
     pub node: NodeId,
     /// Whether the member is a voter rather than a learner.
-    pub votes: bool,
+    pub is_voter: bool,
     /// Whether the member is responding.
     pub is_alive: bool,
 }
@@ -33,22 +33,22 @@ pub struct Diagnosis {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// A sentence that describes the finding.
-    pub what: String,
+    pub description: String,
     /// The suggested remedy, if there is one.
-    pub next: Option<String>,
+    pub remedy: Option<String>,
 }
 
 fn finding(what: impl Into<String>, next: impl Into<String>) -> Finding {
-    Finding { what: what.into(), next: Some(next.into()).filter(|next| !next.is_empty()) }
+    Finding { description: what.into(), remedy: Some(next.into()).filter(|next| !next.is_empty()) }
 }
 
-fn topics(count: usize) -> String {
+fn format_topic_count(count: usize) -> String {
     format!("{count} {}", if count == 1 { "topic" } else { "topics" })
 }
 
 impl Catalog {
     /// Returns a health report for the cluster with the given Raft members.
-    pub fn diagnose(&self, members: &[Presence], now: WallMs) -> Diagnosis {
+    pub fn diagnose(&self, members: &[RaftMemberStatus], now: WallMs) -> Diagnosis {
         self.diagnose_with_folders(members, &BTreeMap::new(), now)
     }
 
@@ -56,7 +56,7 @@ impl Catalog {
     /// storage directory. In `checks`, a broker that did not report has `None`.
     pub fn diagnose_with_folders(
         &self,
-        members: &[Presence],
+        members: &[RaftMemberStatus],
         checks: &BTreeMap<NodeId, Option<UnusableFolders>>,
         now: WallMs,
     ) -> Diagnosis {
@@ -65,11 +65,11 @@ impl Catalog {
             let next = "for a cluster, start it with --mode cluster, and others with --join";
             return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
         }
-        let mut findings: Vec<_> = members.iter().filter_map(|it| self.trouble(it, now)).collect();
+        let mut findings: Vec<_> = members.iter().filter_map(|member| self.broker_finding(member, now)).collect();
         findings.extend(
             checks.iter().filter_map(|(node, check)| folder_finding(*node, check.as_ref()?)),
         );
-        let (has_quorum, votes) = votes(members);
+        let (has_quorum, votes) = quorum_finding(members);
         let health = match (has_quorum, findings.is_empty()) {
             (false, _) => "no quorum",
             (true, false) => "degraded",
@@ -84,10 +84,10 @@ impl Catalog {
             )
         }));
         let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
-        findings.extend(self.durability(is_usable));
+        findings.extend(self.durability_finding(is_usable));
         let idle = self
             .brokers()
-            .filter(|(_, it)| it.state != BrokerState::Active && it.away_since.is_none());
+            .filter(|(_, broker)| broker.state != BrokerState::Active && broker.unreachable_since.is_none());
         findings.extend(idle.map(|(node, _)| {
             let next = format!("danube ctl brokers activate --broker-id {node}");
             finding(format!("Broker {node} accepts no new topics."), next)
@@ -100,11 +100,11 @@ impl Catalog {
 
     /// Returns a finding if the broker is unreachable or is still recovering messages after a
     /// failover.
-    fn trouble(&self, member: &Presence, now: WallMs) -> Option<Finding> {
+    fn broker_finding(&self, member: &RaftMemberStatus, now: WallMs) -> Option<Finding> {
         let (node, broker) = (member.node, self.broker(member.node));
-        let tails = broker.into_iter().flat_map(|it| it.tails.values());
-        let tails = tails.filter(|tail| tail.unshipped_from.is_some()).count();
-        let mut what = match broker.and_then(|it| it.away_since) {
+        let suffixes = broker.into_iter().flat_map(|broker| broker.unreplicated_suffixes.values());
+        let suffixes = suffixes.filter(|suffix| suffix.unshipped_from.is_some()).count();
+        let mut what = match broker.and_then(|broker| broker.unreachable_since) {
             Some(since) => {
                 format!(
                     "Broker {node} has been unreachable for {} s.",
@@ -112,32 +112,32 @@ impl Catalog {
                 )
             }
             None if !member.is_alive => format!("Broker {node} does not respond."),
-            None if tails == 0 => return None,
+            None if suffixes == 0 => return None,
             None => {
                 let what = format!(
                     "Broker {node} is republishing messages of {} that exist only on its disk.",
-                    topics(tails)
+                    format_topic_count(suffixes)
                 );
                 return Some(finding(what, ""));
             }
         };
-        if tails > 0 {
+        if suffixes > 0 {
             what += &format!(
                 " Its disk may have the last messages of {} that failed over to other brokers.",
-                topics(tails)
+                format_topic_count(suffixes)
             );
         }
         let mut command = format!("cluster remove-node --node-id {node}");
-        if let pinned @ 1.. = self.pinned(node).count() {
-            what += &format!(" Its disk has the only copy of {}.", topics(pinned));
+        if let pinned @ 1.. = self.pinned_topics(node).count() {
+            what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
             command = format!("topics force-move --accept-loss --broker-id {node}");
         }
         Some(finding(what, format!("start it again; if its disk is lost: danube ctl {command}")))
     }
 
     /// Returns a finding on whether topics can fail over when their broker is lost.
-    fn durability(&self, is_storage_usable: bool) -> Option<Finding> {
-        let pinned: usize = self.brokers().map(|(node, _)| self.pinned(node).count()).sum();
+    fn durability_finding(&self, is_storage_usable: bool) -> Option<Finding> {
+        let pinned: usize = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
         Some(match (pinned, self.storage()) {
             (_, None) => finding(
                 "There is no shared storage: topics that store messages are unavailable \
@@ -150,7 +150,7 @@ impl Catalog {
                 format!(
                     "Shared storage is not enabled for {}: such a topic is unavailable while \
                      its broker is down.",
-                    topics(pinned)
+                    format_topic_count(pinned)
                 ),
                 "danube ctl topics configure TOPIC --persistence wal_shipped",
             ),
@@ -182,19 +182,19 @@ fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
 
 /// Returns whether the cluster has a quorum, and a finding that says how many more voters it can
 /// lose.
-fn votes(members: &[Presence]) -> (bool, Finding) {
-    let voters = members.iter().filter(|it| it.votes).count();
-    let alive = members.iter().filter(|it| it.votes && it.is_alive).count();
+fn quorum_finding(members: &[RaftMemberStatus]) -> (bool, Finding) {
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    let alive = members.iter().filter(|member| member.is_voter && member.is_alive).count();
     let spare = alive.checked_sub(voters / 2 + 1);
-    let learner = members.iter().find(|it| !it.votes && it.is_alive);
-    let (means, next) = match spare {
+    let learner = members.iter().find(|member| !member.is_voter && member.is_alive);
+    let (consequence, next) = match spare {
         None => {
             ("nothing fails over, and no topic or setting can change".to_owned(), String::new())
         }
         Some(0) => {
             let next = match learner {
                 _ if alive < voters => String::new(),
-                Some(it) => format!("danube ctl cluster promote-node --node-id {}", it.node),
+                Some(member) => format!("danube ctl cluster promote-node --node-id {}", member.node),
                 None => {
                     "start another broker with --join; three survive the loss of one".to_owned()
                 }
@@ -205,6 +205,6 @@ fn votes(members: &[Presence]) -> (bool, Finding) {
     };
     (
         spare.is_some(),
-        finding(format!("{alive} of {voters} voting brokers are reachable: {means}."), next),
+        finding(format!("{alive} of {voters} voting brokers are reachable: {consequence}."), next),
     )
 }

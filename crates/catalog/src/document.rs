@@ -4,7 +4,7 @@
 //! A prefix matches whole path segments: `/topics/default/foo` covers the documents of `foo`, but
 //! not those of `foobar`, `foo-dlq` or `foo-part-0`.
 
-use super::{Catalog, Promise, Storage, Subject, Subscription, Topic, TopicSchema};
+use super::{Catalog, CompatibilitySettings, Storage, Subject, Subscription, Topic, TopicSchema};
 use crate::limits::LIMITS;
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
@@ -73,7 +73,7 @@ impl Catalog {
 
     fn template_documents(&self, found: &mut Vec<(String, Value)>) {
         let keyed = |pattern: &TopicPattern| format!("/templates/{}", escape(pattern.as_str()));
-        found.extend(self.templates().map(|(pattern, known)| (keyed(pattern), render(known))));
+        found.extend(self.templates().map(|(pattern, template)| (keyed(pattern), render(template))));
     }
 
     fn security_documents(&self, found: &mut Vec<(String, Value)>) {
@@ -82,19 +82,19 @@ impl Catalog {
         }
         for binding in self.bindings() {
             let (scope, id) = (&binding.scope, &binding.id);
-            let place = match scope.resource() {
+            let scope_key = match scope.resource() {
                 "" => scope.kind().to_owned(),
                 resource => format!("{}/{}", scope.kind(), escape(resource)),
             };
-            found.push((format!("/auth/bindings/{place}/{id}"), render(binding)));
+            found.push((format!("/auth/bindings/{scope_key}/{id}"), render(binding)));
         }
         let revoked = self.revoked();
-        found.extend(revoked.map(|(who, at)| (format!("/auth/revoked/{who}"), json!(at))));
+        found.extend(revoked.map(|(subject, at)| (format!("/auth/revoked/{subject}"), json!(at))));
     }
 
     fn cluster_documents(&self, found: &mut Vec<(String, Value)>) {
         found.extend(self.storage().map(|storage| {
-            let shown = Storage { options: storage.shown_options(), ..storage.clone() };
+            let shown = Storage { options: storage.redacted_options(), ..storage.clone() };
             ("/cluster/config/storage".to_owned(), render(&shown))
         }));
         let buffer = self.write_buffer().map(|buffer| render(&buffer.redacted()));
@@ -162,7 +162,7 @@ fn documents_of(name: &TopicName, topic: &Topic, found: &mut Vec<(String, Value)
         }
         found.push((root, subscription_document(subscription.as_str(), record)));
     }
-    for (subscription, policy) in topic.policies_ahead.iter() {
+    for (subscription, policy) in topic.pending_policies.iter() {
         let key = format!("{root}/subscriptions/{subscription}/failure_policy");
         found.push((key, render(policy)));
     }
@@ -180,8 +180,8 @@ fn subject_documents(name: &SubjectName, record: &Subject, found: &mut Vec<(Stri
             "tags": version.tags,
         });
         found.push((format!("{root}/metadata"), metadata));
-        let promise = Promise { mode: record.compatibility, levels: record.levels };
-        found.push((format!("{root}/compatibility"), render(&promise)));
+        let compatibility = CompatibilitySettings { mode: record.compatibility, levels: record.levels };
+        found.push((format!("{root}/compatibility"), render(&compatibility)));
     }
     for (number, version) in record.versions.iter() {
         found.push((format!("{root}/versions/{number}"), render(version)));

@@ -8,29 +8,29 @@
 //! Invariant: a cancelled or reassigned failover never completes, because each attempt has its own
 //! number.
 
-use crate::{Broker, Catalog, Failover, Tail, Topic, is_audit_topic};
+use crate::{Broker, Catalog, Failover, UnreplicatedSuffix, Topic, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
 
 /// The partitions of a topic and their dead-letter topics, which are always placed on the same
 /// broker.
-pub(crate) type Company<'a> = Vec<(&'a TopicName, &'a Topic)>;
+pub(crate) type PlacementGroup<'a> = Vec<(&'a TopicName, &'a Topic)>;
 
 /// Returns whether a placement group fails over automatically. Dead-letter topics follow their
 /// source topic: a broker uploads its whole journal, so remote storage has both.
-pub(crate) fn fails_over(company: &Company<'_>) -> bool {
-    let deciding = company.iter().find(|(name, _)| !name.is_dead_letter()).or(company.first());
+pub(crate) fn fails_over(group: &PlacementGroup<'_>) -> bool {
+    let deciding = group.iter().find(|(name, _)| !name.is_dead_letter()).or(group.first());
     // An audit log never fails over: its broker continues it after returning.
-    deciding.is_some_and(|(name, it)| it.persistence().needs_store() && !is_audit_topic(name))
-        || company.iter().any(|(_, topic)| topic.failover.is_some())
+    deciding.is_some_and(|(name, topic)| topic.persistence().needs_object_store() && !is_audit_topic(name))
+        || group.iter().any(|(_, topic)| topic.failover.is_some())
 }
 
 impl Catalog {
     /// Returns whether `broker` owns a topic that has no successor yet and that
     /// [`LoseBroker`](crate::change::LoseBroker) could assign to another broker.
-    pub fn has_orphans(&self, broker: NodeId) -> bool {
-        let is_free = |topic: &Topic| topic.owner == broker && topic.is_free_to_go();
+    pub fn has_topics_awaiting_failover(&self, broker: NodeId) -> bool {
+        let is_free = |topic: &Topic| topic.owner == broker && topic.is_stateless();
         let has_free = || self.topics().any(|(_, topic)| is_free(topic));
         self.least_loaded(Some(broker)).is_some()
             && (has_free() || !self.plan_failover(broker, false, fails_over).is_empty())
@@ -38,41 +38,41 @@ impl Catalog {
 
     /// Returns the topics of `broker` that cannot fail over because only its disk has their
     /// messages. Its audit log is excluded.
-    pub fn pinned(&self, broker: NodeId) -> impl Iterator<Item = &TopicName> {
-        let pinned = self.kept_by(broker).filter(|company| !fails_over(company)).flatten();
+    pub fn pinned_topics(&self, broker: NodeId) -> impl Iterator<Item = &TopicName> {
+        let pinned = self.persistent_groups(broker).filter(|group| !fails_over(group)).flatten();
         pinned.map(|(name, _)| name).filter(|name| !is_audit_topic(name))
     }
 
     /// Returns the unreplicated suffix that `broker` may still have on disk for a topic that failed
     /// over from it.
-    pub fn tail(&self, broker: NodeId, topic: TopicId) -> Option<Tail> {
-        self.broker(broker)?.tails.get(&topic).copied()
+    pub fn unreplicated_suffix(&self, broker: NodeId, topic: TopicId) -> Option<UnreplicatedSuffix> {
+        self.broker(broker)?.unreplicated_suffixes.get(&topic).copied()
     }
 
     /// Returns whether a former owner may still hold acknowledged messages of the topic, even if
     /// the topic appears empty.
     pub fn awaits_recovery(&self, topic: TopicId) -> bool {
-        let mut tails = self.brokers().filter_map(|(node, _)| self.tail(node, topic));
-        tails.any(|tail| tail.unshipped_from.is_some())
+        let mut suffixes = self.brokers().filter_map(|(node, _)| self.unreplicated_suffix(node, topic));
+        suffixes.any(|suffix| suffix.unshipped_from.is_some())
     }
 
     /// Returns the placement groups of `broker`, restricted to topics that store messages.
-    fn kept_by(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
-        self.companies(broker).filter_map(|mut company| {
-            company.retain(|(_, topic)| !topic.is_free_to_go());
-            (!company.is_empty()).then_some(company)
+    fn persistent_groups(&self, broker: NodeId) -> impl Iterator<Item = PlacementGroup<'_>> {
+        self.placement_groups(broker).filter_map(|mut group| {
+            group.retain(|(_, topic)| !topic.is_stateless());
+            (!group.is_empty()).then_some(group)
         })
     }
 
     /// Returns all topics of `broker`, grouped into placement groups.
-    pub(crate) fn companies(&self, broker: NodeId) -> impl Iterator<Item = Company<'_>> {
-        let mut together: BTreeMap<TopicName, Company<'_>> = BTreeMap::new();
+    pub(crate) fn placement_groups(&self, broker: NodeId) -> impl Iterator<Item = PlacementGroup<'_>> {
+        let mut groups: BTreeMap<TopicName, PlacementGroup<'_>> = BTreeMap::new();
         for (name, topic) in self.topics() {
             if topic.owner == broker {
-                together.entry(name.company()).or_default().push((name, topic));
+                groups.entry(name.placement_group()).or_default().push((name, topic));
             }
         }
-        together.into_values()
+        groups.into_values()
     }
 
     /// Chooses a successor for each placement group of `broker` that `is_selected` accepts and that
@@ -81,36 +81,36 @@ impl Catalog {
         &self,
         broker: NodeId,
         accepts_loss: bool,
-        is_meant: impl Fn(&Company<'_>) -> bool,
+        is_selected: impl Fn(&PlacementGroup<'_>) -> bool,
     ) -> Vec<(TopicName, Failover)> {
-        let attempt = self.broker(broker).map_or(0, |known| known.failovers) + 1;
+        let attempt = self.broker(broker).map_or(0, |record| record.failovers) + 1;
         let is_settled = |failover: Failover| {
-            self.broker(failover.heir).is_some_and(Broker::takes_topics)
+            self.broker(failover.successor).is_some_and(Broker::accepts_topics)
                 && failover.accepts_loss >= accepts_loss
         };
-        let (mut loads, mut plan) = (self.takers(broker), Vec::new());
-        for company in self.kept_by(broker).filter(is_meant) {
-            let failovers = || company.iter().map(|(_, topic)| topic.failover);
+        let (mut loads, mut plan) = (self.eligible_brokers(broker), Vec::new());
+        for group in self.persistent_groups(broker).filter(is_selected) {
+            let failovers = || group.iter().map(|(_, topic)| topic.failover);
             if failovers().all(|failover| failover.is_some_and(is_settled)) {
                 continue;
             }
             // Skip brokers with an unrecovered suffix of these topics: copying the topic there
             // would overwrite it.
-            let has_tail = |node| company.iter().any(|(_, it)| self.tail(node, it.id).is_some());
-            let able = loads.iter_mut().filter(|(node, _)| !has_tail(**node));
-            let Some((heir, load)) = able.min_by_key(|(_, load)| **load) else { continue };
-            *load += company.len() as u64;
-            let accepts_loss = accepts_loss || failovers().flatten().any(|it| it.accepts_loss);
-            let failover = Failover { heir: *heir, attempt, accepts_loss };
-            plan.extend(company.iter().map(|(name, _)| ((*name).clone(), failover)));
+            let has_suffix = |node| group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some());
+            let candidates = loads.iter_mut().filter(|(node, _)| !has_suffix(**node));
+            let Some((successor, load)) = candidates.min_by_key(|(_, load)| **load) else { continue };
+            *load += group.len() as u64;
+            let accepts_loss = accepts_loss || failovers().flatten().any(|failover| failover.accepts_loss);
+            let failover = Failover { successor: *successor, attempt, accepts_loss };
+            plan.extend(group.iter().map(|(name, _)| ((*name).clone(), failover)));
         }
         plan
     }
 
     /// Records the planned failovers on their topics and returns the number of topics.
-    pub(crate) fn fail_over(&mut self, broker: NodeId, plan: &[(TopicName, Failover)]) -> u32 {
-        if let Some(known) = self.brokers.get_mut(&broker).filter(|_| !plan.is_empty()) {
-            known.failovers += 1;
+    pub(crate) fn start_failovers(&mut self, broker: NodeId, plan: &[(TopicName, Failover)]) -> u32 {
+        if let Some(record) = self.brokers.get_mut(&broker).filter(|_| !plan.is_empty()) {
+            record.failovers += 1;
         }
         for (name, failover) in plan {
             if let Some(topic) = self.topic_mut(name) {
@@ -122,8 +122,8 @@ impl Catalog {
 
     /// Cancels the pending failovers from `broker`, so that it keeps every topic that has not been
     /// taken over yet.
-    pub(crate) fn call_off_failovers(&mut self, broker: NodeId) {
-        let pending = self.topics().filter(|(_, it)| it.owner == broker && it.failover.is_some());
+    pub(crate) fn cancel_failovers(&mut self, broker: NodeId) {
+        let pending = self.topics().filter(|(_, topic)| topic.owner == broker && topic.failover.is_some());
         for name in pending.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.topic_mut(&name).into_iter().for_each(|topic| topic.failover = None);
         }

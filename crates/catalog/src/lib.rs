@@ -44,23 +44,23 @@ mod template;
 mod tests;
 mod tombstones;
 mod topic;
-mod touched;
+mod recent_changes;
 mod wal;
 mod write_buffer;
 
 pub use applied::{
     AppliedRecord, Fields, OBJECT_KINDS, OBJECTS_MAX, OWNER_LEN_MAX, OWNERS_MAX, ObjectKey,
-    Objects, TRAIL_LEN_MAX, TrailLine,
+    DeclaredObjects, TRAIL_LEN_MAX, TrailEntry,
 };
-pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, Tail};
-pub use diagnosis::{Diagnosis, Finding, Presence};
-pub use load_manager::{LoadManager, PROFILES, Rules, STRATEGIES};
+pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, UnreplicatedSuffix};
+pub use diagnosis::{Diagnosis, Finding, RaftMemberStatus};
+pub use load_manager::{LoadManager, PROFILES, LoadManagerRules, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
 pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
 pub use subject::{
-    DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, Promise, SUBJECTS_MAX, SchemaVersion, Subject,
+    DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, CompatibilitySettings, SUBJECTS_MAX, SchemaVersion, Subject,
     SubjectEvent, SubjectRecord, VERSIONS_MAX,
 };
 pub use template::{TEMPLATES_MAX, Template};
@@ -85,7 +85,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use subject_uses::SubjectUses;
 use topic::TopicRef;
-use touched::Touched;
+use recent_changes::RecentTopicChanges;
 
 /// An ordered map with structural sharing: clones are cheap, and a write copies only the path that
 /// it changes.
@@ -155,7 +155,7 @@ pub struct Catalog {
     retained_limits: RetainedLimits,
     /// Number of topics that each broker owns, derived from `topics`.
     owned: Map<NodeId, u64>,
-    touched: Touched,
+    recent_changes: RecentTopicChanges,
 }
 
 impl Default for Catalog {
@@ -193,7 +193,7 @@ impl Default for Catalog {
             wal: Wal::default(),
             retained_limits: Map::new_sync(),
             owned: Map::new_sync(),
-            touched: Touched::default(),
+            recent_changes: RecentTopicChanges::default(),
         }
     }
 }
@@ -240,14 +240,14 @@ impl Catalog {
     /// this one: topics that were created, changed or deleted (including those both created and
     /// deleted), and topics whose namespace or schemas changed.
     pub fn affected_since(&self, before: &Catalog) -> BTreeSet<TopicId> {
-        let mut affected = match self.touched.since(&before.touched) {
+        let mut affected = match self.recent_changes.since(&before.recent_changes) {
             Some(touched) => touched.collect(),
-            None => self.compared_with(before),
+            None => self.diff_topics(before),
         };
         let limited = self.namespaces().filter(|(name, now)| before.namespace(name) != Some(*now));
         let limited = limited.flat_map(|(name, _)| self.topics_in(name));
         affected.extend(limited.map(|(_, topic)| topic.id));
-        if self.has_other_schemas(before) {
+        if self.schemas_changed_since(before) {
             let checked = self.topics().filter(|(_, topic)| topic.schema_subject.is_some());
             affected.extend(checked.map(|(_, topic)| topic.id));
         }
@@ -256,29 +256,29 @@ impl Catalog {
 
     /// Returns the topics created, changed or deleted since the catalog `before`, by comparing all
     /// topics.
-    fn compared_with(&self, before: &Catalog) -> BTreeSet<TopicId> {
+    fn diff_topics(&self, before: &Catalog) -> BTreeSet<TopicId> {
         // Accepting a lost log skips a million topic IDs. Do not enumerate them: the broker is
         // starting and has loaded none.
-        let made =
+        let created =
             if self.logs_lost == before.logs_lost { self.next_topic } else { before.next_topic };
-        let made = (before.next_topic.0..made.0).map(TopicId);
-        let known = before.names.keys().copied().chain(made);
-        let deleted = known.filter(|id| !self.names.contains_key(id));
+        let created = (before.next_topic.0..created.0).map(TopicId);
+        let candidates = before.names.keys().copied().chain(created);
+        let deleted = candidates.filter(|id| !self.names.contains_key(id));
         // Unchanged topics are structurally shared between the two catalogs, so comparing pointers
         // is enough.
         let is_same = |(name, topic): &(&TopicName, &Topic)| {
-            before.topic(name).is_some_and(|known| std::ptr::eq(known, *topic))
+            before.topic(name).is_some_and(|previous| std::ptr::eq(previous, *topic))
         };
-        let others = self.topics().filter(|known| !is_same(known)).map(|(_, topic)| topic.id);
+        let others = self.topics().filter(|entry| !is_same(entry)).map(|(_, topic)| topic.id);
         deleted.chain(others).collect()
     }
 
     /// Returns whether any schema subject has changed since the catalog `before`. Changes to which
     /// subject a topic uses do not count.
-    fn has_other_schemas(&self, before: &Catalog) -> bool {
+    fn schemas_changed_since(&self, before: &Catalog) -> bool {
         self.schema_changes != before.schema_changes
             && self.subjects.iter().any(|(name, subject)| {
-                before.subjects.get(name).is_none_or(|known| !std::ptr::eq(known, subject))
+                before.subjects.get(name).is_none_or(|previous| !std::ptr::eq(previous, subject))
             })
     }
 
@@ -355,7 +355,7 @@ impl Catalog {
     /// This is the form that is uploaded to remote storage.
     #[must_use]
     pub fn without_storage(&self) -> Catalog {
-        let write_buffer = self.write_buffer.as_ref().map(WriteBuffer::shown);
+        let write_buffer = self.write_buffer.as_ref().map(WriteBuffer::without_credentials);
         Catalog { storage: None, write_buffer, ..self.clone() }
     }
 
@@ -458,12 +458,12 @@ impl Catalog {
         proposer: NodeId,
         make: impl FnOnce(TopicId) -> Topic,
     ) -> Result<TopicRef, Fault> {
-        let owner = self.owner_of_new(name, proposer);
-        self.insert_topic_of(name, owner, make)
+        let owner = self.choose_owner(name, proposer);
+        self.insert_topic_with_owner(name, owner, make)
     }
 
     /// Adds a topic with the next free ID and the given owner.
-    pub(crate) fn insert_topic_of(
+    pub(crate) fn insert_topic_with_owner(
         &mut self,
         name: &TopicName,
         owner: NodeId,
@@ -483,12 +483,12 @@ impl Catalog {
         {
             // Only topics with an intent default to remote storage. Other reliable topics keep
             // local persistence.
-            settings.ship(storage.level());
+            settings.upgrade_persistence(storage.default_persistence());
         }
         self.subject_uses.set_topic(name, None, topic.schema_subject.as_deref());
         self.topics.insert_mut(name.clone(), topic);
         self.names.insert_mut(id, name.clone());
-        self.touched.add(id);
+        self.recent_changes.add(id);
         Ok(TopicRef { name: name.clone(), id })
     }
 
@@ -499,7 +499,7 @@ impl Catalog {
         self.count_owned(owner, -1);
         self.topics.remove_mut(name);
         self.names.remove_mut(&id);
-        self.touched.add(id);
+        self.recent_changes.add(id);
         Some(TopicRef { name: name.clone(), id })
     }
 
@@ -509,13 +509,13 @@ impl Catalog {
 
     pub(crate) fn topic_mut(&mut self, name: &TopicName) -> Option<&mut Topic> {
         let topic = self.topics.get_mut(name)?;
-        self.touched.add(topic.id);
+        self.recent_changes.add(topic.id);
         Some(topic)
     }
 
     /// Adds a schema subject with the next free ID.
     pub(crate) fn insert_subject(&mut self, name: &SubjectName) -> Result<(), Fault> {
-        if self.subjects.size() >= SUBJECTS_MAX && !self.forget_oldest_subject() {
+        if self.subjects.size() >= SUBJECTS_MAX && !self.evict_oldest_empty_subject() {
             return Err(Fault::exhausted(format!(
                 "schema subject `{name}` cannot be added: the limit of {SUBJECTS_MAX} \
                  subjects is reached; delete an unused subject"
@@ -532,7 +532,7 @@ impl Catalog {
 
     /// Removes the schema subject that has been without versions for longest. Returns false if
     /// every subject has a version.
-    fn forget_oldest_subject(&mut self) -> bool {
+    fn evict_oldest_empty_subject(&mut self) -> bool {
         let empty = self.subjects.iter().filter(|(_, subject)| subject.versions.is_empty());
         let oldest = empty.min_by_key(|(_, subject)| subject.history.last().map(|line| line.at));
         let Some((name, id)) = oldest.map(|(name, subject)| (name.clone(), subject.id)) else {

@@ -47,7 +47,7 @@ pub struct LoadManager {
 /// The effective load balancing settings: those of [`LoadManager`], with defaults filled in from
 /// the profile.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Rules<'a> {
+pub struct LoadManagerRules<'a> {
     /// How broker load is scored: one of [`STRATEGIES`].
     pub assignment_strategy: &'a str,
     /// How often the leader collects load reports from the brokers.
@@ -68,14 +68,14 @@ pub struct Rules<'a> {
 
 impl LoadManager {
     /// Returns the effective settings, with unset values taken from the profile.
-    pub fn rules(&self) -> Rules<'_> {
+    pub fn rules(&self) -> LoadManagerRules<'_> {
         let profile = self.profile.as_deref().unwrap_or("balanced");
         let (imbalance_threshold, check, moves, cooldown) = match profile {
             "conservative" => (0.4, 600, 5, 120),
             "aggressive" => (0.2, 120, 20, 30),
             _ => (0.3, 240, 10, 60),
         };
-        Rules {
+        LoadManagerRules {
             assignment_strategy: self.assignment_strategy.as_deref().unwrap_or("balanced"),
             load_report_interval_seconds: self.load_report_interval_seconds.unwrap_or(30),
             rebalance: self.rebalance.unwrap_or(false),
@@ -98,14 +98,14 @@ impl LoadManager {
     /// Validates the strategy, the profile, the intervals and the blacklist.
     pub(crate) fn check(&self) -> Result<(), Fault> {
         let rules = self.rules();
-        for (what, given, known) in [
+        for (what, given, allowed) in [
             ("strategy", rules.assignment_strategy, STRATEGIES),
             ("profile", rules.profile, PROFILES),
         ] {
-            if !known.contains(&given) {
-                let (given, known) = (given.escape_debug(), known.join(", "));
+            if !allowed.contains(&given) {
+                let (given, allowed) = (given.escape_debug(), allowed.join(", "));
                 return Err(Fault::invalid(format!(
-                    "unknown load manager {what} `{given}`; expected one of {known}"
+                    "unknown load manager {what} `{given}`; expected one of {allowed}"
                 )));
             }
         }

@@ -34,7 +34,7 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
         }
         ObjectKey::Template(pattern) => catalog.template(pattern).map(template),
         ObjectKey::Topic(name) => topic(catalog, name),
-        ObjectKey::Subscription(name, subscription) => of_subscription(catalog, name, subscription),
+        ObjectKey::Subscription(name, subscription) => subscription_fields(catalog, name, subscription),
         ObjectKey::Role(name) => {
             let role = catalog.role(name)?;
             Some(Fields::from([("permissions".to_owned(), json!(role.permissions))]))
@@ -82,7 +82,7 @@ pub(crate) fn storage(storage: &Storage) -> Fields {
 
 /// Returns the write buffer configuration as manifest fields, including whether it is enabled.
 pub(crate) fn write_buffer(buffer: Option<&WriteBuffer>) -> Fields {
-    let shown = buffer.map(WriteBuffer::shown);
+    let shown = buffer.map(WriteBuffer::without_credentials);
     let mut fields: Fields = json!(shown).as_object().cloned().into_iter().flatten().collect();
     fields.insert("enabled".to_owned(), json!(buffer.is_some()));
     if let Some(buffer) = buffer.filter(|_| buffer != shown.as_ref()) {
@@ -144,7 +144,7 @@ fn topic(catalog: &Catalog, name: &TopicName) -> Option<Fields> {
     if let Some(settings) = &topic.settings {
         fields.insert("intent".to_owned(), json!(settings.intent.as_str()));
     }
-    fields.extend(own(&topic.overrides));
+    fields.extend(override_fields(&topic.overrides));
     if topic.schema_subject.is_some() {
         fields.extend(schema(&topic.schema_config()));
     }
@@ -159,13 +159,13 @@ fn template(template: &Template) -> Fields {
     if let Some(ms) = template.expires_after_idle_ms {
         fields.insert("expires_after_idle_ms".to_owned(), json!(ms));
     }
-    fields.extend(own(&template.overrides));
+    fields.extend(override_fields(&template.overrides));
     fields.extend(template.schema.as_ref().map(schema).into_iter().flatten());
     fields
 }
 
 /// Returns a topic's overrides as manifest fields.
-fn own(own: &TopicOverrides) -> Fields {
+fn override_fields(own: &TopicOverrides) -> Fields {
     let mut fields = Fields::new();
     let mut put = |field: &str, value: Value| drop(fields.insert(field.to_owned(), value));
     if let Some(mode) = own.wal_sync_mode {
@@ -206,7 +206,7 @@ fn schema(config: &SchemaConfig) -> Fields {
     ])
 }
 
-fn of_subscription(
+fn subscription_fields(
     catalog: &Catalog,
     name: &TopicName,
     subscription: &SubscriptionName,

@@ -125,7 +125,7 @@ impl TopicOverrides {
                 self.schedules.remove(schedule);
                 self.schedule_creators.remove(schedule);
             }
-            Some(("queue", setting)) if QUEUE_SETTINGS.iter().any(|known| known.0 == setting) => {
+            Some(("queue", setting)) if QUEUE_SETTINGS.iter().any(|entry| entry.0 == setting) => {
                 drop(self.queue.remove(setting))
             }
             _ => return self.clear_single(name, authority),

@@ -9,7 +9,7 @@ use croner::parser::{CronParser, FixedTimeRule};
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::quantity::duration_ms;
-use danube_core::task::Task;
+use danube_core::task::TaskOptions;
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ impl Schedule {
     pub fn check(&self, name: &str) -> Result<(), Fault> {
         let refuse =
             |why: String| Fault::invalid(format!("schedule `{}`: {why}", name.escape_debug()));
-        let is_word = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if !is_word || !(1..=NAME_LEN_MAX).contains(&name.len()) {
             return Err(refuse(format!(
                 "the name must consist of 1 to {NAME_LEN_MAX} letters, digits, `-` and `_`"
@@ -78,14 +78,14 @@ impl Schedule {
             )));
         }
         for (name, value) in &self.attributes {
-            Task::default().read(name, value).map_err(|fault| refuse(fault.message))?;
+            TaskOptions::default().apply_attribute(name, value).map_err(|fault| refuse(fault.message))?;
         }
         let first = self.timing(VALIDATION_RULE).map_err(refuse)?.after(WallMs(0));
         first.map(drop).ok_or_else(|| refuse("the cron expression matches no date".to_owned()))
     }
 
     /// Returns the schedule's timing as text. When this text changes, the schedule starts afresh.
-    pub fn when(&self) -> String {
+    pub fn timing_text(&self) -> String {
         match (&self.cron, &self.every) {
             (Some(cron), _) => format!("{cron} {}", self.timezone.as_deref().unwrap_or("UTC")),
             (None, every) => format!("every {}", every.as_deref().unwrap_or_default()),
@@ -176,14 +176,14 @@ mod tests {
     /// Returns the firing times that a broker finds when it polls every seven minutes.
     fn firings(schedule: &Schedule, from: &str, hours: u64) -> String {
         let mut last = time(from);
-        let looks = (last.0..last.0 + hours * 3_600_000).step_by(420_000);
+        let polls = (last.0..last.0 + hours * 3_600_000).step_by(420_000);
         let fired =
-            looks.filter_map(|now| schedule.due(last, WallMs(now)).inspect(|it| last = *it));
+            polls.filter_map(|now| schedule.due(last, WallMs(now)).inspect(|it| last = *it));
         fired.map(|it| format!("{}\n", Rfc3339(it))).collect()
     }
 
     #[test]
-    fn g8_a_daily_schedule_fires_once_on_the_days_when_clocks_change() {
+    fn a_daily_schedule_fires_once_on_daylight_saving_days() {
         expect![[r#"
             2027-03-27T01:30:00.000Z
             2027-03-28T01:00:00.000Z
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn g8_of_missed_times_the_latest_fires_and_none_again_when_the_clock_goes_back() {
+    fn only_the_latest_missed_time_fires_and_a_clock_rollback_repeats_none() {
         let hourly = Schedule { every: Some("1h".into()), ..Schedule::default() };
         for schedule in [hourly, cron("0 * * * *")] {
             let (last, latest) = (time("2026-01-01T00:00:00Z"), time("2026-12-25T09:00:00Z"));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_fire_is_refused() {
+    fn invalid_schedules_are_rejected() {
         let wrong = [
             cron("every day"),
             cron("0 0 30 2 *"),

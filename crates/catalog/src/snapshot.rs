@@ -9,7 +9,7 @@ use super::applied::Applied;
 use super::namespace::limits_before_level_4;
 use super::retained_limits::RetainedLimits;
 use super::subject_uses::SubjectUses;
-use super::touched::Touched;
+use super::recent_changes::RecentTopicChanges;
 use super::{
     Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, Wal,
     WriteBuffer,
@@ -117,7 +117,7 @@ fn is_zero(number: &u64) -> bool {
 /// The part of a snapshot that is decoded first, so that every version can read the format level.
 /// `packed` holds the compressed snapshot in Base64.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct SnapshotHeader {
     level: u32,
     packed: Option<String>,
 }
@@ -127,7 +127,7 @@ fn pack(snapshot: &Snapshot) -> Result<Vec<u8>, std::io::Error> {
     let mut buffered = std::io::BufWriter::new(FrameEncoder::new(Vec::new()));
     serde_json::to_writer(&mut buffered, snapshot)?;
     let packed = BASE64_STANDARD.encode(buffered.into_inner()?.finish()?);
-    Ok(serde_json::to_vec(&Head { level: snapshot.level, packed: Some(packed) })?)
+    Ok(serde_json::to_vec(&SnapshotHeader { level: snapshot.level, packed: Some(packed) })?)
 }
 
 fn unpack(packed: &str) -> Result<Vec<u8>, String> {
@@ -181,7 +181,7 @@ impl Catalog {
     pub fn decode(bytes: &[u8]) -> Result<Catalog, Fault> {
         let damaged = |why: String| Fault::internal(format!("catalog snapshot is damaged: {why}"));
         // Check the level first: the rest of a later version's snapshot may be unreadable.
-        let Head { level, packed } =
+        let SnapshotHeader { level, packed } =
             serde_json::from_slice(bytes).map_err(|e| damaged(e.to_string()))?;
         if level > LEVEL {
             return Err(too_new("snapshot", level));
@@ -246,7 +246,7 @@ impl Catalog {
             applied: read.applied,
             log_opened: read.log_opened,
             logs_lost: read.logs_lost,
-            touched: Touched::default(),
+            recent_changes: RecentTopicChanges::default(),
             templates: read.templates,
             security: read.security,
             storage: read.storage,

@@ -12,14 +12,14 @@ use std::fmt;
 
 /// The option that sets the default persistence level of new topics with an intent. It is not an
 /// option of the storage backend.
-const LEVEL: &str = "persistence";
+const PERSISTENCE_OPTION: &str = "persistence";
 /// The option whose value is a URL, which may hold a password or a signature.
-const ENDPOINT: &str = "endpoint";
+const ENDPOINT_OPTION: &str = "endpoint";
 /// The storage options that may be displayed; all others are treated as secrets.
-const OPEN_OPTIONS: [&str; 10] = [
-    LEVEL,
+const NON_SECRET_OPTIONS: [&str; 10] = [
+    PERSISTENCE_OPTION,
     "region",
-    ENDPOINT,
+    ENDPOINT_OPTION,
     "profile",
     "role_arn",
     "session_name",
@@ -70,16 +70,16 @@ pub struct Storage {
 
 impl Storage {
     /// Returns the storage options with all possible secrets redacted.
-    pub fn shown_options(&self) -> BTreeMap<String, String> {
+    pub fn redacted_options(&self) -> BTreeMap<String, String> {
         let shown =
-            |(name, value): (&String, &String)| (name.clone(), Storage::shown_option(name, value));
+            |(name, value): (&String, &String)| (name.clone(), Storage::redacted_option(name, value));
         self.options.iter().map(shown).collect()
     }
 
     /// Returns the value of one storage option for display, with secrets redacted.
-    pub fn shown_option(name: &str, value: &str) -> String {
+    pub fn redacted_option(name: &str, value: &str) -> String {
         match name {
-            ENDPOINT => redact_url(value),
+            ENDPOINT_OPTION => redact_url(value),
             _ if Storage::is_secret_option(name) => REDACTED.to_owned(),
             _ => value.to_owned(),
         }
@@ -93,7 +93,7 @@ impl Storage {
 
     /// Returns whether the whole value of this option is a secret.
     pub(crate) fn is_secret_option(name: &str) -> bool {
-        !OPEN_OPTIONS.contains(&name)
+        !NON_SECRET_OPTIONS.contains(&name)
     }
 
     /// Redacts this configuration's secrets from `text`, because a storage server's error may echo
@@ -103,15 +103,15 @@ impl Storage {
         const LEN_MIN: usize = 6;
         let options = self.options.iter().filter(|(_, value)| value.len() >= LEN_MIN);
         options.fold(text.to_owned(), |text, (name, value)| {
-            text.replace(value, &Storage::shown_option(name, value))
+            text.replace(value, &Storage::redacted_option(name, value))
         })
     }
 
     /// Returns the default persistence level for new topics with an intent: the `persistence`
     /// option, else `wal_shipped`.
-    pub fn level(&self) -> Persistence {
-        let said = self.options.get(LEVEL).and_then(|text| Persistence::parse(text).ok());
-        said.unwrap_or(Persistence::WalShipped)
+    pub fn default_persistence(&self) -> Persistence {
+        let configured = self.options.get(PERSISTENCE_OPTION).and_then(|text| Persistence::parse(text).ok());
+        configured.unwrap_or(Persistence::WalShipped)
     }
 
     /// Validates the size of the configuration and its `persistence` option.
@@ -131,7 +131,7 @@ impl Storage {
                  {OPTION_LEN_MAX} bytes each"
             )));
         }
-        match self.options.get(LEVEL).map(|text| Persistence::parse(text)).transpose()? {
+        match self.options.get(PERSISTENCE_OPTION).map(|text| Persistence::parse(text)).transpose()? {
             Some(Persistence::WalBuffered) => Err(Fault::invalid(
                 "wal_buffered cannot be the default persistence of new topics, because the \
                  write buffer can be disabled; use wal, wal_shipped or tier",
@@ -155,7 +155,7 @@ impl Catalog {
                      messages",
                 ));
             }
-            () if level.needs_store() && self.storage().is_none() => level.as_str(),
+            () if level.needs_object_store() && self.storage().is_none() => level.as_str(),
             () if level == Persistence::WalBuffered && self.write_buffer().is_none() => {
                 return Err(Fault::precondition(
                     "persistence wal_buffered needs a write buffer, but none is configured; \
@@ -177,7 +177,7 @@ impl fmt::Debug for Storage {
         f.debug_struct("Storage")
             .field("backend", &self.backend)
             .field("root", &self.root)
-            .field("options", &self.shown_options())
+            .field("options", &self.redacted_options())
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@
 
 use super::Map;
 use danube_core::ids::{SchemaId, WallMs};
-use danube_core::schema::{Compatibility, Levels, SchemaType, SubjectName};
+use danube_core::schema::{Compatibility, CompatibilityLevels, SchemaType, SubjectName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Subject {
     /// The compatibility mode that new schema versions must satisfy.
     pub compatibility: Compatibility,
     /// How strictly compatibility is checked for JSON Schema and Protobuf.
-    pub levels: Levels,
+    pub levels: CompatibilityLevels,
     /// The number that the next registered version will get.
     pub(crate) next_version: u32,
     pub versions: Map<u32, SchemaVersion>,
@@ -49,7 +49,7 @@ impl Subject {
             id,
             revision: 0,
             compatibility: Compatibility::default(),
-            levels: Levels::default(),
+            levels: CompatibilityLevels::default(),
             next_version: 1,
             versions: Map::new_sync(),
             history: Vec::new(),
@@ -62,7 +62,7 @@ impl Subject {
     }
 
     /// Returns the number of the existing version that has this schema type and fingerprint.
-    pub fn same(&self, schema_type: SchemaType, fingerprint: &str) -> Option<u32> {
+    pub fn find_version(&self, schema_type: SchemaType, fingerprint: &str) -> Option<u32> {
         let mut versions = self.versions.iter();
         let found = versions.find(|(_, version)| {
             version.schema_type == schema_type && *version.fingerprint == *fingerprint
@@ -70,8 +70,8 @@ impl Subject {
         found.map(|(number, _)| *number)
     }
 
-    pub(crate) fn remember(&mut self, at: WallMs, by: &str, what: SubjectEvent) {
-        keep_latest(&mut self.history, SubjectRecord { at, by: by.into(), what });
+    pub(crate) fn record_event(&mut self, at: WallMs, by: &str, what: SubjectEvent) {
+        push_history(&mut self.history, SubjectRecord { at, by: by.into(), what });
     }
 }
 
@@ -115,20 +115,20 @@ pub enum SubjectEvent {
     /// A schema version was deleted.
     Deleted { version: u32, fingerprint: String },
     /// The subject's compatibility settings were changed.
-    CompatibilitySet { from: Promise, to: Promise },
+    CompatibilitySet { from: CompatibilitySettings, to: CompatibilitySettings },
 }
 
 /// A schema compatibility mode together with the strictness level for each schema language.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promise {
+pub struct CompatibilitySettings {
     pub mode: Compatibility,
     #[serde(flatten)]
-    pub levels: Levels,
+    pub levels: CompatibilityLevels,
 }
 
 /// Appends an entry to a history, evicting the oldest entry if the history has reached
 /// [`HISTORY_LEN_MAX`].
-pub(crate) fn keep_latest<T>(history: &mut Vec<T>, line: T) {
+pub(crate) fn push_history<T>(history: &mut Vec<T>, line: T) {
     if history.len() >= HISTORY_LEN_MAX {
         history.remove(0);
     }

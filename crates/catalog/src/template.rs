@@ -112,7 +112,7 @@ impl Catalog {
     }
 
     /// Returns the pattern of the template that created the topic `base` or its partitions.
-    pub fn made_by(&self, base: &TopicName) -> Option<&TopicPattern> {
+    pub fn source_template(&self, base: &TopicName) -> Option<&TopicPattern> {
         let first = self.partitions(base).into_iter().next()?;
         self.topic(&first)?.template.as_ref()
     }
@@ -122,18 +122,18 @@ impl Catalog {
     /// declares it, if it has schedules, or if it is the dead-letter topic of an existing topic.
     pub fn expires_after_idle_ms(&self, topic: &TopicName) -> Option<u64> {
         let base = topic.base();
-        let template = self.template(self.made_by(&base)?)?;
+        let template = self.template(self.source_template(&base)?)?;
         let source = base.source_of_dead_letters();
-        let may_go = source.is_none_or(|source| self.partitions(&source).is_empty())
-            && self.topic(topic).is_none_or(|it| it.overrides.schedules.is_empty())
+        let may_expire = source.is_none_or(|source| self.partitions(&source).is_empty())
+            && self.topic(topic).is_none_or(|record| record.overrides.schedules.is_empty())
             && self.owner_of(&ObjectKey::Topic(base)).is_none();
-        template.expires_after_idle_ms.filter(|_| may_go)
+        template.expires_after_idle_ms.filter(|_| may_expire)
     }
 
     /// Returns the topic names that a client of `base` should connect to: its existing partitions,
     /// or `base` itself if a template will create it on first use. Empty if the topic does not
     /// exist and no template matches.
-    pub fn usable(&self, base: &TopicName) -> Vec<TopicName> {
+    pub fn usable_partitions(&self, base: &TopicName) -> Vec<TopicName> {
         match self.partitions(base) {
             none if none.is_empty() && self.template_for(base).is_some() => vec![base.clone()],
             found => found,

@@ -45,7 +45,7 @@ fn attach(id: TopicId, consumer: &str) -> Change {
     .into()
 }
 
-fn take(catalog: &mut Catalog, at: u64, change: Change) -> Outcome {
+fn apply(catalog: &mut Catalog, at: u64, change: Change) -> Outcome {
     catalog.apply(&Command::new(change, WallMs(at))).expect("the change is accepted")
 }
 
@@ -61,7 +61,7 @@ fn sample_with_templates() -> Catalog {
         expires_after_idle_ms: Some(3_600_000),
     };
     let pattern = TopicPattern::parse("/default/agents/**").expect("well formed");
-    take(&mut catalog, 15, SetTemplate { pattern, template }.into());
+    apply(&mut catalog, 15, SetTemplate { pattern, template }.into());
     let used = CreateTopic {
         name: topic("/default/agents/emea/planner.v2"),
         partitions: None,
@@ -71,7 +71,7 @@ fn sample_with_templates() -> Catalog {
         dead_letter_topic: None,
         implicit: true,
     };
-    take(&mut catalog, 16, used.into());
+    apply(&mut catalog, 16, used.into());
     catalog
 }
 
@@ -79,21 +79,21 @@ fn sample_with_templates() -> Catalog {
 /// policy.
 fn sample() -> Catalog {
     let mut catalog = Catalog::default();
-    take(&mut catalog, 10, create("/default/jobs", Some(2), Some(Intent::TaskQueue)));
-    take(&mut catalog, 11, create("/default/jobs-2", None, None));
+    apply(&mut catalog, 10, create("/default/jobs", Some(2), Some(Intent::TaskQueue)));
+    apply(&mut catalog, 11, create("/default/jobs-2", None, None));
     let mut subject = create("/default/live", None, Some(Intent::Realtime));
     if let Change::CreateTopic(create) = &mut subject {
         create.schema_subject = Some("live-value".into());
     }
-    take(&mut catalog, 12, subject);
-    take(&mut catalog, 13, attach(TopicId(1), "w-1"));
+    apply(&mut catalog, 12, subject);
+    apply(&mut catalog, 13, attach(TopicId(1), "w-1"));
     let policy = SetFailurePolicy {
         topic: topic("/default/jobs-2"),
         subscription: subscription("later"),
         policy: FailurePolicy::default(),
         by_hand: false,
     };
-    take(&mut catalog, 14, policy.into());
+    apply(&mut catalog, 14, policy.into());
     catalog
 }
 
@@ -120,8 +120,8 @@ fn register(name: &str, definition: &str, expects: u64) -> Change {
 /// Returns the [`sample`] catalog with schema subjects added.
 fn sample_with_schemas() -> Catalog {
     let mut catalog = sample();
-    take(&mut catalog, 15, register("live-value", "true", 0));
-    take(&mut catalog, 16, register("https://acme.example/a%.json", "{}", 0));
+    apply(&mut catalog, 15, register("live-value", "true", 0));
+    apply(&mut catalog, 16, register("https://acme.example/a%.json", "{}", 0));
     let compatibility = SetCompatibility {
         subject: subject("live-value"),
         mode: Some(Compatibility::Full),
@@ -129,7 +129,7 @@ fn sample_with_schemas() -> Catalog {
         protobuf: None,
         by: "bob".into(),
     };
-    take(&mut catalog, 17, compatibility.into());
+    apply(&mut catalog, 17, compatibility.into());
     let configure = ConfigureTopicSchema {
         topic: topic("/default/live"),
         subject: subject("live-value"),
@@ -137,7 +137,7 @@ fn sample_with_schemas() -> Catalog {
         enable_payload_validation: true,
         by: "bob".into(),
     };
-    take(&mut catalog, 18, configure.into());
+    apply(&mut catalog, 18, configure.into());
     catalog
 }
 
@@ -151,7 +151,7 @@ fn a_new_catalog_has_its_two_namespaces() {
 }
 
 #[test]
-fn the_documents_are_those_of_the_seed() {
+fn the_documents_match_the_golden_file() {
     let mut text = String::new();
     for (key, value) in sample_with_schemas().documents("") {
         text.push_str(&format!("{key} {value}\n"));
@@ -193,24 +193,24 @@ fn the_snapshot_with_schemas_is_pinned() {
 }
 
 #[test]
-fn a_subject_without_versions_keeps_its_history_and_gives_way_when_room_is_needed() {
+fn an_empty_subject_keeps_its_history_until_it_is_evicted() {
     let mut catalog = Catalog::default();
     for at in 0..SUBJECTS_MAX as u64 {
-        take(&mut catalog, at, register(&format!("s{at}"), "true", 0));
+        apply(&mut catalog, at, register(&format!("s{at}"), "true", 0));
     }
     let full = catalog.apply(&Command::new(register("one more", "true", 0), WallMs(1)));
     assert_eq!(full.expect_err("full").kind, FaultKind::Exhausted);
     for name in ["s7", "s3"] {
         let delete = DeleteSchema { subject: subject(name), version: None, by: "bob".into() };
-        take(&mut catalog, if name == "s3" { 20_000 } else { 20_001 }, delete.into());
+        apply(&mut catalog, if name == "s3" { 20_000 } else { 20_001 }, delete.into());
         assert_eq!(catalog.subject(name), None);
         assert!(catalog.document(&format!("/schemas/{name}/history")).is_some());
     }
-    take(&mut catalog, 20_002, register("one more", "true", 0));
+    apply(&mut catalog, 20_002, register("one more", "true", 0));
     assert_eq!(catalog.subject_record("s3"), None, "the longest empty one is evicted");
     let kept = catalog.subject_record("s7").expect("kept").revision;
     let Outcome::SchemaRegistered { version, .. } =
-        take(&mut catalog, 20_003, register("s7", "true", kept))
+        apply(&mut catalog, 20_003, register("s7", "true", kept))
     else {
         panic!("registered")
     };
@@ -221,7 +221,7 @@ fn a_subject_without_versions_keeps_its_history_and_gives_way_when_room_is_neede
 fn a_large_snapshot_is_compressed_once_every_broker_can_read_that() {
     let mut catalog = Catalog::default();
     for number in 0..1_000 {
-        take(&mut catalog, number, create(&format!("/default/queue-{number}"), None, None));
+        apply(&mut catalog, number, create(&format!("/default/queue-{number}"), None, None));
     }
     let plain = catalog.encode();
     catalog.level = 15;
@@ -278,13 +278,13 @@ fn a_prefix_ends_at_a_slash() {
         "/schemas/https:%2F%2Facme.example%2Fa%25.json",
     ];
     for part in parts {
-        let wanted: Vec<String> = whole
+        let expected: Vec<String> = whole
             .iter()
             .filter(|key| *key == part || key.starts_with(&format!("{part}/")))
             .cloned()
             .collect();
-        assert_eq!(keys(part), wanted);
-        assert!(!wanted.is_empty());
+        assert_eq!(keys(part), expected);
+        assert!(!expected.is_empty());
     }
     assert_eq!(catalog.document("/topics/default/jobs"), Some(2.into()));
     assert_eq!(catalog.document("/topics/default/jobs/"), None);
@@ -296,12 +296,12 @@ fn a_prefix_ends_at_a_slash() {
 }
 
 #[test]
-fn partitions_go_by_number_and_take_no_strangers() {
+fn partitions_are_sorted_by_index_and_exclude_similar_names() {
     let mut catalog = Catalog::default();
     for name in ["/default/t-part-10", "/default/t-part-2", "/default/tt-part-0"] {
-        take(&mut catalog, 1, create(name, None, None));
+        apply(&mut catalog, 1, create(name, None, None));
     }
-    take(&mut catalog, 1, create("/default/t-part-x", None, None));
+    apply(&mut catalog, 1, create("/default/t-part-x", None, None));
     let names = |base: &str| -> Vec<String> {
         catalog.partitions(&topic(base)).iter().map(TopicName::to_string).collect()
     };
@@ -317,10 +317,10 @@ fn a_namespace_lists_its_own_topics() {
     let mut catalog = sample();
     for name in ["a", "a-b"] {
         let name = NamespaceName::parse(name).expect("well formed");
-        take(&mut catalog, 1, crate::change::CreateNamespace { name }.into());
+        apply(&mut catalog, 1, crate::change::CreateNamespace { name }.into());
     }
     for name in ["/a/-", "/a/ü", "/a-b/x"] {
-        take(&mut catalog, 1, create(name, None, None));
+        apply(&mut catalog, 1, create(name, None, None));
     }
     let a = NamespaceName::parse("a").expect("well formed");
     let names: Vec<&str> = catalog.topics_in(&a).map(|(name, _)| name.as_str()).collect();
@@ -328,7 +328,7 @@ fn a_namespace_lists_its_own_topics() {
 }
 
 #[test]
-fn dead_letters_keep_what_their_source_kept() {
+fn a_dead_letter_topic_inherits_the_durability_of_its_source() {
     let catalog = sample();
     let dead_letters = catalog.topic(&topic("/default/jobs-dlq")).expect("made along");
     assert_eq!(dead_letters.wal_sync_mode(), WalSyncMode::FsyncBatch);
@@ -357,20 +357,20 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
         policy: own.clone(),
         by_hand: true,
     };
-    take(&mut catalog, 20, set.into());
-    take(&mut catalog, 21, attach(TopicId(2), "w-2"));
+    apply(&mut catalog, 20, set.into());
+    apply(&mut catalog, 21, attach(TopicId(2), "w-2"));
     for name in ["/default/jobs-part-0", "/default/jobs-part-1"] {
         assert_eq!(policy(&catalog, name, "workers"), Some(own.clone()), "{name}");
         let topic = catalog.topic(&topic(name)).expect("made");
-        assert_eq!(topic.policies_ahead.size(), 0);
+        assert_eq!(topic.pending_policies.size(), 0);
     }
 
     // A non-reliable topic has no failure policy, and a topic without an intent gets the default
     // one.
     let id = |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect("made").id;
     let (live, plain) = (id(&catalog, "/default/live"), id(&catalog, "/default/jobs-2"));
-    take(&mut catalog, 22, attach(live, "w-1"));
-    take(&mut catalog, 23, attach(plain, "w-1"));
+    apply(&mut catalog, 22, attach(live, "w-1"));
+    apply(&mut catalog, 23, attach(plain, "w-1"));
     assert_eq!(policy(&catalog, "/default/live", "workers"), None);
     assert_eq!(policy(&catalog, "/default/jobs-2", "workers"), Some(FailurePolicy::default()));
 }
@@ -379,7 +379,7 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
 fn only_the_latest_consumers_are_remembered() {
     let mut catalog = sample();
     for at in 0..CONSUMERS_MAX as u64 + 1 {
-        take(&mut catalog, 100 + at, attach(TopicId(1), &format!("c-{at}")));
+        apply(&mut catalog, 100 + at, attach(TopicId(1), &format!("c-{at}")));
     }
     let (_, topic) = catalog.topic_by_id(TopicId(1)).expect("made");
     let knows = |name: &str| {
@@ -393,29 +393,29 @@ fn only_the_latest_consumers_are_remembered() {
 }
 
 #[test]
-fn a_topic_made_again_is_another_topic() {
+fn a_recreated_topic_gets_a_new_id_and_no_old_state() {
     let mut catalog = sample();
     let name = topic("/default/jobs-2");
     let first = catalog.topic(&name).expect("made").id;
-    take(&mut catalog, 30, DeleteTopic { name: name.clone() }.into());
+    apply(&mut catalog, 30, DeleteTopic { name: name.clone() }.into());
     assert_eq!(catalog.topic_by_id(first), None);
-    take(&mut catalog, 31, create("/default/jobs-2", None, None));
+    apply(&mut catalog, 31, create("/default/jobs-2", None, None));
     let second = catalog.topic(&name).expect("made");
     assert!(second.id > first);
-    assert_eq!(second.policies_ahead.size(), 0, "nothing is left of the first");
+    assert_eq!(second.pending_policies.size(), 0, "nothing is left of the first");
 }
 
 #[test]
-fn what_a_catalog_has_not_heard_of_was_not_deleted() {
+fn unassigned_topic_ids_do_not_count_as_deleted() {
     let delete = |name| Change::DeleteTopic(DeleteTopic { name: topic(name) });
     let mut before = Catalog::default();
-    take(&mut before, 1, create("/default/a", None, None));
-    take(&mut before, 1, create("/default/b", None, None));
+    apply(&mut before, 1, create("/default/a", None, None));
+    apply(&mut before, 1, create("/default/b", None, None));
     let mut now = before.clone();
-    take(&mut now, 2, create("/default/c", None, None));
-    take(&mut now, 2, delete("/default/a"));
-    take(&mut now, 2, delete("/default/c"));
-    take(&mut now, 2, create("/default/a", None, None));
+    apply(&mut now, 2, create("/default/c", None, None));
+    apply(&mut now, 2, delete("/default/a"));
+    apply(&mut now, 2, delete("/default/c"));
+    apply(&mut now, 2, create("/default/a", None, None));
     let deleted = |catalog: &Catalog| -> Vec<u32> {
         (1..=4).filter(|id| catalog.was_deleted(TopicId(*id))).collect()
     };
@@ -428,16 +428,16 @@ fn what_a_catalog_has_not_heard_of_was_not_deleted() {
 }
 
 #[test]
-fn what_was_touched_is_known_for_a_while_and_then_found_by_comparing() {
+fn affected_since_falls_back_to_a_full_comparison() {
     let ids = |range: std::ops::RangeInclusive<u32>| range.map(TopicId).collect::<BTreeSet<_>>();
     let start = Catalog::default();
     let mut now = start.clone();
-    take(&mut now, 1, create("/default/a", Some(1_000), None));
+    apply(&mut now, 1, create("/default/a", Some(1_000), None));
     let first = now.clone();
-    assert!(now.touched.since(&start.touched).is_some());
-    take(&mut now, 2, create("/default/b", Some(1_000), None));
-    take(&mut now, 3, create("/default/c", Some(1_000), None));
-    assert!(now.touched.since(&first.touched).is_none(), "so many are not remembered");
+    assert!(now.recent_changes.since(&start.recent_changes).is_some());
+    apply(&mut now, 2, create("/default/b", Some(1_000), None));
+    apply(&mut now, 3, create("/default/c", Some(1_000), None));
+    assert!(now.recent_changes.since(&first.recent_changes).is_none(), "so many are not remembered");
     assert_eq!(now.affected_since(&first), ids(1_001..=3_000));
     assert_eq!(now.affected_since(&start), ids(1..=3_000));
     assert_eq!(now.affected_since(&now), BTreeSet::new());

@@ -4,7 +4,7 @@
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::position::Rfc3339;
-use danube_core::task::{Task, attribute};
+use danube_core::task::{TaskOptions, attribute};
 
 /// The longest duration that a request may specify, in milliseconds: 100 years.
 pub const DURATION_MS_MAX: u64 = 36_525 * 86_400_000;
@@ -28,7 +28,7 @@ pub fn check_duration(name: &str, ms: u64) -> Result<(), Fault> {
 ///
 /// # Errors
 /// `Invalid`, naming the attribute.
-pub fn check_task(task: &Task) -> Result<(), Fault> {
+pub fn check_task(task: &TaskOptions) -> Result<(), Fault> {
     if let Some(at) = task.deliver_at.filter(|at| *at > TIME_MAX) {
         return Err(Fault::invalid(format!(
             "attribute `{}` is {} ms since 1970; a message can be delayed until {} at most",
@@ -46,8 +46,8 @@ mod tests {
     use super::*;
 
     fn check(name: &str, value: impl ToString) -> Result<(), Fault> {
-        let mut task = Task::default();
-        task.read(name, &value.to_string()).expect("well formed");
+        let mut task = TaskOptions::default();
+        task.apply_attribute(name, &value.to_string()).expect("well formed");
         check_task(&task)
     }
 

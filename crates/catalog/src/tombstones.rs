@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn none_gives_way_that_was_not_named_before() {
+    fn displaced_by_names_the_oldest_tombstone_only_when_full() {
         let mut all = Tombstones::default();
         for root in (0..TOMBSTONES_MAX).map(|n| n.to_string()) {
             assert_eq!(all.displaced_by(&root), None);

@@ -4,7 +4,7 @@
 //! Invariant: subscription IDs are never reused within a topic, and every collection here that
 //! clients can grow has a size limit.
 
-use super::subject::keep_latest;
+use super::subject::push_history;
 use super::{Catalog, Map, Tombstones, TopicOverrides};
 use danube_core::fault::{Fault, FaultKind};
 use danube_core::ids::{Epoch, NodeId, Offset, SubscriptionId, TopicId, WallMs};
@@ -71,7 +71,7 @@ pub struct Topic {
     pub subscriptions: Map<SubscriptionName, Subscription>,
     /// Failure policies set in advance for subscriptions that do not exist yet.
     #[serde(rename = "policies_ahead")]
-    pub policies_ahead: Map<SubscriptionName, FailurePolicy>,
+    pub pending_policies: Map<SubscriptionName, FailurePolicy>,
     /// The lowest offset that a new message may get. It is raised when the log with the earlier
     /// offsets is lost, so that offsets are not reused.
     #[serde(default = "no_offset", skip_serializing_if = "is_no_offset")]
@@ -79,7 +79,7 @@ pub struct Topic {
     /// The topic's end offset when its last subscription was deleted. Messages from here on were
     /// published with no subscription.
     #[serde(rename = "unheard_from", default = "no_offset", skip_serializing_if = "is_no_offset")]
-    pub unheard_from: Offset,
+    pub unsubscribed_from: Offset,
     /// The source topic and branch point, if this topic is a branch (a fork of another topic).
     /// Needs format level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,7 +106,7 @@ fn is_no_offset(offset: &Offset) -> bool {
 pub struct Failover {
     /// The broker that takes over the topic.
     #[serde(rename = "heir")]
-    pub heir: NodeId,
+    pub successor: NodeId,
     /// A number that distinguishes this failover from all others of the same topic from the same
     /// owner.
     pub attempt: u64,
@@ -126,7 +126,7 @@ impl Topic {
     ) -> Topic {
         Topic {
             id,
-            owner: NodeId::ALONE,
+            owner: NodeId::STANDALONE,
             epoch: Epoch(1),
             moving_to: None,
             assigned_at: None,
@@ -139,9 +139,9 @@ impl Topic {
             template: None,
             overrides: TopicOverrides::default(),
             subscriptions: Map::new_sync(),
-            policies_ahead: Map::new_sync(),
+            pending_policies: Map::new_sync(),
             first_offset: no_offset(),
-            unheard_from: no_offset(),
+            unsubscribed_from: no_offset(),
             branch_of: None,
             cancelled: Tombstones::default(),
             next_subscription: SubscriptionId(1),
@@ -181,13 +181,13 @@ impl Topic {
         topic: &TopicName,
         subscription: &SubscriptionName,
     ) -> Option<FailurePolicy> {
-        let own = self.own_policy(topic)?;
-        Some(self.policies_ahead.get(subscription).cloned().unwrap_or(own))
+        let own = self.default_failure_policy(topic)?;
+        Some(self.pending_policies.get(subscription).cloned().unwrap_or(own))
     }
 
     /// Returns the default failure policy of the topic's subscriptions: the intent's, else the
     /// built-in default. Returns `None` for `NonReliable` topics.
-    pub fn own_policy(&self, topic: &TopicName) -> Option<FailurePolicy> {
+    pub fn default_failure_policy(&self, topic: &TopicName) -> Option<FailurePolicy> {
         let policy = match &self.settings {
             _ if self.delivery == Delivery::NonReliable => None,
             Some(settings) => settings.failure_policy(topic),
@@ -211,7 +211,7 @@ impl Topic {
     pub fn failure_policy(&self, subscription: &SubscriptionName) -> Option<&FailurePolicy> {
         match self.subscriptions.get(subscription) {
             Some(existing) => existing.failure_policy.as_ref(),
-            None => self.policies_ahead.get(subscription),
+            None => self.pending_policies.get(subscription),
         }
     }
 
@@ -229,7 +229,7 @@ impl Topic {
                 && subscription
                     .consumers
                     .get(consumer)
-                    .is_some_and(|known| known.key_filters == key_filters)
+                    .is_some_and(|record| record.key_filters == key_filters)
         })
     }
 
@@ -253,7 +253,7 @@ impl Topic {
         self.schema.validation_policy = to.validation_policy;
         self.schema.enable_payload_validation = to.enable_payload_validation;
         let line = TopicSchemaRecord { at, by: by.into(), from, to };
-        keep_latest(&mut self.schema.history, line);
+        push_history(&mut self.schema.history, line);
         true
     }
 
@@ -273,11 +273,11 @@ impl Topic {
             start,
             created_at: at,
             failure_policy: self.inherited_policy(topic, name),
-            policy_by_hand: level >= 5 && self.policies_ahead.contains_key(name),
+            policy_set_manually: level >= 5 && self.pending_policies.contains_key(name),
             max_unacked_messages: None,
             consumers: Map::new_sync(),
         };
-        self.policies_ahead.remove_mut(name);
+        self.pending_policies.remove_mut(name);
         self.subscriptions.insert_mut(name.clone(), subscription);
         Ok(())
     }
@@ -296,30 +296,30 @@ impl Catalog {
     /// Resolves `name` to the topic that holds its dead letters. Returns `name` itself if it is a
     /// dead-letter topic or has none. Otherwise returns the dead-letter topic of `subscription`, or
     /// else the topic's default one.
-    pub fn letters_of(
+    pub fn resolve_dead_letter_topic(
         &self,
         name: &TopicName,
         subscription: Option<&SubscriptionName>,
     ) -> TopicName {
-        let sent_by = |topic: &Topic, subscription: &SubscriptionName| {
+        let dead_letter_target = |topic: &Topic, subscription: &SubscriptionName| {
             topic.failure_policy(subscription)?.dead_letter_topic.clone()
         };
-        let takes_letters = || {
+        let receives_dead_letters = || {
             self.topics().any(|(of, topic)| {
                 topic.dead_letter_topic(&of.base()).as_ref() == Some(name)
                     || topic
                         .subscriptions
                         .keys()
-                        .any(|known| sent_by(topic, known).as_ref() == Some(name))
+                        .any(|subscription| dead_letter_target(topic, subscription).as_ref() == Some(name))
             })
         };
-        if name.is_dead_letter() || takes_letters() {
+        if name.is_dead_letter() || receives_dead_letters() {
             return name.clone();
         }
         let partitions = self.partitions(name);
         let mut topics = partitions.iter().filter_map(|partition| self.topic(partition));
         let own = topics.find_map(|topic| {
-            let sent = subscription.and_then(|subscription| sent_by(topic, subscription));
+            let sent = subscription.and_then(|subscription| dead_letter_target(topic, subscription));
             sent.or_else(|| topic.dead_letter_topic(&name.base()))
         });
         own.unwrap_or_else(|| name.clone())
@@ -395,7 +395,7 @@ pub struct Subscription {
     /// Whether an operator set the failure policy explicitly. If so, a manifest that changes the
     /// topic's intent leaves the policy alone.
     #[serde(rename = "policy_by_hand", default, skip_serializing_if = "std::ops::Not::not")]
-    pub policy_by_hand: bool,
+    pub policy_set_manually: bool,
     /// Maximum number of in-flight (delivered but unacknowledged) messages; `None` selects the
     /// broker's default.
     pub max_unacked_messages: Option<u32>,
@@ -406,9 +406,9 @@ pub struct Subscription {
 impl Subscription {
     /// Records a consumer, evicting the one that attached longest ago if the subscription has
     /// reached [`CONSUMERS_MAX`].
-    pub(crate) fn remember(&mut self, name: ConsumerName, consumer: Consumer) {
+    pub(crate) fn record_consumer(&mut self, name: ConsumerName, consumer: Consumer) {
         if !self.consumers.contains_key(&name) && self.consumers.size() >= CONSUMERS_MAX {
-            let oldest = self.consumers.iter().min_by_key(|(_, known)| known.attached_at);
+            let oldest = self.consumers.iter().min_by_key(|(_, record)| record.attached_at);
             let oldest = oldest.map(|(name, _)| name.clone()).expect("the map is full");
             self.consumers.remove_mut(&oldest);
         }

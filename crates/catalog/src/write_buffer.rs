@@ -81,7 +81,7 @@ impl WriteBuffer {
 
     /// Returns a copy with user names and passwords removed from the endpoint URLs.
     #[must_use]
-    pub fn shown(&self) -> WriteBuffer {
+    pub fn without_credentials(&self) -> WriteBuffer {
         let bare = |endpoint: &String| match (endpoint.split_once("://"), endpoint.rsplit_once('@'))
         {
             (Some((scheme, _)), Some((_, host))) => format!("{scheme}://{host}"),
@@ -95,7 +95,7 @@ impl WriteBuffer {
     /// because its result is stored with applied manifests.
     #[must_use]
     pub fn redacted(&self) -> WriteBuffer {
-        let shown = self.shown();
+        let shown = self.without_credentials();
         WriteBuffer {
             endpoints: shown.endpoints.iter().map(|url| redact_url(url)).collect(),
             ..shown
@@ -143,10 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_opens_a_buffer_is_not_shown() {
+    fn credentials_are_not_displayed() {
         let endpoints = ["redis://ann:pw@b@host:1/2", "rediss://host"].map(str::to_owned);
         let buffer = WriteBuffer::of_profile(endpoints.into(), Some("dev")).expect("a profile");
-        assert_eq!(buffer.shown().endpoints, ["redis://host:1/2", "rediss://host"]);
+        assert_eq!(buffer.without_credentials().endpoints, ["redis://host:1/2", "rediss://host"]);
         assert!(buffer.check().is_ok() && !format!("{buffer:?}").contains("pw"));
         let other = WriteBuffer { endpoints: vec!["host:6379".into()], ..buffer };
         assert!(other.check().is_err());

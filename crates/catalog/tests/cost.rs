@@ -3,7 +3,7 @@
 
 use danube_catalog::Catalog;
 use danube_catalog::change::{APPLY_STEPS_MAX, ApplySteps, Command, Outcome, StepResult};
-use danube_catalog::manifest::{self, Manifest, Options, SchemaFacts, SchemaSource};
+use danube_catalog::manifest::{self, Manifest, PlanOptions, SchemaFacts, SchemaSource};
 use danube_core::{SubjectName, WallMs};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 use std::alloc::System;
@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// Serializes the tests, because the allocation counters are process-wide.
-static TURN: Mutex<()> = Mutex::new(());
+static TEST_LOCK: Mutex<()> = Mutex::new(());
 
 fn allocated_by(work: impl FnOnce()) -> usize {
     let region = Region::new(COUNTING);
@@ -25,8 +25,8 @@ fn allocated_by(work: impl FnOnce()) -> usize {
 fn apply(catalog: &mut Catalog, text: &str) {
     let manifest = Manifest::read([("m.yml", text)], None, &BTreeMap::new()).expect("a manifest");
     let options =
-        Options { prune: true, force: true, update_subscriptions: true, ..Options::default() };
-    let mut ask = |catalog: &Catalog, subject: &SubjectName, _: &SchemaSource, _| {
+        PlanOptions { prune: true, force: true, update_subscriptions: true, ..PlanOptions::default() };
+    let mut schema_facts = |catalog: &Catalog, subject: &SubjectName, _: &SchemaSource, _| {
         let known = catalog.subject_record(subject.as_str());
         Ok(SchemaFacts {
             fingerprint: "same".to_owned(),
@@ -35,7 +35,7 @@ fn apply(catalog: &mut Catalog, text: &str) {
             is_known: known.is_some(),
         })
     };
-    let plan = manifest::plan(catalog, &manifest, &options, &BTreeMap::new(), &mut ask);
+    let plan = manifest::plan(catalog, &manifest, &options, &BTreeMap::new(), &mut schema_facts);
     assert!(!plan.is_refused(), "{:?}", plan.items.iter().find(|item| !item.why.is_empty()));
     let steps: Vec<_> = plan.items.into_iter().filter_map(|item| item.step).collect();
     for batch in steps.chunks(APPLY_STEPS_MAX) {
@@ -77,7 +77,7 @@ fn expand(kind: &str, count: usize, version: &str) -> String {
 
 #[test]
 fn creating_updating_and_pruning_objects_costs_in_proportion_to_their_number() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     for kind in KINDS {
         let cost = |count: usize| {
             let mut catalog = Catalog::default();
@@ -98,7 +98,7 @@ fn creating_updating_and_pruning_objects_costs_in_proportion_to_their_number() {
 
 #[test]
 fn refusing_a_manifest_costs_no_more_as_it_grows() {
-    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     for (open, close, problems, mib_max) in [
         ("topics: [", "]", 100, 32),
         ("{\"topics\": [", "]}", 100, 32),

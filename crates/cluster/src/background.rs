@@ -4,7 +4,7 @@ use danube_core::Fault;
 use std::time::Duration;
 
 /// Delay before a failed background operation is retried.
-pub(crate) const AGAIN: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs blocking disk work on tokio's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -3,7 +3,7 @@
 mod links;
 pub(crate) mod tunnel;
 
-pub use links::Links;
+pub use links::PeerConnections;
 
 use bytes::Bytes;
 use danube_broker_node::CatalogClient;
@@ -26,19 +26,19 @@ use tunnel::Tunnel;
 /// Timeout of an RPC that a broker makes on its own behalf.
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response from another broker, in bytes.
-const ANSWER_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
+const RESPONSE_LEN_MAX: usize = 4 * REQUEST_LEN_MAX;
 
 /// Calls the other brokers of the cluster.
 pub struct Peers {
     catalog: CatalogClient,
     /// `None` on a standalone broker, where every call fails.
-    links: Option<Arc<Links>>,
+    links: Option<Arc<PeerConnections>>,
     /// Open tunnels, by the URL of the other broker.
     tunnels: Mutex<HashMap<String, Arc<Tunnel>>>,
 }
 
 impl Peers {
-    pub fn new(catalog: CatalogClient, links: Option<Arc<Links>>) -> Peers {
+    pub fn new(catalog: CatalogClient, links: Option<Arc<PeerConnections>>) -> Peers {
         Peers { catalog, links, tunnels: Mutex::default() }
     }
 
@@ -61,7 +61,7 @@ impl Peers {
         let response = async { rpc(self.rpc_client(&url).await?).await };
         let unreachable = self
             .catalog
-            .until(|view| view.broker(to).is_none_or(|broker| broker.away_since.is_some()));
+            .until(|view| view.broker(to).is_none_or(|broker| broker.unreachable_since.is_some()));
         let why = tokio::select! {
             biased;
             () = unreachable => "is unreachable".to_owned(),
@@ -81,8 +81,8 @@ impl Peers {
         path: &'static str,
         request: Request<Box<dyn Outgoing>>,
     ) -> Result<Response<Bytes>, Status> {
-        if tunnel::takes(path, self.catalog.view().level()) {
-            return Tunnel::to(self, url).await?.forward(path, request).await;
+        if tunnel::is_tunnelled(path, self.catalog.view().level()) {
+            return Tunnel::get_or_open(self, url).await?.forward(path, request).await;
         }
         self.raw_client(url).await?.forward(path, request).await
     }
@@ -100,17 +100,17 @@ impl Peers {
     /// Returns the connection to the broker at `url`, or why there is none.
     pub(crate) async fn channel(&self, url: &str) -> Result<Channel, String> {
         let links = self.links.as_ref().ok_or("this broker is standalone")?;
-        links.to(url).await.map_err(|failed| failed.error.to_string())
+        links.channel_to(url).await.map_err(|failed| failed.error.to_string())
     }
 
     async fn rpc_client(&self, url: &str) -> Result<PeerClient, Status> {
-        let channel = self.channel(url).await.map_err(|why| lost(&why))?;
-        Ok(PeerClient::new(channel).max_decoding_message_size(ANSWER_LEN_MAX))
+        let channel = self.channel(url).await.map_err(|why| owner_unreachable(&why))?;
+        Ok(PeerClient::new(channel).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
     async fn raw_client(&self, url: &str) -> Result<Client, Status> {
-        let channel = self.channel(url).await.map_err(|why| lost(&why))?;
-        Ok(Client::new(channel).max_decoding_message_size(ANSWER_LEN_MAX))
+        let channel = self.channel(url).await.map_err(|why| owner_unreachable(&why))?;
+        Ok(Client::new(channel).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 }
 
@@ -123,7 +123,7 @@ impl RemotePublisher for Peers {
 
 /// Returns the `UNAVAILABLE` status for a call that did not reach the topic's owner, marked so that
 /// the gateway retries the call.
-pub(crate) fn lost(why: &str) -> Status {
+pub(crate) fn owner_unreachable(why: &str) -> Status {
     let mut status =
         Status::unavailable(format!("the broker that serves the topic is unreachable: {why}"));
     not_here(status.metadata_mut());

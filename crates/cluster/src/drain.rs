@@ -24,9 +24,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a draining broker waits for the catalog to record its new state.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// The drain reason recorded at shutdown, spelled as in the upstream Danube project.
-const STOPPING: &str = "sigterm_drain";
+const SHUTDOWN_REASON: &str = "sigterm_drain";
 /// Seconds for which the local log must fail or stall before the broker gives up its topics.
-const FAILING_S: u32 = 10;
+const DISK_FAILURE_SECS: u32 = 10;
 
 /// Chooses a target broker for each topic of `broker` that the filter selects.
 ///
@@ -35,18 +35,18 @@ const FAILING_S: u32 = 10;
 pub fn plan(
     view: &Catalog,
     broker: NodeId,
-    is_meant: impl Fn(&TopicName) -> bool,
+    is_selected: impl Fn(&TopicName) -> bool,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    let theirs = || view.topics().filter(|(name, it)| it.owner == broker && is_meant(name));
-    let heirs = view.heirs(broker, theirs().map(|(name, _)| name)).ok_or_else(|| {
+    let selected = || view.topics().filter(|(name, topic)| topic.owner == broker && is_selected(name));
+    let targets = view.choose_successors(broker, selected().map(|(name, _)| name)).ok_or_else(|| {
         Fault::precondition(format!(
             "cannot move the topics of broker {broker}: no other broker accepts topics; \
              activate one: danube ctl brokers activate"
         ))
     })?;
-    let moves = theirs().zip(heirs);
+    let moves = selected().zip(targets);
     Ok(moves
-        .map(|((_, it), to)| AssignTopic { topic: it.id, epoch: it.epoch, to, is_free: false })
+        .map(|((_, topic), to)| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
         .collect())
 }
 
@@ -56,10 +56,10 @@ pub async fn run(
     catalog: &CatalogClient,
     moves: Vec<AssignTopic>,
     parallel: usize,
-    patience: Duration,
+    wait_limit: Duration,
 ) -> Vec<TopicName> {
-    let until = Instant::now() + patience;
-    let moving = futures::stream::iter(moves).map(|assign| move_one(catalog, assign, until));
+    let deadline = Instant::now() + wait_limit;
+    let moving = futures::stream::iter(moves).map(|assign| move_one(catalog, assign, deadline));
     let stayed: Vec<_> = moving.buffer_unordered(parallel.clamp(1, MOVES_MAX)).collect().await;
     stayed.into_iter().flatten().collect()
 }
@@ -69,18 +69,18 @@ pub async fn run(
 async fn move_one(
     catalog: &CatalogClient,
     assign: AssignTopic,
-    until: Instant,
+    deadline: Instant,
 ) -> Option<TopicName> {
     let moved = async {
         // Ignore a rejection: a topic that has already moved or been deleted counts as done.
         let _ = catalog.commit(assign).await;
-        let goes = |view: &Catalog| {
-            view.topic_by_id(assign.topic).is_some_and(|(_, it)| it.moving_to == Some(assign.to))
+        let is_moving = |view: &Catalog| {
+            view.topic_by_id(assign.topic).is_some_and(|(_, topic)| topic.moving_to == Some(assign.to))
         };
-        catalog.until(|view| !goes(view)).await;
+        catalog.until(|view| !is_moving(view)).await;
     };
-    if Instant::now() < until {
-        let _ = timeout_at(until, moved).await;
+    if Instant::now() < deadline {
+        let _ = timeout_at(deadline, moved).await;
     }
     let view = catalog.view();
     let stays = view.topic_by_id(assign.topic).filter(|(_, topic)| topic.epoch == assign.epoch);
@@ -90,23 +90,23 @@ async fn move_one(
 /// Moves this broker's topics away before shutdown. The broker accepts no topics until its next
 /// start.
 pub async fn before_stop(catalog: &CatalogClient) {
-    give_all(catalog, STOPPING).await;
+    drain_self(catalog, SHUTDOWN_REASON).await;
 }
 
 /// Marks this broker as draining and moves its topics away. Returns early if no other broker
 /// accepts topics.
-async fn give_all(catalog: &CatalogClient, reason: &str) {
+async fn drain_self(catalog: &CatalogClient, reason: &str) {
     let broker = catalog.node();
     let is_last =
-        |view: &Catalog| !view.brokers().any(|(id, it)| id != broker && it.takes_topics());
+        |view: &Catalog| !view.brokers().any(|(id, other)| id != broker && other.accepts_topics());
     let drain = async {
-        if catalog.view().broker(broker).is_some_and(Broker::takes_topics) {
+        if catalog.view().broker(broker).is_some_and(Broker::accepts_topics) {
             let (state, reason) = (BrokerState::Draining, reason.to_owned());
-            let said = timeout(
+            let committed = timeout(
                 CATALOG_TIMEOUT,
                 catalog.commit_and_wait(SetBrokerState { broker, state, reason }),
             );
-            said.await.map_err(|_| Fault::retry("the catalog does not respond"))??;
+            committed.await.map_err(|_| Fault::retry("the catalog does not respond"))??;
         }
         let moves = plan(&catalog.view(), broker, |name| !is_audit_topic(name))?;
         Ok::<_, Fault>((moves.len(), run(catalog, moves, MOVES_MAX, STOP_TIMEOUT).await.len()))
@@ -131,16 +131,16 @@ pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
     let (mut failing_s, mut refusals) = (0, 0);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        if store.failing().is_some() {
+        if store.disk_failure().is_some() {
             let store = Arc::clone(&store);
             let _ = crate::background::blocking(move || store.probe()).await;
         }
-        let is_failing = store.failing().is_some();
-        let has_refused = std::mem::replace(&mut refusals, store.refusals()) != refusals;
+        let is_failing = store.disk_failure().is_some();
+        let has_refused = std::mem::replace(&mut refusals, store.out_of_space_count()) != refusals;
         failing_s = if is_failing || store.is_full() { failing_s + 1 } else { 0 };
-        if failing_s >= FAILING_S && (is_failing || has_refused) {
+        if failing_s >= DISK_FAILURE_SECS && (is_failing || has_refused) {
             failing_s = 0;
-            give_all(&catalog, "its disk refuses writes").await;
+            drain_self(&catalog, "its disk refuses writes").await;
         }
     }
 }
@@ -158,16 +158,16 @@ pub async fn when_stalled(
         tokio::time::sleep(Duration::from_secs(1)).await;
         // Failover requires remote storage.
         catalog.until(|view| view.storage().is_some()).await;
-        let (tell, mut told) = oneshot::channel::<()>();
-        store.when_synced(move || drop(tell));
+        let (tx, mut rx) = oneshot::channel::<()>();
+        store.when_synced(move || drop(tx));
         // Count one-second waits, so that time during which the process was frozen is not blamed on
         // the disk.
         let mut waited_s = 0;
-        while timeout(Duration::from_secs(1), &mut told).await.is_err() {
+        while timeout(Duration::from_secs(1), &mut rx).await.is_err() {
             waited_s += 1;
-            if waited_s == FAILING_S {
+            if waited_s == DISK_FAILURE_SECS {
                 tracing::error!(
-                    "the log's disk has not responded for {FAILING_S} s; this broker's \
+                    "the log's disk has not responded for {DISK_FAILURE_SECS} s; this broker's \
                      topics fail over to other brokers where possible"
                 );
                 availability.set_stalled(true);
@@ -181,7 +181,7 @@ pub async fn when_stalled(
 /// Reactivates this broker at startup if it was drained only because it shut down.
 pub(crate) async fn resume(meta: &Meta) -> Result<(), Fault> {
     let broker = meta.node();
-    if meta.view().broker(broker).is_some_and(|me| me.reason == STOPPING) {
+    if meta.view().broker(broker).is_some_and(|me| me.reason == SHUTDOWN_REASON) {
         let active = SetBrokerState { broker, state: BrokerState::Active, reason: String::new() };
         meta.propose(active, Clock::wall()).await?;
     }

@@ -8,8 +8,8 @@
 //! starts a new log generation cancels all failovers before it acknowledges a write, so a completed
 //! failover includes every write whose acknowledgement waited for remote storage.
 
-use crate::background::{AGAIN, blocking};
-use crate::transfer::{Transfers, copy, paste};
+use crate::background::{RETRY_DELAY, blocking};
+use crate::transfer::{Transfers, read_frames, append_frames};
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
@@ -20,8 +20,8 @@ use danube_core::Incarnation;
 use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_store::disk::ScratchDisk;
-use danube_store::{Copied, Store, StoreOptions, TopicLog};
-use danube_tier::{AwayDisk, Inheritance, Owner, Place, RestoreError};
+use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
+use danube_tier::{TieredDisk, SegmentAdoption, RestoreMode, StorageLocation, RestoreError};
 use futures::StreamExt;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -53,22 +53,22 @@ const COPIED_BYTES_MAX: usize = 64 << 20;
 const PART_BYTES_MAX: usize = 4 << 20;
 /// Sealed segments are adopted only if they hold at least 1/8 of a journal file of data for the
 /// topics being taken over. Below that, copying the messages is faster.
-const INHERITED_SHARE: u64 = 8;
+const ADOPT_THRESHOLD_DIVISOR: u64 = 8;
 /// The restored journal is sealed for adoption if the successor needs at least 1/3 of it, because
 /// uploading takes about a third of the time of copying.
-const SEALED_SHARE: u64 = 3;
+const SEAL_THRESHOLD_DIVISOR: u64 = 3;
 /// The first cluster format level at which every broker can read adopted segments.
-const INHERITED_LEVEL: u32 = 14;
+const ADOPTION_LEVEL: u32 = 14;
 
 /// A topic that this broker is to take over, with its catalog entry from before the old log was
 /// fenced.
 #[derive(Clone)]
-struct Orphan {
+struct FailoverTopic {
     topic: Topic,
     failover: Failover,
 }
 
-impl Orphan {
+impl FailoverTopic {
     fn is_pending(&self, now: &Topic) -> bool {
         (now.epoch, now.failover) == (self.topic.epoch, Some(self.failover))
     }
@@ -80,57 +80,57 @@ impl Orphan {
 
 /// One dead broker's topics that await failover, by placement group. Partitions and their
 /// dead-letter topics fail over together.
-type Orphans = BTreeMap<TopicName, Vec<Orphan>>;
+type FailoverGroups = BTreeMap<TopicName, Vec<FailoverTopic>>;
 
 /// The topics of one placement group, each paired with its new local log.
-type Begun<'a> = Result<Vec<(&'a Orphan, TopicLog)>, Fault>;
+type PreparedGroup<'a> = Result<Vec<(&'a FailoverTopic, TopicLog)>, Fault>;
 
-fn orphans(view: &Catalog, heir: NodeId) -> BTreeMap<NodeId, Orphans> {
-    let mut found: BTreeMap<NodeId, Orphans> = BTreeMap::new();
-    if view.brokers().all(|(_, broker)| broker.away_since.is_none()) {
+fn pending_failovers(view: &Catalog, successor: NodeId) -> BTreeMap<NodeId, FailoverGroups> {
+    let mut found: BTreeMap<NodeId, FailoverGroups> = BTreeMap::new();
+    if view.brokers().all(|(_, broker)| broker.unreachable_since.is_none()) {
         return found;
     }
     for (name, topic) in view.topics() {
-        if let Some(failover) = topic.failover.filter(|failover| failover.heir == heir) {
-            let together = found.entry(topic.owner).or_default().entry(name.company());
-            together.or_default().push(Orphan { topic: topic.clone(), failover });
+        if let Some(failover) = topic.failover.filter(|failover| failover.successor == successor) {
+            let group = found.entry(topic.owner).or_default().entry(name.placement_group());
+            group.or_default().push(FailoverTopic { topic: topic.clone(), failover });
         }
     }
     found
 }
 
 /// A dead broker's log, restored from remote storage.
-struct Restored {
+struct RestoredLog {
     log: Store,
     /// Whether remote storage held any log of the dead broker.
-    was_shipped: bool,
+    was_uploaded: bool,
     /// Bytes read from one topic in a single copy step.
     part_bytes: usize,
     /// Size of the restored journal across all topics, excluding sealed segments.
     journal_bytes: u64,
 }
 
-impl Restored {
+impl RestoredLog {
     /// Fences and restores the log of `owner`. Fails if the failover is cancelled or this broker
     /// stops meanwhile. Blocks on disk I/O.
     fn open(
         failovers: &Failovers,
         owner: NodeId,
-        orphans: &[Orphan],
+        orphans: &[FailoverTopic],
         dir: &Path,
-    ) -> Result<Restored, Fault> {
+    ) -> Result<RestoredLog, Fault> {
         let scratch = &failovers.scratch_dir;
         data_dir::create_private(scratch).map_err(|error| {
             Fault::retry(format!("cannot create {}: {error}", scratch.display()))
         })?;
-        let disk = AwayDisk::new(Arc::new(ScratchDisk), Handle::current());
-        let called_off =
+        let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
+        let cancelled =
             failovers.catalog.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
-        let was_shipped = Handle::current().block_on(async {
+        let was_uploaded = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
-                () = called_off => Err(Fault::retry("the failover was cancelled")),
+                () = cancelled => Err(Fault::retry("the failover was cancelled")),
                 found = failovers.restore( owner, orphans, &disk, dir) => found,
             }
         })?;
@@ -139,9 +139,9 @@ impl Restored {
         let mut journal_bytes = 0;
         let log = Store::open_on(Arc::new(disk), options, &mut |it| journal_bytes = it.bytes_total);
         let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / orphans.len().clamp(1, COPIES_MAX));
-        Ok(Restored {
+        Ok(RestoredLog {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
-            was_shipped,
+            was_uploaded,
             part_bytes,
             journal_bytes,
         })
@@ -153,39 +153,39 @@ impl Restored {
         self: &Arc<Self>,
         failovers: &Arc<Failovers>,
         owner: NodeId,
-        orphans: &Orphans,
+        orphans: &FailoverGroups,
     ) -> Result<(), Fault> {
-        let heritable = |together: &Vec<Orphan>| -> u64 {
-            together.iter().map(|it| self.of(it).heritable_bytes()).sum()
+        let adoptable_bytes = |group: &Vec<FailoverTopic>| -> u64 {
+            group.iter().map(|it| self.source_log(it).adoptable_bytes()).sum()
         };
-        let least = failovers.journal_file_bytes / INHERITED_SHARE;
-        let inherits = failovers.catalog.view().level() >= INHERITED_LEVEL;
+        let threshold = failovers.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR;
+        let should_adopt = failovers.catalog.view().level() >= ADOPTION_LEVEL;
         let unsealed =
-            |it| self.of(it).unsealed_bytes(failovers.transfers.first_needed(&self.of(it)));
+            |it| self.source_log(it).unsealed_bytes(failovers.transfers.first_needed(&self.source_log(it)));
         let unsealed: u64 = orphans.values().flatten().map(unsealed).sum();
-        if inherits && unsealed >= least.max(self.journal_bytes / SEALED_SHARE) {
+        if should_adopt && unsealed >= threshold.max(self.journal_bytes / SEAL_THRESHOLD_DIVISOR) {
             let this = Arc::clone(self);
             blocking(move || this.log.seal()).await?.map_err(|it| Fault::retry(it.to_string()))?;
         }
-        let inherits = inherits && orphans.values().map(heritable).sum::<u64>() >= least;
+        let should_adopt = should_adopt && orphans.values().map(adoptable_bytes).sum::<u64>() >= threshold;
         let (long, short): (Vec<_>, Vec<_>) =
-            orphans.values().partition(|it| inherits && heritable(it) > 0);
+            orphans.values().partition(|it| should_adopt && adoptable_bytes(it) > 0);
         let (short, long) = tokio::join!(
             self.copy_all(failovers, &short),
-            self.inherit_all(failovers, owner, &long)
+            self.adopt_all(failovers, owner, &long)
         );
         short.and(long)
     }
 
-    fn of(&self, orphan: &Orphan) -> TopicLog {
+    fn source_log(&self, orphan: &FailoverTopic) -> TopicLog {
         self.log.topic(orphan.topic.id, orphan.topic.epoch)
     }
 
-    async fn inherit_all(
+    async fn adopt_all(
         self: &Arc<Self>,
         failovers: &Arc<Failovers>,
         owner: NodeId,
-        orphans: &[&Vec<Orphan>],
+        orphans: &[&Vec<FailoverTopic>],
     ) -> Result<(), Fault> {
         if orphans.is_empty() {
             return Ok(());
@@ -196,28 +196,28 @@ impl Restored {
                  status",
             )
         };
-        let inheritance = failovers.storage.states().ok_or_else(unshipped)?.inherit().await;
-        let begun: Vec<_> = orphans.iter().map(|it| self.begin(failovers, it)).collect();
-        let logs = begun.iter().flatten().flatten().map(|(it, to)| (self.of(it), to.clone()));
+        let inheritance = failovers.storage.states().ok_or_else(unshipped)?.begin_adoption().await;
+        let prepared: Vec<_> = orphans.iter().map(|it| self.prepare_group(failovers, it)).collect();
+        let logs = prepared.iter().flatten().flatten().map(|(it, to)| (self.source_log(it), to.clone()));
         let (logs, this, node): (Vec<_>, _, _) =
             (logs.collect(), Arc::clone(self), Arc::clone(failovers));
-        let inherit = move || this.inherit(&node, owner, &logs, &inheritance).map(|()| inheritance);
+        let inherit = move || this.adopt_segments(&node, owner, &logs, &inheritance).map(|()| inheritance);
         // Publish a remote checkpoint now, because a later failover starts from this broker's
         // newest one.
         if !blocking(inherit).await??.publish().await {
             return Err(unshipped());
         }
-        self.finish_all(failovers, begun).await
+        self.finish_all(failovers, prepared).await
     }
 
     /// Adopts the dead broker's sealed segments into the local log. Blocks on disk and remote
     /// storage I/O.
-    fn inherit(
+    fn adopt_segments(
         &self,
         failovers: &Failovers,
         owner: NodeId,
         logs: &[(TopicLog, TopicLog)],
-        inheritance: &Inheritance,
+        inheritance: &SegmentAdoption,
     ) -> Result<(), Fault> {
         let view = failovers.catalog.view();
         let storage =
@@ -225,12 +225,12 @@ impl Restored {
         let root = storage
             .backend
             .parse()
-            .and_then(|it| Place::new(it, &storage.root, storage.options.clone())?.open());
+            .and_then(|it| StorageLocation::new(it, &storage.root, storage.options.clone())?.open());
         let root = root.map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
-        let inherited = failovers.store.inherit(&self.log, logs, |files| {
+        let inherited = failovers.store.adopt_segments(&self.log, logs, |files| {
             tracing::info!(broker = %owner, files = files.len(), "adopted sealed segments of the failed broker");
-            let brought = failovers.stopping.run_until_cancelled(inheritance.bring(
+            let brought = failovers.stopping.run_until_cancelled(inheritance.copy_segments(
                 &root,
                 [&former, &own],
                 files,
@@ -243,23 +243,23 @@ impl Restored {
         inherited.map_err(|error| Fault::retry(error.to_string()))
     }
 
-    async fn copy_all(&self, failovers: &Failovers, orphans: &[&Vec<Orphan>]) -> Result<(), Fault> {
-        self.finish_all(failovers, orphans.iter().map(|it| self.begin(failovers, it)).collect())
+    async fn copy_all(&self, failovers: &Failovers, orphans: &[&Vec<FailoverTopic>]) -> Result<(), Fault> {
+        self.finish_all(failovers, orphans.iter().map(|it| self.prepare_group(failovers, it)).collect())
             .await
     }
 
     /// Copies the remaining data and claims each placement group as soon as it is complete, so that
     /// a large topic does not delay the others.
-    async fn finish_all(&self, failovers: &Failovers, begun: Vec<Begun<'_>>) -> Result<(), Fault> {
+    async fn finish_all(&self, failovers: &Failovers, prepared: Vec<PreparedGroup<'_>>) -> Result<(), Fault> {
         let copies: Vec<_> =
-            begun.into_iter().map(|it| self.copy_together(failovers, it)).collect();
+            prepared.into_iter().map(|it| self.copy_group(failovers, it)).collect();
         let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
         let mut ready = copies.ready_chunks(COPIES_MAX);
         let mut outcome = Ok(());
         while let Some(ready) = ready.next().await {
             let mut copied = Vec::new();
             for one in ready {
-                outcome = one.map(|together| copied.extend(together)).and(outcome);
+                outcome = one.map(|group| copied.extend(group)).and(outcome);
             }
             if !copied.is_empty() {
                 failovers.claim(copied).await?;
@@ -268,31 +268,31 @@ impl Restored {
         outcome
     }
 
-    fn begin<'a>(&self, failovers: &Failovers, together: &'a [Orphan]) -> Begun<'a> {
-        let one = |orphan: &'a Orphan| {
-            if !self.was_shipped && !orphan.failover.accepts_loss {
+    fn prepare_group<'a>(&self, failovers: &Failovers, group: &'a [FailoverTopic]) -> PreparedGroup<'a> {
+        let one = |orphan: &'a FailoverTopic| {
+            if !self.was_uploaded && !orphan.failover.accepts_loss {
                 return Err(Fault::precondition(
                     "the shared store has no log of it; bring it back, or see danube ctl topics force-move",
                 ));
             }
-            if let Some(damage) = self.of(orphan).damage() {
+            if let Some(damage) = self.source_log(orphan).damage() {
                 return Err(Fault::internal(damage.to_string()));
             }
             Ok((
                 orphan,
-                failovers.transfers.begin(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
+                failovers.transfers.begin_receiving(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
             ))
         };
-        together.iter().map(one).collect()
+        group.iter().map(one).collect()
     }
 
-    async fn copy_together(
+    async fn copy_group(
         &self,
         failovers: &Failovers,
-        together: Begun<'_>,
+        group: PreparedGroup<'_>,
     ) -> Result<Vec<CopiedTopic>, Fault> {
         let mut copied = Vec::new();
-        for (orphan, to) in together? {
+        for (orphan, to) in group? {
             copied.push(self.copy(failovers, orphan, to).await?);
         }
         Ok(copied)
@@ -302,25 +302,25 @@ impl Restored {
     async fn copy(
         &self,
         failovers: &Failovers,
-        orphan: &Orphan,
+        orphan: &FailoverTopic,
         to: TopicLog,
     ) -> Result<CopiedTopic, Fault> {
-        let (Orphan { topic, failover }, from) = (orphan, self.of(orphan));
+        let (FailoverTopic { topic, failover }, from) = (orphan, self.source_log(orphan));
         let (mut at, end) =
             (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
         while at < end {
-            let Copied { frames, next } = copy(&from, at, self.part_bytes).await?;
+            let ExportedFrames { frames, next } = read_frames(&from, at, self.part_bytes).await?;
             // Write the last batch together with the topic's state, to save an fsync.
             if next < end {
-                paste(&to, frames.into()).await?
+                append_frames(&to, frames.into()).await?
             } else {
                 last = frames
             }
             at = next;
         }
-        self.log.begin_at([(topic.id, topic.first_offset_after(end))]);
-        paste(&to, [last, from.copy_state()].concat().into()).await?;
+        self.log.set_min_offsets([(topic.id, topic.first_offset_after(end))]);
+        append_frames(&to, [last, from.export_state()].concat().into()).await?;
         Ok(CopiedTopic { topic: topic.id, epoch: topic.epoch, attempt: failover.attempt, end })
     }
 }
@@ -333,26 +333,26 @@ impl Failovers {
         let _ = blocking(move || std::fs::remove_dir_all(left)).await;
         let node = self.catalog.node();
         loop {
-            self.catalog.until(|view| !orphans(view, node).is_empty()).await;
-            let found = orphans(&self.catalog.view(), node);
+            self.catalog.until(|view| !pending_failovers(view, node).is_empty()).await;
+            let found = pending_failovers(&self.catalog.view(), node);
             let taken = found.iter().map(|(owner, orphans)| self.take_over(*owner, orphans));
             for (owner, outcome) in found.keys().zip(join_all(taken).await) {
-                let is_away =
-                    self.catalog.view().broker(*owner).and_then(|it| it.away_since).is_some();
-                if let (Err(fault), true) = (outcome, is_away) {
+                let is_unreachable =
+                    self.catalog.view().broker(*owner).and_then(|it| it.unreachable_since).is_some();
+                if let (Err(fault), true) = (outcome, is_unreachable) {
                     tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn take_over(self: &Arc<Self>, owner: NodeId, orphans: &Orphans) -> Result<(), Fault> {
+    async fn take_over(self: &Arc<Self>, owner: NodeId, orphans: &FailoverGroups) -> Result<(), Fault> {
         let dir = self.scratch_dir.join(owner.to_string());
-        let all: Vec<Orphan> = orphans.values().flatten().cloned().collect();
-        let (of, into) = (Arc::clone(self), dir.clone());
+        let all: Vec<FailoverTopic> = orphans.values().flatten().cloned().collect();
+        let (failovers, into) = (Arc::clone(self), dir.clone());
         let restored =
-            blocking(move || Restored::open(&of, owner, &all, &into).map(Arc::new)).await?;
+            blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new)).await?;
         let outcome = match &restored {
             Ok(restored) => restored.take_all(self, owner, orphans).await,
             Err(fault) => Err(fault.clone()),
@@ -370,27 +370,27 @@ impl Failovers {
     async fn restore(
         &self,
         owner: NodeId,
-        orphans: &[Orphan],
-        disk: &AwayDisk,
+        orphans: &[FailoverTopic],
+        disk: &TieredDisk,
         dir: &Path,
     ) -> Result<bool, Fault> {
         let view = self.catalog.view();
         let Some(storage) = view.storage() else { return Ok(false) };
-        let closed = |error: danube_tier::PlaceError| Fault::retry(error.to_string());
-        let place = storage::place_made(storage, owner).map_err(closed)?;
-        let store = place.open().map_err(closed)?;
-        disk.serve_from(Arc::clone(&store));
+        let to_fault = |error: danube_tier::StorageLocationError| Fault::retry(error.to_string());
+        let location = storage::prepare_log_location(storage, owner).map_err(to_fault)?;
+        let object_store = location.open().map_err(to_fault)?;
+        disk.set_remote_store(Arc::clone(&object_store));
         // Read the write buffer only if a topic's durability depends on it, so that an unreachable
         // buffer does not block other failovers.
-        let is_buffered = orphans.iter().any(|Orphan { topic, failover }| {
+        let is_buffered = orphans.iter().any(|FailoverTopic { topic, failover }| {
             topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
         });
         let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
-        match danube_tier::restore(&store, &place.to_string(), dir, Owner::Away, buffer, |_| {})
+        match danube_tier::restore(&object_store, &location.to_string(), dir, RestoreMode::Failover, buffer, |_| {})
             .await
         {
             Ok(_) => Ok(true),
-            Err(RestoreError::Nothing(_)) => Ok(false),
+            Err(RestoreError::NoLog(_)) => Ok(false),
             Err(RestoreError::Buffer(error)) => Err(Fault::retry(error.to_string())),
             Err(error) => Err(Fault::retry(error.to_string())),
         }
@@ -407,7 +407,7 @@ impl Failovers {
         loop {
             match self.catalog.commit(take.clone()).await {
                 // The commit may still take effect, so retry it instead of restarting the copies.
-                Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(AGAIN).await,
+                Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(RETRY_DELAY).await,
                 Err(fault) => return Err(fault),
                 Ok(_) => {
                     tracing::info!(count = take.topics.len(), "took over the topics of the failed broker");

@@ -12,7 +12,7 @@ pub mod relay;
 use crate::client::Peers;
 use bytes::Bytes;
 use danube_broker_access::AccessControl;
-use danube_broker_access::guard::{self, AnswersFor, Names};
+use danube_broker_access::guard::{self, UnresponsiveBrokers, Names};
 use danube_broker_access::peer::Peer;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::access::{Access, Resource};
@@ -34,17 +34,17 @@ use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::{Code, Extensions, Request, Response, Status};
 
 /// How long a call waits for its topic to have a reachable owner.
-const HOLD: Duration = Duration::from_secs(15);
+const OWNER_WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for each broker's response when a call is sent to all brokers.
-const GATHER: Duration = Duration::from_secs(3);
+const GATHER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of calls waiting for an owner. A call counts once more for every
 /// `HELD_BYTES_PER_PERMIT` bytes of its size.
 const HELD_MAX: usize = 4_096;
-const HELD_LEN: usize = 64 << 10;
+const HELD_BYTES_PER_PERMIT: usize = 64 << 10;
 /// Delay before retrying a broker that did not respond or did not yet know that it owns the topic.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Methods that only need the catalog, so any broker handles them without forwarding.
-const OF_THE_CATALOG: [&str; 4] = [
+const CATALOG_METHODS: [&str; 4] = [
     "/danube.Discovery/TopicPartitions",
     "/danube_admin.TopicAdmin/CreateTopic",
     "/danube_admin.TopicAdmin/CreatePartitionedTopic",
@@ -53,7 +53,7 @@ const OF_THE_CATALOG: [&str; 4] = [
 /// The call that moves its topic to another broker.
 const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
 /// Name prefixes of the request headers that are forwarded with a call.
-const HANDED_ON: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
+const FORWARDED_HEADER_PREFIXES: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
 
 /// Routes each client call to the broker that owns its topic.
 pub struct Gateway {
@@ -84,149 +84,149 @@ impl Gateway {
 
 /// Where a call for a topic must be handled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum TopicRoute {
     /// This broker owns the topic, or the topic does not exist.
-    Here,
+    Local,
     /// Another broker owns the topic; holds its id and URL.
-    There(NodeId, String),
+    Remote(NodeId, String),
     /// No broker can serve the topic at the moment; holds the reason.
-    Nowhere(String),
+    Unavailable(String),
 }
 
 /// Returns whether a forwarded call may be retried: it reached the wrong broker, or the transport
 /// failed.
-fn may_pass(status: &Status) -> bool {
+fn is_retryable(status: &Status) -> bool {
     was_not_here(status.metadata())
         || (matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
             && status.source().is_some())
 }
 
-impl Place {
+impl TopicRoute {
     /// Resolves the route to the topic `name`. The gRPC method `path` selects the owner's client or
     /// admin URL.
-    pub fn of(gateway: &Gateway, view: &Catalog, name: &TopicName, path: &str) -> Place {
+    pub fn resolve(gateway: &Gateway, view: &Catalog, name: &TopicName, path: &str) -> TopicRoute {
         let first = || view.partitions(name).first().and_then(|first| view.topic(first));
         match view.topic(name).or_else(first) {
-            Some(topic) => Place::of_topic(gateway, view, topic, path),
-            None => Place::Here,
+            Some(topic) => TopicRoute::resolve_topic(gateway, view, topic, path),
+            None => TopicRoute::Local,
         }
     }
 
-    fn of_topic(gateway: &Gateway, view: &Catalog, topic: &Topic, path: &str) -> Place {
+    fn resolve_topic(gateway: &Gateway, view: &Catalog, topic: &Topic, path: &str) -> TopicRoute {
         let owner = topic.owner;
         if owner == gateway.catalog.node() {
             return gateway
                 .availability
                 .may_have_lost(topic)
-                .map_or(Place::Here, |why| Place::Nowhere(why.into()));
+                .map_or(TopicRoute::Local, |why| TopicRoute::Unavailable(why.into()));
         }
-        if let Some(why) = view.why_away(topic, danube_broker_telemetry::Clock::wall()) {
-            return Place::Nowhere(why);
+        if let Some(why) = view.unavailability_reason(topic, danube_broker_telemetry::Clock::wall()) {
+            return TopicRoute::Unavailable(why);
         }
         let Some(broker) = view.broker(owner) else {
-            return Place::Nowhere(format!(
+            return TopicRoute::Unavailable(format!(
                 "the topic is served by broker {owner}, whose address is unknown"
             ));
         };
         let is_client = path.starts_with("/danube.") && !path.starts_with("/danube.control.");
         let url = if is_client { &broker.at.broker } else { &broker.at.admin };
-        Place::There(owner, url.clone())
+        TopicRoute::Remote(owner, url.clone())
     }
 }
 
 /// Builds the headers of a forwarded call: the client's credentials, trace context, Danube headers,
 /// address and connection id.
-fn carried(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
-    let mut carried = MetadataMap::new();
+fn forwarded_metadata(metadata: &MetadataMap, extensions: &Extensions) -> MetadataMap {
+    let mut forwarded = MetadataMap::new();
     for entry in metadata.iter() {
         if let KeyAndValueRef::Ascii(key, value) = entry
-            && HANDED_ON.iter().any(|known| key.as_str().starts_with(known))
+            && FORWARDED_HEADER_PREFIXES.iter().any(|prefix| key.as_str().starts_with(prefix))
         {
-            carried.insert(key.clone(), value.clone());
+            forwarded.insert(key.clone(), value.clone());
         }
     }
     match extensions.get::<Peer>().and_then(|peer| peer.address().ip().to_string().parse().ok()) {
-        Some(address) => carried.insert(CLIENT_ADDRESS, address),
-        None => carried.remove(CLIENT_ADDRESS),
+        Some(address) => forwarded.insert(CLIENT_ADDRESS, address),
+        None => forwarded.remove(CLIENT_ADDRESS),
     };
     if let Some(peer) = extensions.get::<Peer>() {
-        carried.insert(CLIENT_CONNECTION, peer.connection().0.into());
+        forwarded.insert(CLIENT_CONNECTION, peer.connection().0.into());
     }
-    carried
+    forwarded
 }
 
 /// The future returned by a unary gRPC handler.
-pub type Answer<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
+pub type ResponseFuture<'a, T> = BoxFuture<'a, Result<Response<T>, Status>>;
 
 /// A type-erased client call that can be retried, locally or on another broker.
-trait Call: Send + Sync {
+trait RoutableCall: Send + Sync {
     /// Returns the topic whose owner must handle the call.
-    fn about(&self, view: &Catalog) -> Option<TopicName>;
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName>;
     /// Returns the topic against which the call is authorized.
-    fn named(&self, view: &Catalog) -> Option<TopicName>;
+    fn authorization_topic(&self, view: &Catalog) -> Option<TopicName>;
     /// Returns the request's headers and extensions.
-    fn beside(&self) -> (&MetadataMap, &Extensions);
+    fn request_parts(&self) -> (&MetadataMap, &Extensions);
     /// Builds a copy of the request to send to another broker.
     fn forwarded(&self) -> Request<Box<dyn Outgoing>>;
     /// Runs the local handler and stores its response.
-    fn here(&self) -> BoxFuture<'_, Result<(), Status>>;
+    fn handle_locally(&self) -> BoxFuture<'_, Result<(), Status>>;
 }
 
 /// A request saved so that it can be sent more than once.
-struct Kept<R> {
+struct SavedRequest<R> {
     metadata: MetadataMap,
     extensions: Extensions,
     message: R,
 }
 
-impl<R: Clone + Outgoing + 'static> Kept<R> {
-    fn again(&self) -> Request<R> {
+impl<R: Clone + Outgoing + 'static> SavedRequest<R> {
+    fn to_request(&self) -> Request<R> {
         let (metadata, extensions) = (self.metadata.clone(), self.extensions.clone());
         Request::from_parts(metadata, extensions, self.message.clone())
     }
 
     fn forwarded(&self) -> Request<Box<dyn Outgoing>> {
         let mut request = Request::new(Box::new(self.message.clone()) as Box<dyn Outgoing>);
-        *request.metadata_mut() = carried(&self.metadata, &self.extensions);
+        *request.metadata_mut() = forwarded_metadata(&self.metadata, &self.extensions);
         request
     }
 }
 
 /// A saved request, its local handler, and a slot for the handler's response.
-struct Answered<'a, R, H, T> {
-    kept: Kept<R>,
-    here: H,
+struct LocalCall<'a, R, H, T> {
+    saved: SavedRequest<R>,
+    handler: H,
     /// Ties the lifetime of the handler's future to the gateway.
     gateway: PhantomData<&'a Gateway>,
-    answer: Mutex<Option<Response<T>>>,
+    response: Mutex<Option<Response<T>>>,
 }
 
-impl<'a, R, H, T> Call for Answered<'a, R, H, T>
+impl<'a, R, H, T> RoutableCall for LocalCall<'a, R, H, T>
 where
     R: Names + Outgoing + Clone + 'static,
-    H: Fn(Request<R>) -> Answer<'a, T> + Send + Sync,
+    H: Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync,
     T: Send,
 {
-    fn about(&self, view: &Catalog) -> Option<TopicName> {
-        guard::topic_of(&self.kept.message, view)
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        guard::topic_of(&self.saved.message, view)
     }
 
-    fn named(&self, view: &Catalog) -> Option<TopicName> {
-        guard::topic_named(&self.kept.message, view)
+    fn authorization_topic(&self, view: &Catalog) -> Option<TopicName> {
+        guard::topic_named(&self.saved.message, view)
     }
 
-    fn beside(&self) -> (&MetadataMap, &Extensions) {
-        (&self.kept.metadata, &self.kept.extensions)
+    fn request_parts(&self) -> (&MetadataMap, &Extensions) {
+        (&self.saved.metadata, &self.saved.extensions)
     }
 
     fn forwarded(&self) -> Request<Box<dyn Outgoing>> {
-        self.kept.forwarded()
+        self.saved.forwarded()
     }
 
-    fn here(&self) -> BoxFuture<'_, Result<(), Status>> {
-        let answer = (self.here)(self.kept.again());
+    fn handle_locally(&self) -> BoxFuture<'_, Result<(), Status>> {
+        let response = (self.handler)(self.saved.to_request());
         Box::pin(async move {
-            *self.answer.lock() = Some(answer.await?);
+            *self.response.lock() = Some(response.await?);
             Ok(())
         })
     }
@@ -241,27 +241,27 @@ pub fn serve<'a, R, T>(
     gateway: &'a Gateway,
     access: &'static Access,
     request: Request<R>,
-    here: impl Fn(Request<R>) -> Answer<'a, T> + Send + Sync + 'a,
-) -> Answer<'a, T>
+    handler: impl Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync + 'a,
+) -> ResponseFuture<'a, T>
 where
     R: Names + Outgoing + Clone + 'static,
     T: Message + Default + 'static,
 {
     if !gateway.catalog.in_cluster() {
-        return here(request);
+        return handler(request);
     }
-    if access.resource != Resource::Topic || OF_THE_CATALOG.contains(&access.call) {
-        return here(request);
+    if access.resource != Resource::Topic || CATALOG_METHODS.contains(&access.call) {
+        return handler(request);
     }
     let (metadata, extensions, message) = request.into_parts();
-    let kept = Kept { metadata, extensions, message };
-    let call = Answered { kept, here, gateway: PhantomData, answer: Mutex::default() };
+    let saved = SavedRequest { metadata, extensions, message };
+    let call = LocalCall { saved, handler, gateway: PhantomData, response: Mutex::default() };
     Box::pin(async move {
-        if let Some(answer) = route(gateway, access, &call).await? {
-            let (metadata, bytes, extensions) = answer.into_parts();
+        if let Some(response) = route(gateway, access, &call).await? {
+            let (metadata, bytes, extensions) = response.into_parts();
             return Ok(Response::from_parts(metadata, decode(bytes)?, extensions));
         }
-        call.answer.into_inner().ok_or_else(|| Status::internal("a forwarded call returned no response"))
+        call.response.into_inner().ok_or_else(|| Status::internal("a forwarded call returned no response"))
     })
 }
 
@@ -271,78 +271,78 @@ fn route<'a>(
     gateway: &'a Gateway,
 
     access: &'static Access,
-    call: &'a dyn Call,
+    call: &'a dyn RoutableCall,
 ) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
     Box::pin(async move {
-        let was_handed_on = was_handed_on(call.beside().0);
-        let (until, mut len) = (Instant::now() + HOLD, None);
-        let (view, (metadata, extensions)) = (gateway.catalog.view(), call.beside());
-        if let Some(name) = call.about(&view).filter(|name| view.topic(name).is_none())
-            && guard::is_known(&gateway.access, metadata, extensions)
+        let is_forwarded = was_handed_on(call.request_parts().0);
+        let (deadline, mut len) = (Instant::now() + OWNER_WAIT_TIMEOUT, None);
+        let (view, (metadata, extensions)) = (gateway.catalog.view(), call.request_parts());
+        if let Some(name) = call.routing_topic(&view).filter(|name| view.topic(name).is_none())
+            && guard::is_authenticated(&gateway.access, metadata, extensions)
         {
-            gateway.catalog.learn_of(&name).await;
+            gateway.catalog.catch_up_if_missing(&name).await;
         }
         drop(view);
         loop {
             let view = gateway.catalog.view();
-            let about = call.about(&view);
-            let place = match &about {
-                Some(name) => Place::of(gateway, &view, name, access.call),
-                None => Place::Here,
+            let about = call.routing_topic(&view);
+            let topic_route = match &about {
+                Some(name) => TopicRoute::resolve(gateway, &view, name, access.call),
+                None => TopicRoute::Local,
             };
             // An unauthorized call goes to the local handler, which rejects it as if the topic did
             // not exist. It never waits for an owner.
-            let may = |name: &TopicName| {
-                guard::may_ask(&gateway.access, &view, call.beside(), access.permission, name)
+            let is_authorized = |name: &TopicName| {
+                guard::may_forward(&gateway.access, &view, call.request_parts(), access.permission, name)
             };
             let about = about.filter(|_| {
-                place == Place::Here || call.named(&view).is_some_and(|name| may(&name))
+                topic_route == TopicRoute::Local || call.authorization_topic(&view).is_some_and(|name| is_authorized(&name))
             });
             drop(view);
-            let why = match (place, about) {
-                (Place::Here, about) | (_, about @ None) => {
-                    let mut status = match call.here().await {
+            let why = match (topic_route, about) {
+                (TopicRoute::Local, about) | (_, about @ None) => {
+                    let mut status = match call.handle_locally().await {
                         Ok(()) => return Ok(None),
                         Err(status) if status.code() != Code::Unavailable => return Err(status),
                         Err(status) => status,
                     };
                     let Some(name) = about else { return Err(status) };
                     let view = gateway.catalog.view();
-                    let is_here = Place::of(gateway, &view, &name, access.call) == Place::Here;
-                    let is_going = view.topic(&name).is_some_and(|it| it.moving_to.is_some());
+                    let is_local = TopicRoute::resolve(gateway, &view, &name, access.call) == TopicRoute::Local;
+                    let is_moving = view.topic(&name).is_some_and(|topic| topic.moving_to.is_some());
                     // Mark the error as retryable, so that the forwarding broker waits for the
                     // topic's next owner.
-                    let comes_back = !is_here || is_going || gateway.stopping.is_cancelled();
-                    if was_handed_on && comes_back {
+                    let should_retry = !is_local || is_moving || gateway.stopping.is_cancelled();
+                    if is_forwarded && should_retry {
                         not_here(status.metadata_mut());
                     }
-                    if was_handed_on || (is_here && !is_going) {
+                    if is_forwarded || (is_local && !is_moving) {
                         return Err(status);
                     }
                     status.message().to_owned()
                 }
-                (_, Some(name)) if was_handed_on => {
+                (_, Some(name)) if is_forwarded => {
                     let mut status =
                         Status::unavailable(format!("this broker does not serve `{name}`"));
                     not_here(status.metadata_mut());
                     return Err(status);
                 }
-                (Place::There(owner, url), Some(name)) => {
-                    let answer = gateway.peers.forward(&url, access.call, call.forwarded());
-                    let answer = tokio::select! {
-                        answer = answer => answer,
+                (TopicRoute::Remote(owner, url), Some(name)) => {
+                    let response = gateway.peers.forward(&url, access.call, call.forwarded());
+                    let response = tokio::select! {
+                        response = response => response,
                         () = superseded(gateway, access, &name, owner) => continue,
                     };
-                    match answer {
-                        Ok(answer) => return Ok(Some(answer)),
-                        Err(status) if may_pass(&status) => status.message().to_owned(),
+                    match response {
+                        Ok(response) => return Ok(Some(response)),
+                        Err(status) if is_retryable(&status) => status.message().to_owned(),
                         Err(status) => return Err(status),
                     }
                 }
-                (Place::Nowhere(why), _) => why,
+                (TopicRoute::Unavailable(why), _) => why,
             };
             let len = *len.get_or_insert_with(|| call.forwarded().get_ref().encoded().len());
-            hold(gateway, (until, len), &why).await?;
+            wait_for_retry(gateway, (deadline, len), &why).await?;
         }
     })
 }
@@ -358,50 +358,50 @@ pub async fn gather<'a, R, T>(
     gateway: &'a Gateway,
     (access, widen, merge): (&'static Access, impl FnOnce(&mut R), impl FnOnce(&R, Vec<T>) -> T),
     request: Request<R>,
-    here: impl FnOnce(Request<R>) -> Answer<'a, T> + Send,
+    handler: impl FnOnce(Request<R>) -> ResponseFuture<'a, T> + Send,
 ) -> Result<Response<T>, Status>
 where
     R: Outgoing + Clone + 'static,
     T: Message + Default,
 {
-    let asks_all = || {
+    let should_fan_out = || {
         !was_handed_on(request.metadata())
-            && guard::is_known(&gateway.access, request.metadata(), request.extensions())
+            && guard::is_authenticated(&gateway.access, request.metadata(), request.extensions())
     };
-    if !gateway.catalog.in_cluster() || !asks_all() {
-        return here(request).await;
+    if !gateway.catalog.in_cluster() || !should_fan_out() {
+        return handler(request).await;
     }
-    let (metadata, extensions, asked) = request.into_parts();
-    let mut message = asked.clone();
+    let (metadata, extensions, original) = request.into_parts();
+    let mut message = original.clone();
     widen(&mut message);
-    let kept = Kept { metadata, extensions, message };
+    let saved = SavedRequest { metadata, extensions, message };
     let view = gateway.catalog.view();
     let others = view.brokers().filter(|(broker, _)| *broker != gateway.catalog.node());
-    let (there, away): (Vec<_>, Vec<_>) = others
-        .map(|(broker, known)| (broker, known.at.admin.clone(), known.away_since))
+    let (reachable, away): (Vec<_>, Vec<_>) = others
+        .map(|(broker, entry)| (broker, entry.at.admin.clone(), entry.unreachable_since))
         .partition(|(.., away)| away.is_none());
     drop(view);
-    let (asking, path) = (&kept, access.call);
-    let told = there.into_iter().map(|(broker, url, _)| async move {
-        let answer = async {
+    let (asking, path) = (&saved, access.call);
+    let results = reachable.into_iter().map(|(broker, url, _)| async move {
+        let response = async {
             decode::<T>(gateway.peers.forward(&url, path, asking.forwarded()).await?.into_inner())
         };
-        let why = match timeout_at(Instant::now() + GATHER, answer).await {
-            Ok(Ok(answer)) => return Ok(answer),
+        let why = match timeout_at(Instant::now() + GATHER_TIMEOUT, response).await {
+            Ok(Ok(response)) => return Ok(response),
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "it takes too long".to_owned(),
         };
         tracing::warn!(%broker, why, "cannot query a broker; its results are omitted");
         Err(broker)
     });
-    let told = futures::future::join_all(told).await;
-    let silent = told.iter().filter_map(|answer| answer.as_ref().err().copied());
-    let silent = AnswersFor(silent.chain(away.into_iter().map(|(broker, ..)| broker)).collect());
-    let mut request = kept.again();
+    let results = futures::future::join_all(results).await;
+    let silent = results.iter().filter_map(|response| response.as_ref().err().copied());
+    let silent = UnresponsiveBrokers(silent.chain(away.into_iter().map(|(broker, ..)| broker)).collect());
+    let mut request = saved.to_request();
     request.extensions_mut().insert(silent);
-    let (metadata, mine, extensions) = here(request).await?.into_parts();
-    let answers = std::iter::once(mine).chain(told.into_iter().flatten()).collect();
-    Ok(Response::from_parts(metadata, merge(&asked, answers), extensions))
+    let (metadata, local, extensions) = handler(request).await?.into_parts();
+    let responses = std::iter::once(local).chain(results.into_iter().flatten()).collect();
+    Ok(Response::from_parts(metadata, merge(&original, responses), extensions))
 }
 
 /// Delays a call of `len` bytes until the catalog changes or the retry delay passes.
@@ -409,17 +409,17 @@ where
 /// # Errors
 /// `Unavailable` with `why` after the deadline, or `ResourceExhausted` if too many calls are
 /// waiting.
-async fn hold(gateway: &Gateway, (until, len): (Instant, usize), why: &str) -> Result<(), Status> {
-    let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_LEN) as u32) else {
+async fn wait_for_retry(gateway: &Gateway, (deadline, len): (Instant, usize), why: &str) -> Result<(), Status> {
+    let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_BYTES_PER_PERMIT) as u32) else {
         let fault =
             Fault::exhausted(format!("too many calls are waiting for unreachable brokers: {why}"));
         return Err(to_status(&fault));
     };
-    if Instant::now() >= until {
+    if Instant::now() >= deadline {
         return Err(to_status(&Fault::retry(why)));
     }
     let mut revisions = gateway.catalog.watch();
-    let next = (Instant::now() + AGAIN).min(until);
+    let next = (Instant::now() + RETRY_DELAY).min(deadline);
     tokio::select! {
         _ = timeout_at(next, revisions.changed()) => Ok(()),
         () = gateway.stopping.cancelled() => Err(Status::unavailable("the broker is stopping; connect again")),
@@ -429,24 +429,24 @@ async fn hold(gateway: &Gateway, (until, len): (Instant, usize), why: &str) -> R
 /// Waits until a call that was forwarded to `owner` is to be sent to another broker.
 async fn superseded(gateway: &Gateway, access: &Access, name: &TopicName, owner: NodeId) {
     if access.call != UNLOAD_TOPIC {
-        return moved(gateway, name, owner).await;
+        return owner_changed(gateway, name, owner).await;
     }
     // `UnloadTopic` moves the topic itself. Resending it to each new owner would move the topic
     // forever.
     gateway
         .catalog
-        .until(|view| view.broker(owner).is_none_or(|broker| broker.away_since.is_some()))
+        .until(|view| view.broker(owner).is_none_or(|broker| broker.unreachable_since.is_some()))
         .await;
 }
 
 /// Waits until the topic has left `owner`, or `owner` is unreachable.
-async fn moved(gateway: &Gateway, name: &TopicName, owner: NodeId) {
+async fn owner_changed(gateway: &Gateway, name: &TopicName, owner: NodeId) {
     gateway
         .catalog
         .until(|view| {
             let first = || view.partitions(name).first().and_then(|first| view.topic(first));
-            let is_there = view.broker(owner).is_some_and(|broker| broker.away_since.is_none());
-            view.topic(name).or_else(first).is_some_and(|topic| !is_there || topic.owner != owner)
+            let is_reachable = view.broker(owner).is_some_and(|broker| broker.unreachable_since.is_none());
+            view.topic(name).or_else(first).is_some_and(|topic| !is_reachable || topic.owner != owner)
         })
         .await;
 }

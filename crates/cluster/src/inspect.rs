@@ -28,62 +28,62 @@ impl Inspector {
         position: Option<Position>,
     ) -> Result<Offset, Fault> {
         let position = position.map(|position| position.to_string());
-        let asked = InspectRequest { topic: name.to_string(), position, with_clients: false };
-        Ok(Offset(self.ask(name, asked).await?.offset))
+        let request = InspectRequest { topic: name.to_string(), position, with_clients: false };
+        Ok(Offset(self.inspect_at_owner(name, request).await?.offset))
     }
 
     /// Returns the topic's message and producer counts, and each subscription's backlog and
     /// consumer count.
     pub async fn usage(&self, name: &TopicName) -> Result<InspectResponse, Fault> {
-        self.ask(
+        self.inspect_at_owner(
             name,
             InspectRequest { topic: name.to_string(), position: None, with_clients: true },
         )
         .await
     }
 
-    async fn ask(&self, name: &TopicName, asked: InspectRequest) -> Result<InspectResponse, Fault> {
+    async fn inspect_at_owner(&self, name: &TopicName, request: InspectRequest) -> Result<InspectResponse, Fault> {
         let owner = self.catalog.view().topic(name).map(|topic| topic.owner);
         match owner.filter(|owner| *owner != self.catalog.node()) {
             Some(owner) => {
-                let told = self
+                let response = self
                     .peers
-                    .call(owner, |mut peer| async move { peer.inspect(asked).await })
+                    .call(owner, |mut peer| async move { peer.inspect(request).await })
                     .await;
-                told.map_err(|fault| {
+                response.map_err(|fault| {
                     Fault::retry(format!("topic `{name}`: {}; try again", fault.message))
                 })
             }
-            None => self.tell(asked).await,
+            None => self.inspect_local(request).await,
         }
     }
 
     /// Handles an inspect request for a topic that this broker owns.
-    pub(crate) async fn tell(&self, asked: InspectRequest) -> Result<InspectResponse, Fault> {
-        let name = TopicName::parse(&asked.topic)?;
-        self.catalog.learn_of(&name).await;
-        let (view, mut told) = (self.catalog.view(), InspectResponse::default());
+    pub(crate) async fn inspect_local(&self, request: InspectRequest) -> Result<InspectResponse, Fault> {
+        let name = TopicName::parse(&request.topic)?;
+        self.catalog.catch_up_if_missing(&name).await;
+        let (view, mut response) = (self.catalog.view(), InspectResponse::default());
         let topic = view
             .topic(&name)
             .ok_or_else(|| Fault::not_found(format!("topic `{name}` not found")))?;
         if topic.delivery == Delivery::Reliable {
             let log = self.topics.log_of(&name, topic)?;
-            let wanted = match asked.position.as_deref().map(Position::parse).transpose()? {
+            let offset = match request.position.as_deref().map(Position::parse).transpose()? {
                 Some(position) => scan::locate(&log, position).await?,
                 None => self.topics.start(&name).unwrap_or_default(),
             };
             let bounds = log.bounds();
-            (told.offset, told.messages) = (wanted.clamp(bounds.start, bounds.next).0, log.count());
+            (response.offset, response.messages) = (offset.clamp(bounds.start, bounds.next).0, log.count());
         }
-        if asked.with_clients {
+        if request.with_clients {
             let found = self.topics.describe(&name).await?;
-            told.producers = found.producers as u64;
-            for known in found.subscriptions {
-                let connected = known.consumers.iter().filter(|it| it.connected).count();
-                told.backlog.insert(known.name.to_string(), known.backlog);
-                told.consumers.insert(known.name.to_string(), connected as u64);
+            response.producers = found.producers as u64;
+            for subscription in found.subscriptions {
+                let connected = subscription.consumers.iter().filter(|consumer| consumer.connected).count();
+                response.backlog.insert(subscription.name.to_string(), subscription.backlog);
+                response.consumers.insert(subscription.name.to_string(), connected as u64);
             }
         }
-        Ok(told)
+        Ok(response)
     }
 }

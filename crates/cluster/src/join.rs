@@ -1,6 +1,6 @@
 //! Opens the catalog as a member of a cluster, and registers this broker in it.
 
-use crate::client::Links;
+use crate::client::PeerConnections;
 use crate::options::ClusterOptions;
 use crate::peer_guard::PeerGuard;
 use crate::{drain, lobby, raft_transport};
@@ -10,7 +10,7 @@ use danube_catalog::BrokerAddresses;
 use danube_catalog::change::{LEVEL, RegisterBroker};
 use danube_core::{Fault, NodeId};
 use danube_meta::MetaError;
-use danube_meta::{Meta, MetaOptions, Waiting};
+use danube_meta::{Meta, MetaOptions, StartupWait};
 use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use tokio::sync::watch as watched;
 const NODE_BITS: u32 = 53;
 
 /// The settings and listeners needed to open the catalog as a cluster member.
-pub struct Joining<'a> {
+pub struct ClusterJoin<'a> {
     pub security: &'a SecurityOptions,
     pub catalog_dir: PathBuf,
     /// The address at which other brokers reach `listener`.
@@ -29,12 +29,12 @@ pub struct Joining<'a> {
     /// The advertised client URLs of this broker, in addition to its bound addresses.
     pub public_urls: Vec<String>,
     pub cluster: &'a ClusterOptions,
-    pub links: Arc<Links>,
+    pub links: Arc<PeerConnections>,
     pub guard: PeerGuard,
     /// The listener for Raft connections from other brokers.
     pub listener: TcpListener,
     /// The client-facing listeners, which report startup progress until the catalog is open.
-    pub doors: [&'a TcpListener; 2],
+    pub client_listeners: [&'a TcpListener; 2],
 }
 
 /// Why a broker could not join its cluster.
@@ -46,11 +46,11 @@ pub enum JoinError {
     Listener(#[from] std::io::Error),
 }
 
-impl Joining<'_> {
+impl ClusterJoin<'_> {
     /// Opens the catalog, waiting for the other brokers if necessary. Calls `progress` with a
     /// description of each thing it waits for.
     pub async fn open(self, progress: &mut (impl FnMut(String) + Send)) -> Result<Meta, JoinError> {
-        let Joining {
+        let ClusterJoin {
             cluster,
             security,
             catalog_dir,
@@ -59,34 +59,34 @@ impl Joining<'_> {
             links,
             guard,
             listener,
-            doors,
+            client_listeners: doors,
         } = self;
-        let (tell, mut told) = watched::channel(None::<Waiting>);
+        let (status_tx, mut status_rx) = watched::channel(None::<StartupWait>);
         let serve = raft_transport::serve(listener, security.tls.clone(), guard)?;
         let joining = danube_meta::ClusterOptions {
-            new_node: new_node(),
+            new_node: new_node_id(),
             new_cluster: format!("{:016x}{:016x}", random(), random()),
             address: raft_address.clone(),
             seeds: cluster.seeds.clone(),
-            recovers: cluster.recovery.of_seeds,
-            waits: cluster.join,
+            force_recovery: cluster.recovery.of_seeds,
+            waits_to_be_added: cluster.join,
             peers: Arc::new(raft_transport::RaftTransport(links)),
             serve,
-            tell: Box::new(move |waiting| drop(tell.send_replace(Some(waiting)))),
+            on_wait: Box::new(move |waiting| drop(status_tx.send_replace(Some(waiting)))),
         };
         let meta = MetaOptions::new(catalog_dir);
         let opening = Meta::open_in_cluster(meta, joining);
         tokio::pin!(opening);
         let lobby =
-            lobby::serve(doors, security.tls.as_ref(), &public_urls, &raft_address, told.clone());
+            lobby::serve(doors, security.tls.as_ref(), &public_urls, &raft_address, status_rx.clone());
         tokio::pin!(lobby);
         loop {
             tokio::select! {
                 opened = &mut opening => return Ok(opened?),
                 never = &mut lobby => match never? {},
-                Ok(()) = told.changed() => {
-                    let waiting = told.borrow_and_update().clone();
-                    waiting.into_iter().for_each(|Waiting { node, what }| {
+                Ok(()) = status_rx.changed() => {
+                    let waiting = status_rx.borrow_and_update().clone();
+                    waiting.into_iter().for_each(|StartupWait { node, reason: what }| {
                         progress(format!("broker {node} waits: {what}"));
                     });
                 }
@@ -108,7 +108,7 @@ pub async fn register(
 }
 
 /// Generates a random id for a new broker. It never equals the id of a standalone broker.
-pub fn new_node() -> NodeId {
+pub fn new_node_id() -> NodeId {
     NodeId(random() >> (u64::BITS - NODE_BITS) | 2)
 }
 

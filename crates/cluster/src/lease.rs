@@ -19,9 +19,9 @@ use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 
 /// Interval between lease renewals.
-const RENEW: Duration = Duration::from_millis(500);
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of one lease renewal request.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// This broker's ownership lease. Expiry is checked on two clocks, because the monotonic clock
 /// stops while the machine is suspended and the wall clock can be set back.
@@ -57,13 +57,13 @@ impl BrokerLease for Lease {
     }
 }
 
-async fn ask(meta: &Meta) -> Option<u64> {
+async fn request_lease(meta: &Meta) -> Option<u64> {
     // Until an upgrade is finalized, the leader may run a version that grants no leases.
     if meta.view().level() < TASKS_LEVEL {
         return Some(lease_ms(0));
     }
-    let granted = tokio::time::timeout(TIMEOUT, meta.lease()).await.ok()?.ok()?;
-    meta.view().broker(meta.node())?.away_since.is_none().then_some(granted)
+    let granted = tokio::time::timeout(RENEW_TIMEOUT, meta.lease()).await.ok()?.ok()?;
+    meta.view().broker(meta.node())?.unreachable_since.is_none().then_some(granted)
 }
 
 impl Lease {
@@ -72,7 +72,7 @@ impl Lease {
         let mut held = true;
         loop {
             let (tick, wall) = (self.clock.now(), Clock::wall());
-            if let Some(ms) = ask(self.catalog.meta()).await {
+            if let Some(ms) = request_lease(self.catalog.meta()).await {
                 self.until_tick.store(tick.0.saturating_add(ms), Release);
                 self.until_wall.store(wall.0.saturating_add(ms), Release);
             }
@@ -87,7 +87,7 @@ impl Lease {
                 (false, true) => tracing::info!("this broker's lease was renewed"),
                 _ => {}
             }
-            tokio::time::sleep(RENEW).await;
+            tokio::time::sleep(RENEW_INTERVAL).await;
         }
     }
 }

@@ -30,10 +30,10 @@ mod storage_checks;
 mod transfer;
 pub mod watch;
 
-pub use client::{Links, Peers};
+pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
 pub use inspect::Inspector;
-pub use join::{JoinError, Joining, new_node, register};
+pub use join::{JoinError, ClusterJoin, new_node_id, register};
 pub use lease::Lease;
 pub use load::LoadManager;
 pub use options::{ClusterOptions, Recovery};

@@ -8,9 +8,9 @@ use crate::client::Peers;
 use crate::drain;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
-use danube_broker_telemetry::metrics::Process;
+use danube_broker_telemetry::metrics::ProcessUsage;
 use danube_broker_topics::Topics;
-use danube_catalog::balance::{Activity, Balancer, Move, Report, Scales};
+use danube_catalog::balance::{TopicTraffic, Balancer, PlannedMove, BrokerLoadReport, LoadModel};
 use danube_catalog::{Catalog, Topic};
 use danube_core::NodeId;
 use danube_store::Store;
@@ -32,24 +32,24 @@ pub struct LoadManager {
     clock: Clock,
     /// Rules from a recovery file, which override the catalog's on this broker.
     local_rules: Option<danube_catalog::LoadManager>,
-    meter: Meter,
+    meter: LoadRateMeter,
 }
 
 /// Timeout for fetching another broker's load report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Minimum window for measuring a rate, in seconds, so that frequent requests do not produce noisy
 /// rates.
-const SPAN_MIN_S: f64 = 5.0;
+const RATE_WINDOW_MIN_SECS: f64 = 5.0;
 
 /// Derives rates from two counters, CPU seconds and log bytes. Holds the time of the last sample,
 /// the counters at that time, and the last rates.
 #[derive(Default)]
-struct Meter(Mutex<(f64, [f64; 2], [f64; 2])>);
+struct LoadRateMeter(Mutex<(f64, [f64; 2], [f64; 2])>);
 
-impl Meter {
+impl LoadRateMeter {
     fn rates(&self, now: f64, sums: [f64; 2]) -> [f64; 2] {
         let (at, before, rates) = &mut *self.0.lock();
-        if now - *at >= SPAN_MIN_S {
+        if now - *at >= RATE_WINDOW_MIN_SECS {
             *rates = [0, 1].map(|of| (sums[of] - before[of]) / (now - *at));
             (*at, *before) = (now, sums);
         }
@@ -76,27 +76,27 @@ impl LoadManager {
         clock: Clock,
         local_rules: Option<danube_catalog::LoadManager>,
     ) -> LoadManager {
-        LoadManager { catalog, store, topics, peers, clock, local_rules, meter: Meter::default() }
+        LoadManager { catalog, store, topics, peers, clock, local_rules, meter: LoadRateMeter::default() }
     }
 
     /// Measures this broker's CPU, memory, log throughput and per-topic activity.
-    pub(crate) fn measure(&self) -> Report {
+    pub(crate) fn measure(&self) -> BrokerLoadReport {
         if !self.catalog.in_cluster() {
-            return Report::default();
+            return BrokerLoadReport::default();
         }
-        let process = Process::read();
+        let process = ProcessUsage::read();
         let sums = [process.cpu_seconds, self.store.stats().bytes as f64];
         let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), sums);
         let activity = |topic: &Topic| {
             let vital = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
-            let activity = Activity {
+            let activity = TopicTraffic {
                 messages_per_s: (vital.published_rate + vital.finished_rate) as f64 / 1_000.0,
                 clients: vital.producers + vital.sums.consumers,
                 backlog: vital.sums.backlog,
             };
-            (activity != Activity::default()).then_some((topic.id, activity))
+            (activity != TopicTraffic::default()).then_some((topic.id, activity))
         };
-        Report {
+        BrokerLoadReport {
             cpu: 100.0 * cpu
                 / std::thread::available_parallelism().map_or(1.0, |it| it.get() as f64),
             memory: memory_max()
@@ -108,30 +108,30 @@ impl LoadManager {
 
     /// Collects load reports from the brokers that accept topics, omitting those that do not
     /// respond in time.
-    pub async fn reports(&self) -> BTreeMap<NodeId, Report> {
+    pub async fn reports(&self) -> BTreeMap<NodeId, BrokerLoadReport> {
         let view = self.catalog.view();
-        let takers = view.brokers().filter(|(_, it)| it.takes_topics());
-        let asked: Vec<_> = takers.map(|(node, _)| self.report(node)).collect();
-        join_all(asked).await.into_iter().flatten().collect()
+        let eligible = view.brokers().filter(|(_, it)| it.accepts_topics());
+        let requests: Vec<_> = eligible.map(|(node, _)| self.report(node)).collect();
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
-    async fn report(&self, node: NodeId) -> Option<(NodeId, Report)> {
+    async fn report(&self, node: NodeId) -> Option<(NodeId, BrokerLoadReport)> {
         if node == self.catalog.node() {
             return Some((node, self.measure()));
         }
-        let asked = self.peers.call(node, |mut peer| async move { peer.load(Empty {}).await });
-        let told = timeout(REPORT_TIMEOUT, asked).await.ok()?.ok()?;
-        Some((node, serde_json::from_slice(&told.body).ok()?))
+        let request = self.peers.call(node, |mut peer| async move { peer.load(Empty {}).await });
+        let response = timeout(REPORT_TIMEOUT, request).await.ok()?.ok()?;
+        Some((node, serde_json::from_slice(&response.body).ok()?))
     }
 
     /// Starts the given topic moves and returns how many the catalog accepted. Topics that were
     /// deleted or moved meanwhile are skipped.
-    pub async fn begin(&self, moves: &[Move]) -> usize {
+    pub async fn start_moves(&self, moves: &[PlannedMove]) -> usize {
         let assign = moves.iter().flat_map(|it| &it.topics);
-        let asked: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
-        let ends: Vec<_> =
-            futures::stream::iter(asked).buffer_unordered(drain::MOVES_MAX).collect().await;
-        ends.iter().flatten().count()
+        let requests: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
+        let results: Vec<_> =
+            futures::stream::iter(requests).buffer_unordered(drain::MOVES_MAX).collect().await;
+        results.iter().flatten().count()
     }
 
     /// Returns the catalog view used for balancing, with the rules from this broker's recovery file
@@ -153,23 +153,23 @@ impl LoadManager {
                 self.catalog.until(|_| interval() != seconds),
             )
             .await;
-            if !self.catalog.meta().stats().leads {
+            if !self.catalog.meta().stats().is_leader {
                 continue;
             }
             let (reports, view) = (self.reports().await, self.view());
-            let scales = Scales::new(&view, &reports);
-            for change in scales.busy() {
+            let scales = LoadModel::new(&view, &reports);
+            for change in scales.busy_flag_changes() {
                 if self.catalog.commit(change).await.is_ok() {
                     tracing::info!(broker = %change.broker, busy = change.is_busy, "new topics go to brokers that are not busy");
                 }
             }
             let moves = balancer.decide(scales, Clock::wall());
-            for Move { topics, from, reason, .. } in &moves {
+            for PlannedMove { topics, from, reason, .. } in &moves {
                 for (topic, assign) in topics {
                     tracing::info!(%topic, %from, to = %assign.to, reason, "the load manager moves a topic");
                 }
             }
-            self.begin(&moves).await;
+            self.start_moves(&moves).await;
         }
     }
 }

@@ -9,11 +9,11 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use danube_broker_access::BrowserGuard;
-use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::connections::{LimitedListener, ConnectionSlots};
 use danube_broker_access::health::Readiness;
 use danube_broker_access::server;
 use danube_keys::TlsServer;
-use danube_meta::Waiting;
+use danube_meta::StartupWait;
 use danube_wire::proto::danube_admin as proto;
 use danube_wire::unary;
 use std::convert::Infallible;
@@ -27,37 +27,37 @@ use tonic::service::Routes;
 
 /// The method that `danube ctl` calls to learn the id and Raft address of a broker before adding it
 /// to the cluster.
-const STATUS: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
+const CLUSTER_STATUS_PATH: &str = "/danube_admin.ClusterAdmin/ClusterStatus";
 
 /// Serves the startup endpoint on `listeners` until the future is dropped.
 pub(crate) async fn serve(
-    doors: [&TcpListener; 2],
+    listeners: [&TcpListener; 2],
     tls: Option<&TlsServer>,
     public_urls: &[String],
     raft_addr: &str,
-    told: watch::Receiver<Option<Waiting>>,
+    status_rx: watch::Receiver<Option<StartupWait>>,
 ) -> std::io::Result<Infallible> {
-    let over = CancellationToken::new();
-    let _ends_connections = over.clone().drop_guard();
-    for door in doors {
-        let copy = rustix::io::dup(door)?;
+    let shutdown = CancellationToken::new();
+    let _ends_connections = shutdown.clone().drop_guard();
+    for listener in listeners {
+        let copy = rustix::io::dup(listener)?;
         let copy = TcpListener::from_std(copy.into())?;
-        let (ready, rest, raft) = (told.clone(), told.clone(), raft_addr.to_owned());
+        let (ready, rest, raft) = (status_rx.clone(), status_rx.clone(), raft_addr.to_owned());
         let (is_ready, services) = (Arc::new(|| false), Arc::new([]));
-        let health = Readiness { is_ready, services, stopping: over.clone() }.into_server();
+        let health = Readiness { is_ready, services, stopping: shutdown.clone() }.into_server();
         let router = Routes::new(health)
             .into_axum_router()
             .route("/healthz", get(|| async { "ok\n" }))
             .route("/readyz", get(move || async move { refuse_http(&ready) }))
-            .fallback(move |request: Request| answer(rest.clone(), raft.clone(), request));
-        let guard = BrowserGuard::new(door.local_addr()?).allowing(public_urls);
+            .fallback(move |request: Request| handle_request(rest.clone(), raft.clone(), request));
+        let guard = BrowserGuard::new(listener.local_addr()?).allowing(public_urls);
         let router = guard.protect_grpc(router);
         let tls = tls.map(TlsServer::config);
-        let door = Door::new(copy, &Seats::of_brokers(false), tls);
-        let over = over.clone().cancelled_owned();
+        let listener = LimitedListener::new(copy, &ConnectionSlots::of_brokers(false), tls);
+        let shutdown = shutdown.clone().cancelled_owned();
         tokio::spawn(async move {
             let router = server().add_routes(Routes::from(router));
-            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), over).await {
+            if let Err(error) = router.serve_with_incoming_shutdown(listener.stream(), shutdown).await {
                 tracing::warn!(%error, "cannot serve the startup status of this broker");
             }
         });
@@ -65,32 +65,32 @@ pub(crate) async fn serve(
     std::future::pending().await
 }
 
-fn what(told: &watch::Receiver<Option<Waiting>>) -> String {
-    let waiting = told.borrow();
-    let what = waiting.as_ref().map_or("the catalog is being opened", |waiting| &waiting.what);
+fn startup_message(status_rx: &watch::Receiver<Option<StartupWait>>) -> String {
+    let waiting = status_rx.borrow();
+    let what = waiting.as_ref().map_or("the catalog is being opened", |waiting| &waiting.reason);
     format!("this broker is starting: {what}")
 }
 
-fn refuse_http(told: &watch::Receiver<Option<Waiting>>) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", what(told))).into_response()
+fn refuse_http(status_rx: &watch::Receiver<Option<StartupWait>>) -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", startup_message(status_rx))).into_response()
 }
 
-async fn answer(
-    told: watch::Receiver<Option<Waiting>>,
+async fn handle_request(
+    status_rx: watch::Receiver<Option<StartupWait>>,
     raft_addr: String,
     request: Request,
 ) -> Response {
     let kind = request.headers().get(header::CONTENT_TYPE);
     if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        return refuse_http(&told);
+        return refuse_http(&status_rx);
     }
-    let node = told.borrow().as_ref().map(|waiting| waiting.node.0);
-    if let Some(self_node_id) = node.filter(|_| request.uri().path() == STATUS) {
+    let node = status_rx.borrow().as_ref().map(|waiting| waiting.node.0);
+    if let Some(self_node_id) = node.filter(|_| request.uri().path() == CLUSTER_STATUS_PATH) {
         let status = proto::ClusterStatusResponse { self_node_id, raft_addr, ..Default::default() };
         let handler = unary::handler(move |_: tonic::Request<proto::Empty>| async move {
             Ok(tonic::Response::new(status))
         });
         return unary::serve(Some(handler), request.map(Body::new), None).await.into_response();
     }
-    Status::unavailable(what(&told)).into_http::<Body>().into_response()
+    Status::unavailable(startup_message(&status_rx)).into_http::<Body>().into_response()
 }

@@ -50,7 +50,7 @@ impl PeerGuard {
         let peer = request.extensions().get();
         self.auth.admit(request.headers(), peer).inspect_err(|fault| {
             if let Some(access) = self.access.get().and_then(Weak::upgrade) {
-                guard::turned_away(&access, request.uri().path(), peer, fault);
+                guard::audit_rejected_peer(&access, request.uri().path(), peer, fault);
             }
         })
     }

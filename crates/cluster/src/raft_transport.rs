@@ -5,13 +5,13 @@
 //! Invariant: when authentication is enabled, only callers that have the cluster's secret can send
 //! these RPCs.
 
-use crate::client::Links;
+use crate::client::PeerConnections;
 use crate::peer_guard::PeerGuard;
 use danube_broker_access::BrowserGuard;
-use danube_broker_access::connections::{Door, Seats};
+use danube_broker_access::connections::{LimitedListener, ConnectionSlots};
 use danube_broker_access::server;
 use danube_keys::TlsServer;
-use danube_meta::{Peers, Pending, Post, Unsent};
+use danube_meta::{PeerTransport, BoxedFuture, PeerRpcHandler, PeerTransportError};
 use danube_wire::connect::peer::is_connection_refused;
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::peer::peer_client::PeerClient;
@@ -23,34 +23,34 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 /// Sends Raft and catalog RPCs to other brokers.
-pub(crate) struct RaftTransport(pub(crate) Arc<Links>);
+pub(crate) struct RaftTransport(pub(crate) Arc<PeerConnections>);
 
-impl Peers for RaftTransport {
-    fn send(&self, address: &str, letter: Vec<u8>) -> Pending<Result<Vec<u8>, Unsent>> {
+impl PeerTransport for RaftTransport {
+    fn send(&self, address: &str, message: Vec<u8>) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
         let (links, address) = (Arc::clone(&self.0), address.to_owned());
         Box::pin(async move {
-            let channel = links.to(&address).await.map_err(|failed| match failed.error {
-                ConnectError::Untrusted { why, .. } => stranger(&address, &why),
-                error => unsent(&address, error.to_string(), failed.is_refused),
+            let channel = links.channel_to(&address).await.map_err(|failed| match failed.error {
+                ConnectError::Untrusted { why, .. } => untrusted_peer(&address, &why),
+                error => unreachable_peer(&address, error.to_string(), failed.is_refused),
             })?;
             let mut client =
                 PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
-            let answer = client.ask(JsonBody { body: letter.into() }).await;
-            let answer = answer.map_err(|status| match Cause::of(&status) {
-                _ if status.code() == Code::Unauthenticated => stranger(&address, status.message()),
-                Cause::Untrusted(why) => stranger(&address, &why),
-                Cause::Broken(why) => unsent(&address, why, is_connection_refused(&status)),
+            let response = client.ask(JsonBody { body: message.into() }).await;
+            let response = response.map_err(|status| match Cause::of(&status) {
+                _ if status.code() == Code::Unauthenticated => untrusted_peer(&address, status.message()),
+                Cause::Untrusted(why) => untrusted_peer(&address, &why),
+                Cause::Broken(why) => unreachable_peer(&address, why, is_connection_refused(&status)),
             })?;
-            Ok(answer.into_inner().body.into())
+            Ok(response.into_inner().body.into())
         })
     }
 }
 
-fn unsent(address: &str, why: String, is_refused: bool) -> Unsent {
-    Unsent { is_refused, why: format!("the broker at {address} does not answer: {why}") }
+fn unreachable_peer(address: &str, why: String, is_refused: bool) -> PeerTransportError {
+    PeerTransportError { is_refused, why: format!("the broker at {address} does not answer: {why}") }
 }
 
-fn stranger(address: &str, why: &str) -> Unsent {
+fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
     // Drop the text after the semicolon, which is advice meant for clients.
     let why = why.split_once(';').map_or(why, |(why, _)| why);
     let why = format!(
@@ -58,7 +58,7 @@ fn stranger(address: &str, why: &str) -> Unsent {
          with the same --auth-mode, and the same DANUBE_CLUSTER_SECRET or the same CA and \
          token secret"
     );
-    Unsent { is_refused: false, why }
+    PeerTransportError { is_refused: false, why }
 }
 
 /// Returns a function that starts the server for incoming Raft RPCs on the runtime that calls it.
@@ -66,16 +66,16 @@ pub(crate) fn serve(
     listener: TcpListener,
     tls: Option<TlsServer>,
     guard: PeerGuard,
-) -> std::io::Result<Box<dyn FnOnce(Post) -> Pending<()> + Send>> {
+) -> std::io::Result<Box<dyn FnOnce(PeerRpcHandler) -> BoxedFuture<()> + Send>> {
     let listener = listener.into_std()?;
-    Ok(Box::new(move |desk| Box::pin(run(listener, tls, guard, desk))))
+    Ok(Box::new(move |handler| Box::pin(run(listener, tls, guard, handler))))
 }
 
 async fn run(
     listener: std::net::TcpListener,
     tls: Option<TlsServer>,
     guard: PeerGuard,
-    desk: Post,
+    handler: PeerRpcHandler,
 ) {
     // Register the listener with the consensus thread's runtime.
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
@@ -83,21 +83,21 @@ async fn run(
         Ok(bound) => bound,
         Err(error) => return tracing::error!(%error, "cannot accept connections from other brokers"),
     };
-    let router = guard.protect(RaftService(desk));
+    let router = guard.protect(RaftService(handler));
     let router = BrowserGuard::new(address).protect_grpc(router);
-    let door = Door::new(
+    let acceptor = LimitedListener::new(
         listener,
-        &Seats::of_brokers(tls.is_some()),
+        &ConnectionSlots::of_brokers(tls.is_some()),
         tls.as_ref().map(TlsServer::mutual_config),
     );
-    let serving = server().add_routes(Routes::from(router)).serve_with_incoming(door.stream());
+    let serving = server().add_routes(Routes::from(router)).serve_with_incoming(acceptor.stream());
     if let Err(error) = serving.await {
         tracing::error!(%error, "the peer RPC server has stopped");
     }
 }
 
 /// The peer service of the Raft port, which has only `Ask`.
-struct RaftService(Post);
+struct RaftService(PeerRpcHandler);
 
 #[tonic::async_trait]
 impl Peer for RaftService {
@@ -105,7 +105,7 @@ impl Peer for RaftService {
         &self,
         request: tonic::Request<JsonBody>,
     ) -> Result<tonic::Response<JsonBody>, Status> {
-        let response = self.0.answer(&request.get_ref().body).await;
+        let response = self.0.handle(&request.get_ref().body).await;
         Ok(tonic::Response::new(JsonBody { body: response.into() }))
     }
 }

@@ -6,13 +6,13 @@
 //! Invariant: a suffix stays on disk until the topic's new owner has all of it. A crash during
 //! recovery can publish duplicates.
 
-use crate::background::AGAIN;
+use crate::background::RETRY_DELAY;
 use crate::transfer::Transfers;
 use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use danube_broker_topics::scan;
 use danube_catalog::change::ForgetTails;
-use danube_catalog::{Catalog, Tail, Topic};
+use danube_catalog::{Catalog, UnreplicatedSuffix, Topic};
 use danube_core::intent::Persistence;
 use danube_core::task::attribute::SCHEDULE;
 use danube_core::{Fault, NodeId, Offset, TopicId};
@@ -34,18 +34,18 @@ pub struct SuffixRecovery {
 
 /// Maximum number of topics recovered concurrently.
 const TOPICS_MAX: usize = 32;
-const PART: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
+const BATCH_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 
-fn tails(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, Tail)> {
-    view.broker(node).into_iter().flat_map(|me| &me.tails).map(|(id, tail)| (*id, *tail))
+fn unreplicated_suffixes(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, UnreplicatedSuffix)> {
+    view.broker(node).into_iter().flat_map(|me| &me.unreplicated_suffixes).map(|(id, tail)| (*id, *tail))
 }
 
 /// Returns whether recovery also restores the topic's dead letters. It does not if writes to one of
 /// its dead-letter topics wait for remote storage, because such topics are not recovered.
 fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
     let policies = topic.subscriptions.values().filter_map(|it| it.failure_policy.as_ref());
-    let mut letters = policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
-    letters.all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
+    let mut dead_letter_topics = policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
+    dead_letter_topics.all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
 }
 
 impl SuffixRecovery {
@@ -54,23 +54,23 @@ impl SuffixRecovery {
         let node = self.catalog.node();
         // The offset at which each topic resumes after a failed attempt. Offsets only grow, so an
         // entry left by an earlier suffix is harmless.
-        let mut reached: BTreeMap<TopicId, Offset> = BTreeMap::new();
+        let mut progress: BTreeMap<TopicId, Offset> = BTreeMap::new();
         loop {
-            self.catalog.until(|view| tails(view, node).next().is_some()).await;
+            self.catalog.until(|view| unreplicated_suffixes(view, node).next().is_some()).await;
             self.topics.fence();
             let view = self.catalog.view();
-            reached = tails(&view, node)
-                .map(|(id, _)| (id, reached.remove(&id).unwrap_or_default()))
+            progress = unreplicated_suffixes(&view, node)
+                .map(|(id, _)| (id, progress.remove(&id).unwrap_or_default()))
                 .collect();
-            if let Err(fault) = self.round(&mut reached).await {
+            if let Err(fault) = self.recover_all(&mut progress).await {
                 tracing::warn!(%fault, "cannot yet republish messages that exist only on this broker's disk");
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    async fn round(&self, reached: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-        let each: Vec<_> = reached.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
+    async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
+        let each: Vec<_> = progress.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
         let outcomes: Vec<_> =
             futures::stream::iter(each).buffer_unordered(TOPICS_MAX).collect().await;
         let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
@@ -87,21 +87,21 @@ impl SuffixRecovery {
     /// it.
     async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
         let (view, node) = (self.catalog.view(), self.catalog.node());
-        let (Some((name, topic)), Some(tail)) = (view.topic_by_id(id), view.tail(node, id)) else {
+        let (Some((name, topic)), Some(suffix)) = (view.topic_by_id(id), view.unreplicated_suffix(node, id)) else {
             return Ok(id);
         };
         let log = self.store.topic(id, topic.epoch);
         // If this broker was only paused or partitioned, it may still be serving the topic; stop
         // that first.
         self.topics.assign(id, topic.owner).await;
-        let Some(from) = tail.unshipped_from else { return Ok(id) };
+        let Some(from) = suffix.unshipped_from else { return Ok(id) };
         *next = from.max(*next);
         if recovers_dead_letters(&view, topic) {
             // Skip finished messages, so that a job completed here does not run again.
             *next = self.transfers.first_needed(&log).max(*next);
         }
         loop {
-            let read = scan::read(&log, *next, PART).await?;
+            let read = scan::read(&log, *next, BATCH_LIMIT).await?;
             let count = read.records.len();
             if count == 0 {
                 return Ok(id);
@@ -115,9 +115,9 @@ impl SuffixRecovery {
                     .insert(header::RECOVERED_FROM.into(), format!("{node}:{offset}"));
                 // Skip messages produced by a schedule: the successor has no record of that run
                 // either, and has already repeated it.
-                let is_firing = record.attribute(SCHEDULE).is_some()
+                let is_scheduled = record.attribute(SCHEDULE).is_some()
                     && record.attribute(header::ORIGINAL_TOPIC).is_none();
-                Ok((!is_firing).then(|| record::encode_trusted(record.producer_id(), &message)))
+                Ok((!is_scheduled).then(|| record::encode_trusted(record.producer_id(), &message)))
             });
             let records: Vec<_> =
                 marked.filter_map(Result::transpose).collect::<Result<_, Fault>>()?;

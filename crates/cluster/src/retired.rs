@@ -7,18 +7,18 @@ use danube_broker_node::CatalogClient;
 use danube_broker_node::storage;
 use danube_catalog::Storage;
 use danube_core::NodeId;
-use danube_tier::Store;
+use danube_tier::RemoteStore;
 use std::time::{Duration, SystemTime};
 
 /// Interval between scans for retired logs.
-const LOOK: Duration = Duration::from_mins(10);
+const SCAN_INTERVAL: Duration = Duration::from_mins(10);
 /// How long a broker removal waits for remote storage to accept the retirement marker.
 const MARK_TIMEOUT: Duration = Duration::from_secs(3);
 
-type Failed = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-fn store_of(storage: &Storage, broker: NodeId) -> Result<Store, Failed> {
-    Ok(storage::place(storage, broker)?.open()?)
+fn object_store_of(storage: &Storage, broker: NodeId) -> Result<RemoteStore, BoxError> {
+    Ok(storage::log_location(storage, broker)?.open()?)
 }
 
 /// Marks the log of a just-removed broker for deletion. Returns a warning for the operator if
@@ -26,7 +26,7 @@ fn store_of(storage: &Storage, broker: NodeId) -> Result<Store, Failed> {
 pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
     let storage = catalog.view().storage()?.clone();
     let marked =
-        async { Ok::<_, Failed>(danube_tier::retire(&store_of(&storage, broker)?).await?) };
+        async { Ok::<_, BoxError>(danube_tier::retire(&object_store_of(&storage, broker)?).await?) };
     let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
     let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
     Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
@@ -35,8 +35,8 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
 /// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.
 pub async fn run(catalog: CatalogClient) {
     loop {
-        tokio::time::sleep(LOOK).await;
-        if catalog.meta().stats().leads
+        tokio::time::sleep(SCAN_INTERVAL).await;
+        if catalog.meta().stats().is_leader
             && let Err(why) = delete(&catalog).await
         {
             tracing::warn!(%why, "the logs of brokers that were removed cannot be deleted yet");
@@ -44,13 +44,13 @@ pub async fn run(catalog: CatalogClient) {
     }
 }
 
-async fn delete(catalog: &CatalogClient) -> Result<(), Failed> {
+async fn delete(catalog: &CatalogClient) -> Result<(), BoxError> {
     let view = catalog.view();
     let Some(storage) = view.storage() else { return Ok(()) };
-    let prefixes = danube_tier::prefixes(&store_of(storage, NodeId::ALONE)?).await?;
-    let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::ALONE]);
+    let prefixes = danube_tier::prefixes(&object_store_of(storage, NodeId::STANDALONE)?).await?;
+    let brokers = storage::brokers(&prefixes).into_iter().chain([NodeId::STANDALONE]);
     for broker in brokers.filter(|broker| view.broker(*broker).is_none()) {
-        let store = store_of(storage, broker)?;
+        let store = object_store_of(storage, broker)?;
         let objects = danube_tier::delete_retired(&store, SystemTime::now()).await?;
         if objects > 0 {
             tracing::info!(%broker, objects, "deleted the log of a removed broker");

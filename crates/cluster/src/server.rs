@@ -44,7 +44,7 @@ impl<S: ProducerService + ConsumerService + Clone> PeerService<S> {
 #[tonic::async_trait]
 impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
     async fn take(&self, request: Request<LogPart>) -> Result<Response<PartTaken>, Status> {
-        respond(self.transfers.take(request.into_inner()).await)
+        respond(self.transfers.receive_part(request.into_inner()).await)
     }
 
     async fn publish(&self, request: Request<Copies>) -> Result<Response<Empty>, Status> {
@@ -67,14 +67,14 @@ impl<S: ProducerService + ConsumerService + Clone> Peer for PeerService<S> {
         &self,
         request: Request<InspectRequest>,
     ) -> Result<Response<InspectResponse>, Status> {
-        respond(self.inspector.tell(request.into_inner()).await)
+        respond(self.inspector.inspect_local(request.into_inner()).await)
     }
 
     async fn tunnel(
         &self,
         request: Request<Streaming<Tunnelled>>,
     ) -> Result<Response<BoxStream<Tunnelled>>, Status> {
-        let responses = tunnel::answers(self.clients.clone(), self.stopping.clone(), request);
+        let responses = tunnel::serve_calls(self.clients.clone(), self.stopping.clone(), request);
         Ok(Response::new(Box::pin(responses)))
     }
 }

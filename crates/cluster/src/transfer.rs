@@ -21,7 +21,7 @@ use danube_catalog::change::{HANDOVER_LEVEL, Handover, ReleaseTopic};
 use danube_core::Incarnation;
 use danube_core::{Delivery, Epoch, Fault, NodeId, Offset, TopicId, TopicName};
 use danube_store::Store;
-use danube_store::{Copied, ReadError, TopicLog};
+use danube_store::{ExportedFrames, ReadError, TopicLog};
 use danube_wire::peer::{LogPart, PartTaken};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -38,15 +38,15 @@ use tokio_util::sync::CancellationToken;
 const MOVES_MAX: usize = 16;
 /// Initial and maximum size of a transferred part, in bytes. The size starts small and doubles with
 /// each part, so that a slow or lossy link still makes progress.
-const PART_BYTES: [usize; 2] = [LAST_BYTES, 4 << 20];
+const PART_BYTES: [usize; 2] = [FINAL_PART_BYTES, 4 << 20];
 /// A moving topic is suspended for the final copy once a catch-up part is no larger than this many
 /// bytes.
-const LAST_BYTES: usize = 256 << 10;
+const FINAL_PART_BYTES: usize = 256 << 10;
 /// Maximum number of parts sent while a topic is still served. If producers outpace the copy for
 /// that long, the topic is suspended for the rest.
 const PARTS_MAX: usize = 10_000;
 /// Initial and maximum backoff before a failed move is retried.
-const AGAIN: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
+const RETRY_BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
 
 /// Sends topics to other brokers and receives topics from them.
 pub struct Transfers {
@@ -58,28 +58,28 @@ pub struct Transfers {
     stopping: CancellationToken,
 
     /// Topics for which a sending task is running.
-    going: Mutex<BTreeSet<TopicId>>,
+    outgoing: Mutex<BTreeSet<TopicId>>,
 
     /// Topics being received. A log is discarded only under this lock and after checking the
     /// current catalog, so that a newer copy is never discarded by mistake.
-    coming: Mutex<HashMap<TopicId, Coming>>,
-    places: Semaphore,
+    incoming: Mutex<HashMap<TopicId, IncomingTransfer>>,
+    move_permits: Semaphore,
     attempts: AtomicU32,
 }
 
 /// The partial copy of a topic that this broker does not own yet.
-struct Coming {
+struct IncomingTransfer {
     log: TopicLog,
     epoch: Epoch,
     /// The only attempt whose parts are accepted; see [`LogPart::attempt`].
     attempt: u64,
     /// Whether the copy holds only complete message parts, so that a later attempt can resume it.
     /// Locked while a part is written.
-    may_go_on: Arc<tokio::sync::Mutex<bool>>,
+    resumable: Arc<tokio::sync::Mutex<bool>>,
 }
 
 /// One attempt to send a topic to another broker.
-struct Going<'a> {
+struct OutgoingTransfer<'a> {
     transfers: &'a Transfers,
     name: TopicName,
     topic: Topic,
@@ -90,69 +90,69 @@ struct Going<'a> {
     part_bytes: usize,
 }
 
-impl Going<'_> {
+impl OutgoingTransfer<'_> {
     /// Returns a new attempt if this broker owns the topic and the catalog has scheduled it to
     /// move.
-    fn of(transfers: &Transfers, id: TopicId) -> Option<Going<'_>> {
+    fn for_topic(transfers: &Transfers, id: TopicId) -> Option<OutgoingTransfer<'_>> {
         let view = transfers.catalog.view();
         let (name, topic) = view.topic_by_id(id)?;
         let to = topic.moving_to.filter(|_| topic.owner == transfers.catalog.node())?;
         let (name, topic) = (name.clone(), topic.clone());
         let (next, part_bytes) = (Offset(0), PART_BYTES[0]);
-        Some(Going { transfers, name, topic, to, attempt: 0, next, part_bytes })
+        Some(OutgoingTransfer { transfers, name, topic, to, attempt: 0, next, part_bytes })
     }
 
     /// Returns whether the catalog still schedules this move, with the same epoch, assignment time
     /// and target.
     fn is_pending(&self) -> bool {
-        let which = |it: &Going<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
-        Going::of(self.transfers, self.topic.id).is_some_and(|now| which(&now) == which(self))
+        let identity = |it: &OutgoingTransfer<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
+        OutgoingTransfer::for_topic(self.transfers, self.topic.id).is_some_and(|now| identity(&now) == identity(self))
     }
 
     async fn send(&mut self) -> Result<(), Fault> {
         let (transfers, id) = (self.transfers, self.topic.id);
-        let keeps = self.topic.delivery == Delivery::Reliable;
+        let is_reliable = self.topic.delivery == Delivery::Reliable;
         let log = transfers.store.topic(id, self.topic.epoch);
-        if keeps {
+        if is_reliable {
             transfers.topics.branch(id).await?;
             let count = transfers.attempts.fetch_add(1, Ordering::Relaxed);
             self.attempt = u64::from(transfers.incarnation.0) << 32 | u64::from(count);
-            self.next = self.part(LogPart { is_first: true, ..LogPart::default() }).await?;
-            self.rest(&log, true).await?;
+            self.next = self.send_part(LogPart { is_first: true, ..LogPart::default() }).await?;
+            self.send_remaining(&log, true).await?;
         }
         if !self.is_pending() {
             return Ok(());
         }
         let stopped = transfers.topics.suspend(id);
         transfers.topics.assign(id, self.to).await;
-        if keeps {
-            self.rest(&log, false).await?;
-            let frames = log.copy_state().into();
-            self.part(LogPart { frames, is_last: true, ..LogPart::default() }).await?;
+        if is_reliable {
+            self.send_remaining(&log, false).await?;
+            let frames = log.export_state().into();
+            self.send_part(LogPart { frames, is_last: true, ..LogPart::default() }).await?;
         }
         self.release().await;
         drop(stopped);
-        transfers.topics.has_gone(id);
+        transfers.topics.notify_moved(id);
         Ok(())
     }
 
     /// Sends the messages that the target lacks. While the topic `is_served`, stops once the copy
     /// has nearly caught up or `PARTS_MAX` parts have been sent.
-    async fn rest(&mut self, log: &TopicLog, is_served: bool) -> Result<(), Fault> {
+    async fn send_remaining(&mut self, log: &TopicLog, is_served: bool) -> Result<(), Fault> {
         for parts in 1.. {
             let bounds = log.bounds();
             let from = self.next.max(bounds.start);
             if from >= bounds.next {
                 break;
             }
-            let Copied { frames, next } = copy(log, from, self.part_bytes).await?;
+            let ExportedFrames { frames, next } = read_frames(log, from, self.part_bytes).await?;
             let len = frames.len();
             if len > 0 {
-                self.part(LogPart { frames: frames.into(), ..LogPart::default() }).await?;
+                self.send_part(LogPart { frames: frames.into(), ..LogPart::default() }).await?;
             }
             (self.next, self.part_bytes) = (next, PART_BYTES[1].min(2 * self.part_bytes));
-            let little_comes = next >= bounds.next && len <= LAST_BYTES;
-            if is_served && (little_comes || parts == PARTS_MAX) {
+            let is_caught_up = next >= bounds.next && len <= FINAL_PART_BYTES;
+            if is_served && (is_caught_up || parts == PARTS_MAX) {
                 break;
             }
         }
@@ -160,8 +160,8 @@ impl Going<'_> {
     }
 
     /// Sends one part and returns the next offset that the target broker expects.
-    async fn part(&self, part: LogPart) -> Result<Offset, Fault> {
-        let Going { transfers, topic, to, attempt, .. } = self;
+    async fn send_part(&self, part: LogPart) -> Result<Offset, Fault> {
+        let OutgoingTransfer { transfers, topic, to, attempt, .. } = self;
         let epoch = topic.epoch.0.saturating_add(1);
         let part = LogPart { topic: topic.id.0, epoch, attempt: *attempt, ..part };
         transfers
@@ -174,7 +174,7 @@ impl Going<'_> {
     /// Commits the handover to the catalog, retrying until the outcome is known. The topic must
     /// stay suspended until then, because the target may already own it.
     async fn release(&self) {
-        let Going { transfers, name, topic, to, .. } = self;
+        let OutgoingTransfer { transfers, name, topic, to, .. } = self;
         let mut revisions = transfers.catalog.watch();
         let handover =
             Handover { assigned_at: topic.assigned_at, incarnation: transfers.incarnation };
@@ -187,23 +187,23 @@ impl Going<'_> {
                 return;
             }
             tracing::warn!(topic = %name, %fault, "a topic move is waiting for a majority of the voting brokers to be reachable");
-            let _ = timeout(AGAIN[0], revisions.changed()).await;
+            let _ = timeout(RETRY_BACKOFF[0], revisions.changed()).await;
         }
     }
 }
 
 /// Reads about `bytes` of encoded frames from a topic's log, for appending to another log.
-pub(crate) async fn copy(log: &TopicLog, from: Offset, bytes: usize) -> Result<Copied, Fault> {
-    let (tell, told) = oneshot::channel();
-    log.copy(from, bytes, move |copied: Result<_, ReadError>| drop(tell.send(copied)));
-    let copied = told.await.map_err(|_| Fault::retry("the log is closing"))?;
+pub(crate) async fn read_frames(log: &TopicLog, from: Offset, bytes: usize) -> Result<ExportedFrames, Fault> {
+    let (tx, rx) = oneshot::channel();
+    log.export_messages(from, bytes, move |copied: Result<_, ReadError>| drop(tx.send(copied)));
+    let copied = rx.await.map_err(|_| Fault::retry("the log is closing"))?;
     Ok(copied?)
 }
 
 /// Appends frames read from another log.
-pub(crate) async fn paste(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
+pub(crate) async fn append_frames(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
     let log = log.clone();
-    blocking(move || log.take(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
+    blocking(move || log.import_frames(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
 }
 
 impl TopicMover for Transfers {
@@ -212,7 +212,7 @@ impl TopicMover for Transfers {
     }
 
     fn finish_receiving(&self, id: TopicId) {
-        self.coming.lock().remove(&id);
+        self.incoming.lock().remove(&id);
     }
 
     fn forget_foreign(&self, id: TopicId) -> BoxFuture<'_, Result<(), Fault>> {
@@ -236,9 +236,9 @@ impl Transfers {
             peers,
             incarnation,
             stopping,
-            going: Mutex::default(),
-            coming: Mutex::default(),
-            places: Semaphore::new(MOVES_MAX),
+            outgoing: Mutex::default(),
+            incoming: Mutex::default(),
+            move_permits: Semaphore::new(MOVES_MAX),
             attempts: AtomicU32::new(1),
         }
     }
@@ -246,7 +246,7 @@ impl Transfers {
     /// Starts a task that retries the topic's move until it completes or is cancelled, unless one
     /// is already running.
     fn send(self: &Arc<Self>, id: TopicId) {
-        if !self.going.lock().insert(id) {
+        if !self.outgoing.lock().insert(id) {
             return;
         }
         let transfers = Arc::clone(self);
@@ -256,9 +256,9 @@ impl Transfers {
                 () = stopping.cancelled() => {}
                 () = transfers.keep_sending(id) => {}
             }
-            transfers.going.lock().remove(&id);
+            transfers.outgoing.lock().remove(&id);
             // Another move may have been scheduled while this task was finishing.
-            if !stopping.is_cancelled() && Going::of(&transfers, id).is_some() {
+            if !stopping.is_cancelled() && OutgoingTransfer::for_topic(&transfers, id).is_some() {
                 transfers.send(id);
             }
         });
@@ -266,26 +266,26 @@ impl Transfers {
 
     async fn keep_sending(self: &Arc<Self>, id: TopicId) {
         let mut revisions = self.catalog.watch();
-        let (mut pause, mut furthest) = (AGAIN[0], Offset(0));
+        let (mut backoff, mut furthest) = (RETRY_BACKOFF[0], Offset(0));
         loop {
-            let Some(mut going) = Going::of(self, id) else { return };
-            let Ok(_place) = self.places.acquire().await else { return };
-            match going.send().await {
-                Ok(()) => pause = AGAIN[0],
+            let Some(mut transfer) = OutgoingTransfer::for_topic(self, id) else { return };
+            let Ok(_permit) = self.move_permits.acquire().await else { return };
+            match transfer.send().await {
+                Ok(()) => backoff = RETRY_BACKOFF[0],
                 Err(fault) => {
-                    if going.next > furthest {
-                        (pause, furthest) = (AGAIN[0], going.next);
+                    if transfer.next > furthest {
+                        (backoff, furthest) = (RETRY_BACKOFF[0], transfer.next);
                     }
-                    let Going { name, to, .. } = &going;
+                    let OutgoingTransfer { name, to, .. } = &transfer;
                     tracing::warn!(topic = %name, %to, %fault, "cannot move a topic yet; retrying");
                     // Back off, but wake early if the move is cancelled.
-                    let until = Instant::now() + pause;
+                    let until = Instant::now() + backoff;
                     while let Ok(Ok(())) = timeout_at(until, revisions.changed()).await {
-                        if !going.is_pending() {
+                        if !transfer.is_pending() {
                             break;
                         }
                     }
-                    pause = (pause * 2).min(AGAIN[1]);
+                    backoff = (backoff * 2).min(RETRY_BACKOFF[1]);
                 }
             }
         }
@@ -303,40 +303,40 @@ impl Transfers {
     }
 
     /// Stores one part of a topic that another broker is moving here.
-    pub(crate) async fn take(&self, part: LogPart) -> Result<PartTaken, Fault> {
+    pub(crate) async fn receive_part(&self, part: LogPart) -> Result<PartTaken, Fault> {
         let (id, node) = (TopicId(part.topic), self.catalog.node());
         let taken = |log: &TopicLog| PartTaken { next: log.bounds().next.0 };
         if part.is_first {
             // The sender may have been paused and lost the topic, so check against an up-to-date
             // catalog.
             self.catalog.meta().catch_up().await?;
-            let comes = |topic: &Topic| {
+            let is_expected = |topic: &Topic| {
                 topic.moving_to == Some(node) && topic.epoch.0.saturating_add(1) == part.epoch
             };
-            return self.begin(id, part.attempt, comes).map(|log| taken(&log));
+            return self.begin_receiving(id, part.attempt, is_expected).map(|log| taken(&log));
         }
-        let coming = self.coming.lock().get(&id).and_then(|it| {
-            let is_meant = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
-            let writing = is_meant.then(|| Arc::clone(&it.may_go_on).try_lock_owned());
+        let incoming = self.incoming.lock().get(&id).and_then(|it| {
+            let is_current = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
+            let writing = is_current.then(|| Arc::clone(&it.resumable).try_lock_owned());
             Some((it.log.clone(), writing?.ok()?))
         });
         let view = self.catalog.view();
         // Reject parts once the move is no longer scheduled: during a failover the incoming log is
         // filled from remote storage.
         let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
-        let (Some((log, mut may_go_on)), Some((_, topic))) = (coming, topic) else {
+        let (Some((log, mut resumable)), Some((_, topic))) = (incoming, topic) else {
             return Err(Fault::retry("the target broker restarted or the move was cancelled; restart the transfer"));
         };
         // Move the lock into the closure, because the write continues even if the RPC is cancelled.
         let write = move || {
-            let written = log.take(&part.frames);
-            *may_go_on &= written.is_ok() && !part.is_last;
+            let written = log.import_frames(&part.frames);
+            *resumable &= written.is_ok() && !part.is_last;
             written.map(|()| taken(&log))
         };
         let taken = blocking(write).await?.map_err(|error| Fault::retry(error.to_string()))?;
         // The sender is about to delete its copy, so upload this one in case this machine is lost
         // right afterwards.
-        if topic.persistence().needs_store() {
+        if topic.persistence().needs_object_store() {
             wait_until_uploaded(&self.store).await?;
         }
         Ok(taken)
@@ -347,55 +347,55 @@ impl Transfers {
     ///
     /// The log is empty unless it resumes an earlier attempt by the same incarnation of the sender;
     /// a restarted sender may have lost the end of its log. Attempt 0 never resumes.
-    pub(crate) fn begin(
+    pub(crate) fn begin_receiving(
         &self,
         id: TopicId,
         attempt: u64,
-        comes: impl Fn(&Topic) -> bool,
+        is_expected: impl Fn(&Topic) -> bool,
     ) -> Result<TopicLog, Fault> {
-        let mut coming = self.coming.lock();
+        let mut incoming = self.incoming.lock();
         let view = self.catalog.view();
-        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| comes(topic)) else {
+        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| is_expected(topic)) else {
             return Err(Fault::retry(format!("topic number {id} is not being moved to this broker")));
         };
-        if view.tail(self.catalog.node(), id).is_some() {
+        if view.unreplicated_suffix(self.catalog.node(), id).is_some() {
             return Err(Fault::retry(format!("the target broker is still recovering messages of `{name}` from its disk")));
         }
         let epoch = Epoch(topic.epoch.0.saturating_add(1));
-        if let Some(earlier) = coming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
+        if let Some(earlier) = incoming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
             let is_written =
-                earlier.may_go_on.try_lock().ok().filter(|_| attempt > earlier.attempt);
-            let Some(may_go_on) = is_written.map(|it| *it) else {
+                earlier.resumable.try_lock().ok().filter(|_| attempt > earlier.attempt);
+            let Some(resumable) = is_written.map(|it| *it) else {
                 return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
             };
-            if may_go_on && earlier.attempt >> 32 == attempt >> 32 {
+            if resumable && earlier.attempt >> 32 == attempt >> 32 {
                 earlier.attempt = attempt;
                 return Ok(earlier.log.clone());
             }
         }
-        self.store.forget_topic(id);
-        let (log, may_go_on) = (self.store.topic(id, epoch), Arc::new(true.into()));
-        coming.insert(id, Coming { log: log.clone(), epoch, attempt, may_go_on });
+        self.store.delete_topic(id);
+        let (log, resumable) = (self.store.topic(id, epoch), Arc::new(true.into()));
+        incoming.insert(id, IncomingTransfer { log: log.clone(), epoch, attempt, resumable });
         Ok(log)
     }
 
     /// Discards the local log of a topic that another broker owns, unless the topic is coming to
     /// this broker or has an unreplicated suffix to recover.
     pub(crate) async fn forget_foreign_log(&self, id: TopicId) -> Result<(), Fault> {
-        if !self.store.has(id) {
+        if !self.store.has_topic(id) {
             return Ok(());
         }
         // Existing branches share this log's data, so complete them first.
         self.topics.finish_branches_of(id).await?;
-        let mut coming = self.coming.lock();
+        let mut incoming = self.incoming.lock();
         let (view, node) = (self.catalog.view(), self.catalog.node());
         let is_foreign = view.topic_by_id(id).is_some_and(|(_, topic)| {
-            let heir = topic.failover.map(|failover| failover.heir);
-            ![Some(topic.owner), topic.moving_to, heir].contains(&Some(node))
+            let successor = topic.failover.map(|failover| failover.successor);
+            ![Some(topic.owner), topic.moving_to, successor].contains(&Some(node))
         });
-        if is_foreign && view.tail(node, id).is_none() {
-            coming.remove(&id);
-            self.store.forget_topic(id);
+        if is_foreign && view.unreplicated_suffix(node, id).is_none() {
+            incoming.remove(&id);
+            self.store.delete_topic(id);
         }
         Ok(())
     }

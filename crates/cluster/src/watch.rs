@@ -9,63 +9,63 @@
 use danube_broker_node::{Availability, CatalogClient, mark_alive};
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::{LOSE_TOPICS_MAX, LoseBroker, Outcome};
-use danube_core::liveness::SILENT_MS;
+use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
 use danube_core::{Fault, NodeId};
-use danube_meta::{Member, Meta};
+use danube_meta::{RaftMember, Meta};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 /// Interval between liveness checks.
-const LOOK: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Once in this many checks, the topics of dead brokers are reconsidered, because the available
 /// successors may have changed.
-const LOOKS_FOR_ORPHANS: u32 = 20;
+const CHECKS_PER_FAILOVER_SCAN: u32 = 20;
 /// A broker is declared dead after this many milliseconds of silence if it also refused
 /// `REFUSED_CONNECTIONS_MIN` connections in a row.
-const REFUSED_MS: u64 = 300;
-const REFUSED: u32 = 3;
+const REFUSED_SILENCE_MS: u64 = 300;
+const REFUSED_CONNECTIONS_MIN: u32 = 3;
 
 /// Runs the failure detector. Never returns.
 pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
-    let mut looks = interval(LOOK);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    for count in (0..LOOKS_FOR_ORPHANS).cycle() {
-        looks.tick().await;
-        if let Err(fault) = look(catalog.meta(), &availability, count == 0).await {
+    let mut ticks = interval(CHECK_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    for count in (0..CHECKS_PER_FAILOVER_SCAN).cycle() {
+        ticks.tick().await;
+        if let Err(fault) = check_liveness(catalog.meta(), &availability, count == 0).await {
             tracing::debug!(%fault, "cannot determine which brokers are unreachable at the moment");
         }
     }
 }
 
-async fn look(meta: &Meta, availability: &Availability, for_orphans: bool) -> Result<(), Fault> {
+async fn check_liveness(meta: &Meta, availability: &Availability, rescan_failovers: bool) -> Result<(), Fault> {
     let view = meta.view();
     let is_due = |broker| {
-        let is_news = view.broker(broker).is_some_and(|known| known.away_since.is_none());
-        is_news || (for_orphans && view.has_orphans(broker))
+        let is_marked_alive = view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none());
+        is_marked_alive || (rescan_failovers && view.has_topics_awaiting_failover(broker))
     };
     if availability.is_stalled() {
         if is_due(meta.node()) {
-            give_up(meta, meta.node()).await?;
+            declare_dead(meta, meta.node()).await?;
         }
-    } else if view.broker(meta.node()).is_some_and(|me| me.away_since.is_some()) {
+    } else if view.broker(meta.node()).is_some_and(|me| me.unreachable_since.is_some()) {
         tracing::warn!("this broker had been declared dead and has rejoined the cluster");
         return mark_alive(meta).await;
     }
-    for broker in away(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
+    for broker in unreachable_brokers(meta).await?.into_iter().filter(|broker| is_due(*broker)) {
         // A leader that was frozen has missed all heartbeats and may have been deposed, so confirm
         // with a quorum first.
         meta.catch_up().await?;
-        if !away(meta).await?.contains(&broker) {
+        if !unreachable_brokers(meta).await?.contains(&broker) {
             continue;
         }
         tracing::warn!(%broker, "a broker is unreachable; its topics fail over to other brokers where possible");
-        give_up(meta, broker).await?;
+        declare_dead(meta, broker).await?;
     }
     Ok(())
 }
 
-async fn give_up(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
+async fn declare_dead(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
     while let Outcome::BrokerChanged { moved } =
         meta.propose(LoseBroker { broker }, Clock::wall()).await?
         && moved as usize >= LOSE_TOPICS_MAX
@@ -74,13 +74,13 @@ async fn give_up(meta: &Meta, broker: NodeId) -> Result<(), Fault> {
 }
 
 /// Returns the brokers that appear dead. Empty unless this broker is the leader.
-async fn away(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
-    let members = meta.led_members().await?.into_iter().flatten();
-    Ok(members.filter(is_away).map(|member| member.node).collect())
+async fn unreachable_brokers(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
+    let members = meta.members_if_leader().await?.into_iter().flatten();
+    Ok(members.filter(is_unreachable).map(|member| member.node).collect())
 }
 
-fn is_away(member: &Member) -> bool {
-    member.silent_ms >= SILENT_MS || (member.refused >= REFUSED && member.silent_ms >= REFUSED_MS)
+fn is_unreachable(member: &RaftMember) -> bool {
+    member.silent_ms >= HEARTBEAT_TIMEOUT_MS || (member.refused_connections >= REFUSED_CONNECTIONS_MIN && member.silent_ms >= REFUSED_SILENCE_MS)
 }
 
 #[cfg(test)]
@@ -88,19 +88,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_has_ended_is_away_sooner_than_a_machine_that_is_silent() {
-        let member = |silent_ms, refused| Member {
+    fn refused_connections_are_detected_sooner_than_silence() {
+        let member = |silent_ms, refused| RaftMember {
             node: NodeId(7),
             address: String::new(),
-            votes: true,
-            leads: false,
+            is_voter: true,
+            is_leader: false,
             silent_ms,
-            refused,
-            behind: None,
+            refused_connections: refused,
+            lag: None,
         };
-        assert!(!is_away(&member(0, 9)));
-        assert!(!is_away(&member(4_999, 2)));
-        assert!(is_away(&member(300, 3)));
-        assert!(is_away(&member(5_000, 0)));
+        assert!(!is_unreachable(&member(0, 9)));
+        assert!(!is_unreachable(&member(4_999, 2)));
+        assert!(is_unreachable(&member(300, 3)));
+        assert!(is_unreachable(&member(5_000, 0)));
     }
 }

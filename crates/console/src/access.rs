@@ -4,8 +4,8 @@
 //! on. The console only stops other sites from submitting its forms: a form must come from the same
 //! origin and carry the CSRF token. The broker's HTTP listener guards against DNS rebinding.
 
-use crate::problem::Problem;
-use crate::request::Request;
+use crate::problem::ConsoleError;
+use crate::request::PageRequest;
 use std::net::SocketAddr;
 
 /// The console's access mode, set with `--console`.
@@ -22,7 +22,7 @@ pub enum Access {
 impl Access {
     /// Returns the default mode for a broker without authentication: `On` if the HTTP address is a
     /// loopback address, otherwise `ReadOnly`.
-    pub fn of_address(http: SocketAddr) -> Access {
+    pub fn default_for_address(http: SocketAddr) -> Access {
         if http.ip().is_loopback() { Access::On } else { Access::ReadOnly }
     }
 
@@ -40,13 +40,13 @@ impl Access {
 /// A random 128-bit value that other sites cannot guess. Used as the CSRF token and as the id of
 /// held secrets.
 #[derive(Debug, Clone)]
-pub(crate) struct Token(String);
+pub(crate) struct RandomToken(String);
 
-impl Token {
-    pub(crate) fn new() -> Token {
+impl RandomToken {
+    pub(crate) fn new() -> RandomToken {
         let mut bytes = [0_u8; 16];
         getrandom::fill(&mut bytes).expect("the OS random number generator is available");
-        Token(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+        RandomToken(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -54,39 +54,39 @@ impl Token {
     }
 
     /// Compares `guess` with this token in constant time.
-    fn is(&self, guess: &str) -> bool {
+    fn matches(&self, guess: &str) -> bool {
         let pairs = self.0.bytes().zip(guess.bytes());
         guess.len() == self.0.len() && pairs.fold(0, |differs, (a, b)| differs | (a ^ b)) == 0
     }
 }
 
 /// Rejects a form that comes from another origin or lacks the console's CSRF token.
-pub(crate) fn check_form(request: &Request, token: &Token) -> Result<(), Problem> {
-    let foreign = || {
-        Problem::forbidden(
+pub(crate) fn check_form(request: &PageRequest, token: &RandomToken) -> Result<(), ConsoleError> {
+    let cross_origin = || {
+        ConsoleError::forbidden(
             "form rejected: it was submitted from another origin; nothing was changed",
         )
-        .next("open the console directly and submit the form from there")
+        .with_remedy("open the console directly and submit the form from there")
     };
     if let Some(site) = request.header("sec-fetch-site")
         && !matches!(site, "same-origin" | "none")
     {
-        return Err(foreign());
+        return Err(cross_origin());
     }
     if let Some(origin) = request.header("origin") {
-        let is_ours = origin
+        let is_same_origin = origin
             .split_once("://")
             .is_some_and(|(_, authority)| Some(authority) == request.header("host"));
-        if !is_ours {
-            return Err(foreign());
+        if !is_same_origin {
+            return Err(cross_origin());
         }
     }
-    if !request.field("token").is_some_and(|guess| token.is(guess)) {
-        return Err(Problem::forbidden(
+    if !request.field("token").is_some_and(|guess| token.matches(guess)) {
+        return Err(ConsoleError::forbidden(
             "form rejected: its CSRF token is missing or invalid (the broker may have \
              restarted); nothing was changed",
         )
-        .next("go back, reload the page, and submit the form again"));
+        .with_remedy("go back, reload the page, and submit the form again"));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 //! Pages reach the broker only through operations, so everything on a page has a `danube ctl`
 //! equivalent.
 
-use crate::problem::Problem;
+use crate::problem::ConsoleError;
 use danube_ops::{Channel, OPS, Op, Reply, Session};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -14,15 +14,15 @@ pub(crate) type OpPath = (&'static str, &'static str);
 
 /// Runs admin operations against the broker with one user's credentials.
 #[derive(Debug, Clone)]
-pub(crate) struct Admin {
+pub(crate) struct OpClient {
     session: Arc<Session>,
 }
 
 /// The parsed result of an operation, and the equivalent `danube ctl` command.
 #[derive(Debug)]
-pub(crate) struct Answer<T> {
+pub(crate) struct OpResult<T> {
     pub(crate) data: T,
-    pub(crate) line: String,
+    pub(crate) command: String,
 }
 
 /// Looks up an operation by its noun and verb.
@@ -31,7 +31,7 @@ pub(crate) fn find(noun: &str, verb: &str) -> Option<&'static Op> {
 }
 
 /// Looks up an operation whose name is hard-coded in a page. Panics if it does not exist.
-pub(crate) fn known((noun, verb): OpPath) -> &'static Op {
+pub(crate) fn expect_op((noun, verb): OpPath) -> &'static Op {
     find(noun, verb).expect("pages refer only to operations that exist")
 }
 
@@ -42,9 +42,9 @@ pub(crate) fn arguments(document: Value) -> Map<String, Value> {
     arguments
 }
 
-impl Admin {
-    pub(crate) fn new(broker: Channel, token: Option<&str>) -> Admin {
-        Admin { session: Arc::new(Session::inside(broker, token).acting_as("console")) }
+impl OpClient {
+    pub(crate) fn new(broker: Channel, token: Option<&str>) -> OpClient {
+        OpClient { session: Arc::new(Session::in_process(broker, token).acting_as("console")) }
     }
 
     /// Runs an operation and returns its raw reply.
@@ -55,7 +55,7 @@ impl Admin {
         &self,
         op: &'static Op,
         arguments: Map<String, Value>,
-    ) -> Result<Reply, Problem> {
+    ) -> Result<Reply, ConsoleError> {
         Ok(op.read(Value::Object(arguments))?.run(&self.session).await?)
     }
 
@@ -67,15 +67,15 @@ impl Admin {
         &self,
         path: OpPath,
         document: Value,
-    ) -> Result<Answer<T>, Problem> {
-        let op = known(path);
+    ) -> Result<OpResult<T>, ConsoleError> {
+        let op = expect_op(path);
         let arguments = arguments(document);
         let line = op.command_line(&arguments);
         let reply = self.run(op, arguments).await?;
         let data = serde_json::from_value(reply.data).map_err(|error| {
-            Problem::internal(format!("failed to parse the result of `{line}`: {error}"))
-                .next("this is a bug in the console; run the command in a shell instead")
+            ConsoleError::internal(format!("failed to parse the result of `{line}`: {error}"))
+                .with_remedy("this is a bug in the console; run the command in a shell instead")
         })?;
-        Ok(Answer { data, line })
+        Ok(OpResult { data, command: line })
     }
 }

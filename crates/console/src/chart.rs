@@ -1,7 +1,7 @@
 //! Time-series charts with labelled axes, rendered on the server as SVG. Gaps in the samples are
 //! left blank instead of being interpolated.
 
-use crate::words::{bytes, number, rate};
+use crate::display::{bytes, number, rate};
 use maud::{Markup, html};
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
 /// The line of a chart is broken where two samples are more than this many sampling intervals
 /// apart.
-const GAP: u64 = 3;
+const GAP_INTERVALS: u64 = 3;
 
 /// The unit of a chart's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum Unit {
 
 impl Unit {
     /// Formats `value` with this unit.
-    pub(crate) fn told(self, value: f64) -> String {
+    pub(crate) fn format(self, value: f64) -> String {
         match self {
             Unit::PerSecond => rate(value),
             // Counts and byte sizes fit in a `u64`.
@@ -34,13 +34,13 @@ impl Unit {
 
 /// The time range and sampling interval of a chart.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Frame {
+pub(crate) struct TimeAxis {
     /// Time at the right edge of the chart, in milliseconds since the Unix epoch.
     pub(crate) now: u64,
     /// Length of the time range shown, in milliseconds.
     pub(crate) span_ms: u64,
     /// Expected time between two samples, in milliseconds.
-    pub(crate) pause_ms: u64,
+    pub(crate) interval_ms: u64,
 }
 
 /// Renders a chart captioned with `name` and the current `value`. `points` are (time, value) pairs,
@@ -49,7 +49,7 @@ pub(crate) fn chart(
     name: &str,
     unit: Unit,
     value: f64,
-    frame: Frame,
+    frame: TimeAxis,
     points: &[(u64, f64)],
 ) -> Markup {
     let highest = points.iter().map(|(_, value)| *value).fold(value, f64::max);
@@ -59,16 +59,16 @@ pub(crate) fn chart(
         // Start at 2 so that the label at half height is also an integer.
         Unit::Count => round_up(2.0, highest),
     };
-    let label = format!("{name}, peak {} in the period shown", unit.told(highest));
+    let label = format!("{name}, peak {} in the period shown", unit.format(highest));
     html! {
         figure.chart {
-            figcaption { (name) " " strong { (unit.told(value)) } }
+            figcaption { (name) " " strong { (unit.format(value)) } }
             div.plot {
-                div.scale aria-hidden="true" { span { (unit.told(top)) } span { (unit.told(top / 2.0)) } span { "0" } }
+                div.scale aria-hidden="true" { span { (unit.format(top)) } span { (unit.format(top / 2.0)) } span { "0" } }
                 svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
                     path.grid d={ "M0 0H" (WIDTH) "M0 " (HEIGHT / 2.0) "H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH) } {}
-                    path.area d=(line(frame, top, points, true)) {}
-                    path.line d=(line(frame, top, points, false)) {}
+                    path.area d=(svg_path(frame, top, points, true)) {}
+                    path.line d=(svg_path(frame, top, points, false)) {}
                 }
                 div.times aria-hidden="true" { span { (ago(frame.span_ms)) } span { (ago(frame.span_ms / 2)) } span { "now" } }
             }
@@ -97,14 +97,14 @@ fn round_up(least: f64, value: f64) -> f64 {
 }
 
 /// Returns SVG path data for the line through `points`, or for the area below it.
-fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
+fn svg_path(frame: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
     let x = |at: u64| {
         let ago = frame.now.saturating_sub(at).min(frame.span_ms);
         WIDTH - WIDTH * ago as f64 / frame.span_ms as f64
     };
     let y = |value: f64| HEIGHT - HEIGHT * value / top;
     let mut path = String::new();
-    let joins = |a: &(u64, f64), b: &(u64, f64)| b.0.saturating_sub(a.0) <= GAP * frame.pause_ms;
+    let joins = |a: &(u64, f64), b: &(u64, f64)| b.0.saturating_sub(a.0) <= GAP_INTERVALS * frame.interval_ms;
     // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
@@ -127,26 +127,26 @@ fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String 
 mod tests {
     use super::*;
 
-    const FRAME: Frame = Frame { now: 300_000, span_ms: 300_000, pause_ms: 2_000 };
+    const AXIS: TimeAxis = TimeAxis { now: 300_000, span_ms: 300_000, interval_ms: 2_000 };
 
     #[test]
-    fn a_gap_is_not_drawn_over_and_nothing_is_a_chart_too() {
+    fn gaps_are_not_interpolated_and_empty_series_render() {
         let points = [(100_000, 1.0), (102_000, 2.0), (200_000, 1.0)];
         assert_eq!(
-            line(FRAME, 2.0, &points, false),
+            svg_path(AXIS, 2.0, &points, false),
             "M200.0 50.0h0L200 50.0L204 0.0M400.0 50.0h0L400 50.0"
         );
-        assert_eq!(line(FRAME, 2.0, &points[..1], true), "M200.0 100L200 50.0L200.0 100Z");
-        let empty = chart("Backlog", Unit::Count, 0.0, FRAME, &[]).into_string();
+        assert_eq!(svg_path(AXIS, 2.0, &points[..1], true), "M200.0 100L200 50.0L200.0 100Z");
+        let empty = chart("Backlog", Unit::Count, 0.0, AXIS, &[]).into_string();
         assert!(empty.contains("<svg") && !empty.contains("NaN"), "{empty}");
     }
 
     #[test]
-    fn axes_say_how_much_and_when() {
+    fn axes_have_value_and_time_labels() {
         let tops = |least| [0.0, 1.1, 4.0, 7.0, 201.0].map(|value| round_up(least, value));
         assert_eq!(tops(1.0), [1.0, 2.0, 5.0, 10.0, 500.0]);
         assert_eq!(tops(2.0), [2.0, 2.0, 4.0, 10.0, 400.0]);
-        let drawn = chart("Published", Unit::PerSecond, 7.0, FRAME, &[]).into_string();
+        let drawn = chart("Published", Unit::PerSecond, 7.0, AXIS, &[]).into_string();
         for wanted in ["<span>10/s</span>", "<span>5/s</span>", "<span>5 min ago</span>"] {
             assert!(drawn.contains(wanted), "{wanted}: {drawn}");
         }

@@ -4,36 +4,36 @@
 
 use crate::access::Access;
 use crate::admin::OpPath;
-use crate::held::HELD;
-use crate::problem::Problem;
+use crate::held_secrets::HELD_SECRETS_FIELD;
+use crate::problem::ConsoleError;
 use crate::request::Pairs;
-use crate::state::Shared;
-use crate::words::capital;
+use crate::state::ConsoleState;
+use crate::display::capitalize;
 use danube_ops::{Effect, Op};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 /// Arguments that take multi-line text and are rendered as text areas.
-const LONG: &[&str] = &["manifest", "schema", "message", "payload", "description"];
+const MULTILINE_ARGUMENTS: &[&str] = &["manifest", "schema", "message", "payload", "description"];
 
 /// Hidden field that marks a form with user input, as opposed to a single button. Such a form is
 /// shown again if its operation fails.
-pub(crate) const WHOLE: &str = "whole";
+pub(crate) const FULL_FORM_FIELD: &str = "whole";
 
 /// Operations that need confirmation but delete no data, so their buttons are not red.
-const MOVES: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
+const NON_DELETING_OPS: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
 
 /// Returns the CSS class of an operation's button, which is red if the operation deletes data.
 pub(crate) fn class(op: &Op) -> &'static str {
     match op.spec.effect {
-        Effect::Destructive if !MOVES.contains(&op.spec.path) => "action danger",
+        Effect::Destructive if !NON_DELETING_OPS.contains(&op.spec.path) => "action danger",
         _ => "action",
     }
 }
 
 /// Checks whether the argument `name` takes multi-line text.
-pub(crate) fn is_long(name: &str) -> bool {
-    LONG.contains(&name)
+pub(crate) fn is_multiline(name: &str) -> bool {
+    MULTILINE_ARGUMENTS.contains(&name)
 }
 
 /// Returns the URL path of an operation's form.
@@ -51,17 +51,17 @@ pub(crate) fn verb(op: &Op) -> String {
 /// Returns the page heading for an operation, such as "Topics: create".
 pub(crate) fn name(op: &Op) -> String {
     let (noun, verb) = (op.spec.path.0, verb(op));
-    if noun.is_empty() { capital(&verb) } else { format!("{}: {verb}", capital(noun)) }
+    if noun.is_empty() { capitalize(&verb) } else { format!("{}: {verb}", capitalize(noun)) }
 }
 
 /// Renders the hidden field that carries the CSRF token.
-pub(crate) fn token(shared: &Shared) -> Markup {
-    html! { input type="hidden" name="token" value=(shared.token.as_str()); }
+pub(crate) fn csrf_field(shared: &ConsoleState) -> Markup {
+    html! { input type="hidden" name="token" value=(shared.csrf_token.as_str()); }
 }
 
 /// Renders a button that runs `op` with fixed arguments and then redirects to the path `then`.
 pub(crate) fn button(
-    shared: &Shared,
+    shared: &ConsoleState,
     op: &'static Op,
     fields: &[(&str, &str)],
     then: &str,
@@ -75,7 +75,7 @@ pub(crate) fn button(
     };
     html! {
         form.inline method="post" action=(path(op)) {
-            (token(shared))
+            (csrf_field(shared))
             input type="hidden" name="then" value=(then);
             @for (name, value) in fields {
                 input type="hidden" name=(name_of(name)) value=(value);
@@ -94,10 +94,10 @@ pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: 
 }
 
 /// Renders the full form of an operation, prefilled with the values that `given` returns.
-pub(crate) fn of(
+pub(crate) fn render(
     op: &'static Op,
     given: &dyn Fn(&str) -> Option<String>,
-    shared: &Shared,
+    shared: &ConsoleState,
     then: &str,
 ) -> Markup {
     let schema = op.input_schema();
@@ -115,18 +115,18 @@ pub(crate) fn of(
     let own = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
     let own = own.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
     let manifest =
-        properties.and_then(|known| Some(("manifest".to_owned(), known.get("manifest")?)));
+        properties.and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
     let fields: Vec<(String, &Value)> = manifest.into_iter().chain(own).collect();
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
-    let verb = match (op.spec.effect, capital(&verb(op))) {
+    let verb = match (op.spec.effect, capitalize(&verb(op))) {
         (Effect::Read, _) => "Show".to_owned(),
         (Effect::Write, verb) => verb,
         (Effect::Destructive, verb) => format!("{verb} …"),
     };
     html! {
         form.fields method="post" action=(path(op)) {
-            (token(shared))
-            input type="hidden" name=(WHOLE) value="yes";
+            (csrf_field(shared))
+            input type="hidden" name=(FULL_FORM_FIELD) value="yes";
             input type="hidden" name="then" value=(then);
             @for (name, property) in fields {
                 @let given = given(&name);
@@ -156,7 +156,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
         .filter_map(Value::as_str)
         .collect();
     let field = format!("arg.{name}");
-    let label = capital(&name.replace('_', " "));
+    let label = capitalize(&name.replace('_', " "));
     let hint = format!("{id}-help");
     if kind == "boolean" {
         return html! {
@@ -177,7 +177,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
                         option value=(word) selected[given.as_deref() == Some(word)] { (word) }
                     }
                 }
-            } @else if kind == "array" || LONG.contains(&name) {
+            } @else if kind == "array" || MULTILINE_ARGUMENTS.contains(&name) {
                 textarea id=(id) name=(field) rows=(if kind == "array" { 2 } else { 8 })
                     required[is_required] spellcheck="false" aria-describedby=(hint) { (given.unwrap_or_default()) }
             } @else {
@@ -194,7 +194,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
 ///
 /// # Errors
 /// An integer field does not hold a non-negative integer.
-pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Problem> {
+pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, ConsoleError> {
     let schema = op.input_schema();
     let properties = schema.get("properties").and_then(Value::as_object);
     let mut arguments = Map::new();
@@ -204,21 +204,21 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
         let given: Vec<&str> = given.map(|(_, value)| value.as_str()).collect();
         // Each `one.` field is one list element and is not split at line breaks.
         let one = format!("one.{name}");
-        let whole: Vec<&str> =
+        let elements: Vec<&str> =
             form.iter().filter(|(key, _)| *key == one).map(|(_, value)| value.as_str()).collect();
-        if !whole.is_empty() {
-            arguments.insert(name.clone(), whole.into_iter().map(Value::from).collect());
+        if !elements.is_empty() {
+            arguments.insert(name.clone(), elements.into_iter().map(Value::from).collect());
             continue;
         }
         let Some(first) = given.first() else { continue };
         let value = match property.get("type").and_then(Value::as_str) {
             Some("boolean") => Value::Bool(*first == "true"),
             Some("integer") => Value::from(first.trim().parse::<u64>().map_err(|_| {
-                Problem::invalid(format!(
+                ConsoleError::invalid(format!(
                     "`{name}` must be an integer, but is `{}`",
                     first.escape_debug()
                 ))
-                .next("go back and enter an integer of 0 or more")
+                .with_remedy("go back and enter an integer of 0 or more")
             })?),
             Some("array") => given
                 .iter()
@@ -236,13 +236,13 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
 
 /// Renders `arguments` as hidden fields for the next step of a form. Arguments that contain a
 /// secret stay on the server and are referred to by id.
-pub(crate) fn carried(shared: &Shared, op: &Op, arguments: &Map<String, Value>) -> Markup {
+pub(crate) fn hidden_arguments(shared: &ConsoleState, op: &Op, arguments: &Map<String, Value>) -> Markup {
     let (secrets, public): (Map<_, _>, Map<_, _>) =
         arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
     html! {
-        (hidden(&public))
+        (hidden_fields(&public))
         @if !secrets.is_empty() {
-            input type="hidden" name=(HELD) value=(shared.held.hold(op, secrets).as_str());
+            input type="hidden" name=(HELD_SECRETS_FIELD) value=(shared.held.hold(op, secrets).as_str());
         }
     }
 }
@@ -266,7 +266,7 @@ fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String
     public.map(|(line, _)| line).collect::<Vec<_>>().join("\n")
 }
 
-fn hidden(arguments: &Map<String, Value>) -> Markup {
+fn hidden_fields(arguments: &Map<String, Value>) -> Markup {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -288,7 +288,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_form_is_the_operations_document() {
+    fn form_fields_parse_into_operation_arguments() {
         let op = crate::admin::find("topics", "replay-dlq").expect("listed");
         let form = |pairs: &[(&str, &str)]| -> Pairs {
             pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
@@ -307,7 +307,7 @@ mod tests {
         let document = arguments(op, &one).expect("well formed");
         assert_eq!(document["filter"], json!(["why=two\nlines"]));
         assert!(
-            hidden(&document)
+            hidden_fields(&document)
                 .into_string()
                 .contains("name=\"one.filter\" value=\"why=two\nlines\"")
         );

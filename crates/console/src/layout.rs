@@ -4,11 +4,11 @@
 //! Every page works without JavaScript, which only adds live updates.
 
 use crate::access::Access;
-use crate::outcome::{OUTCOME, Outcome};
-use crate::problem::Problem;
-use crate::request::Request;
-use crate::state::Shared;
-use crate::words::{Level, chip, sentence};
+use crate::outcome::{OUTCOME_PARAM, FormOutcome};
+use crate::problem::ConsoleError;
+use crate::request::PageRequest;
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, sentence};
 use danube_ops::Reply;
 use maud::{DOCTYPE, Markup, html};
 
@@ -34,12 +34,12 @@ const DONE_LINES_MAX: usize = 4;
 
 /// The content of one console page, without the common layout.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub(crate) struct ConsolePage {
     pub(crate) title: String,
     /// Path of the main navigation entry to highlight.
     pub(crate) section: &'static str,
     /// Breadcrumbs as (label, path), outermost first.
-    pub(crate) trail: Vec<(String, String)>,
+    pub(crate) breadcrumbs: Vec<(String, String)>,
     /// Tabs for related pages, including the current one.
     pub(crate) tabs: Vec<Tab>,
     /// Static content shown above the live section.
@@ -49,7 +49,7 @@ pub(crate) struct Page {
     /// Static content shown below the live section.
     pub(crate) body: Markup,
     /// The `danube ctl` commands that are equivalent to this page.
-    pub(crate) lines: Vec<String>,
+    pub(crate) commands: Vec<String>,
 }
 
 /// A link in a page's tab bar.
@@ -57,37 +57,37 @@ pub(crate) struct Page {
 pub(crate) struct Tab {
     pub(crate) name: &'static str,
     pub(crate) path: String,
-    pub(crate) is_here: bool,
+    pub(crate) is_current: bool,
 }
 
 /// The selectable colour themes. `auto` follows the system setting.
 pub(crate) const THEMES: [&str; 3] = ["auto", "light", "dark"];
 
 /// Builds the error page for `problem`.
-pub(crate) fn problem(problem: &Problem) -> Page {
-    let next = problem.next.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
-    Page {
+pub(crate) fn problem(problem: &ConsoleError) -> ConsolePage {
+    let next = problem.remedy.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
+    ConsolePage {
         title: problem.title().to_owned(),
         body: html! {
-            (refusal(&Problem { next: Some(next), ..problem.clone() }))
+            (error_notice(&ConsoleError { remedy: Some(next), ..problem.clone() }))
             p { a href="/" { "Overview" } " · " a href="/topics" { "All topics" } }
         },
-        ..Page::default()
+        ..ConsolePage::default()
     }
 }
 
 /// Renders an error message and its suggested remedy.
-pub(crate) fn refusal(problem: &Problem) -> Markup {
+pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
     html! {
         div.notice.bad role="alert" {
             p { strong { (sentence(&problem.message)) } }
-            @if let Some(next) = &problem.next { p { (sentence(next)) } }
+            @if let Some(next) = &problem.remedy { p { (sentence(next)) } }
         }
     }
 }
 
 /// Renders the output of an operation with its errors and notes.
-pub(crate) fn told(reply: &Reply) -> Markup {
+pub(crate) fn render_reply(reply: &Reply) -> Markup {
     html! {
         @for why in reply.refused.iter().chain(&reply.partial) {
             div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
@@ -99,10 +99,10 @@ pub(crate) fn told(reply: &Reply) -> Markup {
 }
 
 /// Renders `page` as a complete HTML document.
-pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Markup {
+pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
     let theme = request.cookie("theme").filter(|theme| THEMES.contains(theme)).unwrap_or("auto");
     let live = page.live.is_some().then(|| format!("/live{}", request.target));
-    let here = page.tabs.iter().find(|tab| tab.is_here).map(|tab| tab.name);
+    let here = page.tabs.iter().find(|tab| tab.is_current).map(|tab| tab.name);
     html! {
         (DOCTYPE)
         html lang="en" data-theme=(theme) {
@@ -122,9 +122,9 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
                 a.skip href="#content" { "Skip to content" }
                 (header(page, shared, request))
                 main #content tabindex="-1" {
-                    @if !page.trail.is_empty() {
+                    @if !page.breadcrumbs.is_empty() {
                         nav.trail aria-label="Breadcrumb" {
-                            ol { @for (name, path) in &page.trail { li { a href=(path) { (name) } } } }
+                            ol { @for (name, path) in &page.breadcrumbs { li { a href=(path) { (name) } } } }
                         }
                     }
                     div.head {
@@ -134,17 +134,17 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
                     @if !page.tabs.is_empty() {
                         nav.tabs aria-label={ "Pages of " (page.title) } {
                             ul { @for tab in &page.tabs { li {
-                                a href=(tab.path) aria-current=[tab.is_here.then_some("page")] { (tab.name) }
+                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] { (tab.name) }
                             } } }
                         }
                     }
-                    @if let Some(done) = done(shared, request) { (done) }
+                    @if let Some(done) = success_notice(shared, request) { (done) }
                     (page.top)
                     @if let (Some(markup), Some(path)) = (&page.live, &live) {
                         div #live data-live=(path) { (markup) }
                     }
                     (page.body)
-                    @if !page.lines.is_empty() { (lines(&page.lines)) }
+                    @if !page.commands.is_empty() { (command_section(&page.commands)) }
                 }
                 footer {
                     p { "Danube " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
@@ -157,22 +157,22 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
 }
 
 /// Renders the success notice for the form that redirected to this page, if there was one.
-fn done(shared: &Shared, request: &Request) -> Option<Markup> {
-    let number = request.query(OUTCOME)?.parse().ok()?;
-    let Outcome { line, reply, .. } = shared.outcomes.find(number)?;
+fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+    let number = request.query(OUTCOME_PARAM)?.parse().ok()?;
+    let FormOutcome { command: line, reply, .. } = shared.outcomes.find(number)?;
     let is_long = reply.text.lines().count() > DONE_LINES_MAX;
     let lines = reply.text.lines().filter(|_| !is_long);
     let lines = lines.chain(reply.notes.iter().map(String::as_str));
     Some(html! {
         div.notice.good role="status" {
-            p { (chip(Level::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
+            p { (chip(StatusLevel::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
             @if is_long { details { summary { "Details" } pre.payload tabindex="0" { (reply.text) } } }
             p.quiet { code { (line) } }
         }
     })
 }
 
-fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
+fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
     html! {
         header.top {
             a.brand href="/" aria-label="Danube" { span { "Danube" } }
@@ -186,27 +186,27 @@ fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
                 }
             }
             @if shared.access == Access::ReadOnly { span.chip.calm { "Read-only" } }
-            @if let Some(badge) = badge(shared, request) { (badge) }
+            @if let Some(badge) = user_badge(shared, request) { (badge) }
         }
     }
 }
 
 /// Renders the name of the signed-in user and the sign-out button.
-fn badge(shared: &Shared, request: &Request) -> Option<Markup> {
-    let name = crate::session::name(request).filter(|_| shared.signs_in)?;
+fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+    let name = crate::session::name(request).filter(|_| shared.requires_sign_in)?;
     Some(html! {
         form.theme method="post" action="/sign-out" {
-            (crate::form::token(shared))
+            (crate::form::csrf_field(shared))
             span.quiet { (name) }
             button type="submit" { "Sign out" }
         }
     })
 }
 
-fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {
+fn themes(shared: &ConsoleState, request: &PageRequest, theme: &str) -> Markup {
     html! {
         form.theme method="post" action="/theme" {
-            (crate::form::token(shared))
+            (crate::form::csrf_field(shared))
             input type="hidden" name="then" value=(request.target);
             label for="theme" { "Theme" }
             select #theme name="theme" {
@@ -220,7 +220,7 @@ fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {
 }
 
 /// Renders the section that lists a page's equivalent shell commands.
-pub(crate) fn lines(lines: &[String]) -> Markup {
+pub(crate) fn command_section(lines: &[String]) -> Markup {
     html! {
         section.lines aria-labelledby="in-a-shell" {
             h2 #in-a-shell { "Equivalent commands" }

@@ -9,12 +9,12 @@
 //! submission, live updates and sign-in, and the router (`server`) on top.
 
 mod access;
-mod act;
+mod submit;
 mod admin;
 mod assets;
 mod chart;
 mod form;
-mod held;
+mod held_secrets;
 mod layout;
 mod links;
 mod live;
@@ -30,8 +30,8 @@ mod sign_in;
 mod state;
 #[cfg(test)]
 mod tests;
-mod visible;
-mod words;
+mod sanitize;
+mod display;
 
 pub use access::Access;
 pub use server::{Console, Options};

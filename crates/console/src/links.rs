@@ -15,16 +15,16 @@ pub(crate) fn topic(name: &str) -> Markup {
 
 /// Renders a link to a subscription's page.
 pub(crate) fn subscription(topic: &str, name: &str) -> Markup {
-    subscription_by(name, topic, name)
+    subscription_with_label(name, topic, name)
 }
 
 /// Renders a link to a subscription's page with a custom label.
-pub(crate) fn subscription_by(word: &str, topic: &str, name: &str) -> Markup {
-    html! { a href=(topic_path(topic, &["subscriptions", name])) { (word) } }
+pub(crate) fn subscription_with_label(label: &str, topic: &str, name: &str) -> Markup {
+    html! { a href=(topic_path(topic, &["subscriptions", name])) { (label) } }
 }
 
 /// Returns a topic name without its `-part-N` suffix, if it has one.
-pub(crate) fn base(topic: &str) -> &str {
+pub(crate) fn base_topic(topic: &str) -> &str {
     match topic.rsplit_once("-part-") {
         Some((base, index)) if index.bytes().all(|byte| byte.is_ascii_digit()) => base,
         _ => topic,
@@ -34,7 +34,7 @@ pub(crate) fn base(topic: &str) -> &str {
 /// Returns the partition number in a topic name, or an empty string if the topic is not a
 /// partition.
 pub(crate) fn partition(topic: &str) -> &str {
-    topic.strip_prefix(base(topic)).unwrap_or_default().trim_start_matches("-part-")
+    topic.strip_prefix(base_topic(topic)).unwrap_or_default().trim_start_matches("-part-")
 }
 
 /// Renders a link to a message, labelled with its offset.
@@ -45,7 +45,7 @@ pub(crate) fn message(topic: &str, offset: u64) -> Markup {
 
 /// Renders a table's screen-reader caption and header row. A `#` before a column name marks the
 /// column as numeric.
-pub(crate) fn heads(caption: &str, columns: &[&str]) -> Markup {
+pub(crate) fn table_header(caption: &str, columns: &[&str]) -> Markup {
     html! {
         caption.hidden { (caption) }
         thead {
@@ -67,7 +67,7 @@ pub(crate) fn key(key: Option<&str>) -> Markup {
 }
 
 /// Renders a numeric table cell. Zero is shown dimmed.
-pub(crate) fn figure(label: &str, value: &str) -> Markup {
+pub(crate) fn number_cell(label: &str, value: &str) -> Markup {
     html! { td.n.zero[matches!(value, "0" | "0/s")] data-label=(label) { (value) } }
 }
 

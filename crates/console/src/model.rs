@@ -5,24 +5,24 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Status {
+pub(crate) struct BrokerOverview {
     pub(crate) broker_id: String,
     pub(crate) version: String,
     pub(crate) started_at: u64,
     pub(crate) now: u64,
     pub(crate) topics: u64,
-    pub(crate) total: Figures,
-    pub(crate) oldest: Option<Unfinished>,
-    pub(crate) attention: Vec<Attention>,
+    pub(crate) total: TopicStats,
+    pub(crate) oldest: Option<OldestUnacked>,
+    pub(crate) attention: Vec<AttentionItem>,
     pub(crate) attention_total: u64,
-    pub(crate) log: Log,
+    pub(crate) log: LogUsage,
     pub(crate) found: u64,
-    pub(crate) fleet: Option<Row>,
-    pub(crate) rows: Vec<Row>,
+    pub(crate) fleet: Option<TopicRow>,
+    pub(crate) rows: Vec<TopicRow>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(crate) struct Figures {
+pub(crate) struct TopicStats {
     pub(crate) in_per_s: f64,
     pub(crate) out_per_s: f64,
     pub(crate) backlog: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Figures {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Unfinished {
+pub(crate) struct OldestUnacked {
     pub(crate) topic: String,
     pub(crate) subscription: String,
     pub(crate) offset: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Unfinished {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Attention {
+pub(crate) struct AttentionItem {
     pub(crate) code: String,
     pub(crate) topic: String,
     pub(crate) subscription: Option<String>,
@@ -53,14 +53,14 @@ pub(crate) struct Attention {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Log {
+pub(crate) struct LogUsage {
     pub(crate) files: u64,
     pub(crate) bytes: u64,
     pub(crate) failures: u64,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Row {
+pub(crate) struct TopicRow {
     pub(crate) topic: String,
     pub(crate) topics: u32,
     pub(crate) partitions: u32,
@@ -68,7 +68,7 @@ pub(crate) struct Row {
     pub(crate) intent: Option<String>,
     pub(crate) wal_sync_mode: String,
     pub(crate) persistence: String,
-    pub(crate) figures: Figures,
+    pub(crate) figures: TopicStats,
     pub(crate) dead_letters: u64,
 }
 
@@ -90,17 +90,17 @@ pub(crate) struct Topic {
 impl Topic {
     /// Returns the name of this topic's dead-letter topic, taken from its intent or from a
     /// subscription's failure policy. A dead-letter topic returns its own name.
-    pub(crate) fn dead_letters(&self) -> Option<String> {
+    pub(crate) fn dead_letter_topic(&self) -> Option<String> {
         if self.topic.ends_with("-dlq") {
             return Some(self.topic.clone());
         }
-        let of_intent = self.intent.as_ref().and_then(|known| known.dead_letter_topic.clone());
+        let of_intent = self.intent.as_ref().and_then(|intent| intent.dead_letter_topic.clone());
         let policies = || self.subscriptions.iter().filter_map(|one| one.failure_policy.as_ref());
         of_intent.or_else(|| policies().find_map(|policy| policy.dead_letter_topic.clone()))
     }
 
     /// Checks whether the topic stores its messages (reliable delivery).
-    pub(crate) fn is_kept(&self) -> bool {
+    pub(crate) fn is_reliable(&self) -> bool {
         self.delivery == "Reliable"
     }
 }
@@ -135,13 +135,13 @@ pub(crate) struct Subscription {
     pub(crate) max_unacked_messages: u32,
     pub(crate) why: String,
     pub(crate) why_code: String,
-    pub(crate) failing: Vec<Failing>,
+    pub(crate) failing: Vec<FailingMessage>,
     pub(crate) failure_policy: Option<FailurePolicy>,
     pub(crate) consumers: Vec<Consumer>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Failing {
+pub(crate) struct FailingMessage {
     pub(crate) offset: u64,
     pub(crate) key: Option<String>,
     pub(crate) attempts: u32,
@@ -166,15 +166,15 @@ pub(crate) struct Consumer {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Explanation {
+pub(crate) struct TopicExplanation {
     pub(crate) publish: String,
     pub(crate) ack: String,
     pub(crate) settings: Vec<Setting>,
-    pub(crate) subscriptions: BTreeMap<String, Explained>,
+    pub(crate) subscriptions: BTreeMap<String, SubscriptionExplanation>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Explained {
+pub(crate) struct SubscriptionExplanation {
     pub(crate) failures: Option<String>,
     pub(crate) settings: Vec<Setting>,
 }
@@ -203,13 +203,13 @@ pub(crate) struct Message {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Replay {
+pub(crate) struct ReplayPreview {
     pub(crate) replayed_before: u64,
-    pub(crate) letters: Vec<Letter>,
+    pub(crate) letters: Vec<DeadLetterEntry>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Letter {
+pub(crate) struct DeadLetterEntry {
     pub(crate) offset: u64,
     pub(crate) to: String,
     pub(crate) key: Option<String>,
@@ -220,12 +220,12 @@ pub(crate) struct Letter {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Sought {
-    pub(crate) partitions: Vec<SoughtPartition>,
+pub(crate) struct SeekPreview {
+    pub(crate) partitions: Vec<PartitionSeekPreview>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct SoughtPartition {
+pub(crate) struct PartitionSeekPreview {
     pub(crate) topic: String,
     pub(crate) old_offset: u64,
     pub(crate) new_offset: u64,
@@ -317,9 +317,9 @@ impl Partition {
 pub(crate) struct Cluster {
     pub(crate) health: String,
     pub(crate) findings: Vec<Finding>,
-    pub(crate) members: Vec<Standing>,
+    pub(crate) members: Vec<MemberStatusRow>,
     pub(crate) mode: String,
-    pub(crate) brokers: Vec<Member>,
+    pub(crate) brokers: Vec<BrokerAddresses>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -329,7 +329,7 @@ pub(crate) struct Finding {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct MemberStatusRow {
     pub(crate) broker_id: u64,
     pub(crate) address: String,
     pub(crate) state: String,
@@ -340,7 +340,7 @@ pub(crate) struct Standing {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Spread {
+pub(crate) struct LoadDistribution {
     pub(crate) brokers: Vec<Load>,
 }
 
@@ -366,7 +366,7 @@ pub(crate) struct Move {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Member {
+pub(crate) struct BrokerAddresses {
     pub(crate) broker_id: String,
     pub(crate) broker_status: String,
     pub(crate) broker_addr: String,
@@ -395,7 +395,7 @@ pub(crate) struct LogLine {
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Connected {
+pub(crate) struct ConnectionList {
     pub(crate) connections: Vec<Connection>,
     pub(crate) total: u64,
 }
@@ -410,12 +410,12 @@ pub(crate) struct Connection {
     pub(crate) in_flight: u64,
     pub(crate) publishes: Vec<String>,
     pub(crate) publishes_total: u64,
-    pub(crate) consumes: Vec<Consumed>,
+    pub(crate) consumes: Vec<ConsumedSubscription>,
     pub(crate) consumes_total: u64,
 }
 
 #[derive(Debug, Clone, Deserialize)]
-pub(crate) struct Consumed {
+pub(crate) struct ConsumedSubscription {
     pub(crate) topic: String,
     pub(crate) subscription: String,
 }

@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The query parameter that identifies the form result to show on a page.
-pub(crate) const OUTCOME: &str = "outcome";
+pub(crate) const OUTCOME_PARAM: &str = "outcome";
 /// Maximum number of form results stored. The oldest is evicted first.
 const OUTCOMES_MAX: usize = 256;
 
 /// The result of one submitted form.
 #[derive(Debug, Clone)]
-pub(crate) struct Outcome {
+pub(crate) struct FormOutcome {
     /// The `danube ctl` command that is equivalent to the form.
-    pub(crate) line: String,
+    pub(crate) command: String,
     /// Path of the page that the user continues to.
     pub(crate) then: Option<String>,
     pub(crate) reply: Reply,
@@ -23,27 +23,27 @@ pub(crate) struct Outcome {
 
 /// Recent form results by id. A result is visible only with the auth token that submitted the form.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outcomes {
+pub(crate) struct FormOutcomes {
     token: Option<String>,
-    kept: Arc<Mutex<Kept>>,
+    buffer: Arc<Mutex<OutcomeBuffer>>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct OutcomeBuffer {
     last: u64,
     /// Entries of (id, auth token of the submitter, result), oldest first.
-    outcomes: VecDeque<(u64, Option<String>, Outcome)>,
+    outcomes: VecDeque<(u64, Option<String>, FormOutcome)>,
 }
 
-impl Outcomes {
+impl FormOutcomes {
     /// Returns a view of the stored results for the user with this auth token.
-    pub(crate) fn of(&self, token: Option<&str>) -> Outcomes {
-        Outcomes { token: token.map(str::to_owned), kept: Arc::clone(&self.kept) }
+    pub(crate) fn for_user(&self, token: Option<&str>) -> FormOutcomes {
+        FormOutcomes { token: token.map(str::to_owned), buffer: Arc::clone(&self.buffer) }
     }
 
     /// Stores a form result and returns its id.
-    pub(crate) fn keep(&self, outcome: Outcome) -> u64 {
-        let mut kept = self.kept.lock();
+    pub(crate) fn insert(&self, outcome: FormOutcome) -> u64 {
+        let mut kept = self.buffer.lock();
         kept.last += 1;
         let number = kept.last;
         kept.outcomes.push_back((number, self.token.clone(), outcome));
@@ -53,10 +53,10 @@ impl Outcomes {
         number
     }
 
-    pub(crate) fn find(&self, number: u64) -> Option<Outcome> {
-        let kept = self.kept.lock();
+    pub(crate) fn find(&self, number: u64) -> Option<FormOutcome> {
+        let kept = self.buffer.lock();
         let mut outcomes = kept.outcomes.iter();
-        let found = outcomes.find(|(known, of, _)| *known == number && *of == self.token);
+        let found = outcomes.find(|(id, token, _)| *id == number && *token == self.token);
         found.map(|(.., outcome)| outcome.clone())
     }
 }
@@ -66,10 +66,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outcomes_are_found_until_too_many_came_after() {
-        let outcomes = Outcomes::default();
-        let outcome = |line: &str| Outcome {
-            line: line.into(),
+    fn outcomes_are_per_user_and_the_oldest_is_evicted() {
+        let outcomes = FormOutcomes::default();
+        let outcome = |line: &str| FormOutcome {
+            command: line.into(),
             then: None,
             reply: Reply {
                 data: serde_json::Value::Null,
@@ -81,11 +81,11 @@ mod tests {
                 refused: None,
             },
         };
-        let first = outcomes.keep(outcome("first"));
-        assert_eq!(outcomes.find(first).map(|found| found.line), Some("first".into()));
-        assert!(outcomes.of(Some("another")).find(first).is_none());
+        let first = outcomes.insert(outcome("first"));
+        assert_eq!(outcomes.find(first).map(|found| found.command), Some("first".into()));
+        assert!(outcomes.for_user(Some("another")).find(first).is_none());
         for _ in 0..OUTCOMES_MAX {
-            outcomes.keep(outcome("later"));
+            outcomes.insert(outcome("later"));
         }
         assert!(outcomes.find(first).is_none());
         assert!(outcomes.find(first + 1).is_some());

@@ -19,7 +19,7 @@ const DUMP_LINE_LEN: usize = 16;
 
 /// A message payload, classified by how it is displayed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Body {
+pub(crate) enum PayloadView {
     /// JSON text, or a payload that was decoded to JSON with its schema.
     Json(String),
     /// UTF-8 text.
@@ -28,46 +28,46 @@ pub(crate) enum Body {
     Bytes(Vec<u8>),
 }
 
-impl Body {
-    pub(crate) fn of(message: &Message) -> Body {
+impl PayloadView {
+    pub(crate) fn of(message: &Message) -> PayloadView {
         match (&message.payload, message.encoding.as_str()) {
             (Value::String(text), "text") => match serde_json::from_str::<Value>(text) {
-                Ok(Value::Object(_) | Value::Array(_)) => Body::Json(text.clone()),
-                _ => Body::Text(text.clone()),
+                Ok(Value::Object(_) | Value::Array(_)) => PayloadView::Json(text.clone()),
+                _ => PayloadView::Text(text.clone()),
             },
             (Value::String(text), "base64") => match STANDARD.decode(text) {
-                Ok(bytes) => Body::Bytes(bytes),
-                Err(_) => Body::Text(text.clone()),
+                Ok(bytes) => PayloadView::Bytes(bytes),
+                Err(_) => PayloadView::Text(text.clone()),
             },
-            (value, _) => Body::Json(value.to_string()),
+            (value, _) => PayloadView::Json(value.to_string()),
         }
     }
 
     /// Returns a truncated one-line preview of the payload.
-    pub(crate) fn short(&self) -> String {
+    pub(crate) fn preview(&self) -> String {
         let line = match self {
-            Body::Json(text) | Body::Text(text) => danube_ops::view::one_line(text),
-            Body::Bytes(bytes) => {
+            PayloadView::Json(text) | PayloadView::Text(text) => danube_ops::view::one_line(text),
+            PayloadView::Bytes(bytes) => {
                 let first = bytes.iter().take(SHORT_LEN_MAX / 3);
                 first.map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
             }
         };
-        cut(&line, SHORT_LEN_MAX)
+        truncate(&line, SHORT_LEN_MAX)
     }
 
     /// Renders the payload in full, up to the size limit of a page.
-    pub(crate) fn whole(&self) -> Markup {
+    pub(crate) fn render_full(&self) -> Markup {
         let (text, len) = match self {
-            Body::Json(text) => (lay_out(cut_at(text, LONG_LEN_MAX)), text.len()),
-            Body::Text(text) => (text.clone(), text.len()),
-            Body::Bytes(bytes) => {
+            PayloadView::Json(text) => (pretty_print(prefix(text, LONG_LEN_MAX)), text.len()),
+            PayloadView::Text(text) => (text.clone(), text.len()),
+            PayloadView::Bytes(bytes) => {
                 (dump(&bytes[..bytes.len().min(LONG_LEN_MAX / 4)]), bytes.len() * 4)
             }
         };
         html! {
             @if text.is_empty() { p.quiet { "The payload is empty." } }
-            @else if matches!(self, Body::Bytes(_)) { pre.dump tabindex="0" { (text) } }
-            @else { pre.payload tabindex="0" { (cut(&text, LONG_LEN_MAX)) } }
+            @else if matches!(self, PayloadView::Bytes(_)) { pre.dump tabindex="0" { (text) } }
+            @else { pre.payload tabindex="0" { (truncate(&text, LONG_LEN_MAX)) } }
             @if len > LONG_LEN_MAX {
                 p.quiet { "The payload is truncated. " code { "danube ctl topics peek" } " prints all of it." }
             }
@@ -76,33 +76,33 @@ impl Body {
 }
 
 /// Returns at most `len_max` bytes from the start of `text`, ending on a character boundary.
-fn cut_at(text: &str, len_max: usize) -> &str {
+fn prefix(text: &str, len_max: usize) -> &str {
     &text[..text.floor_char_boundary(len_max)]
 }
 
 /// Pretty-prints JSON with one member per line, preserving key order and the spelling of every
 /// value.
-pub(crate) fn lay_out(json: &str) -> String {
+pub(crate) fn pretty_print(json: &str) -> String {
     let (mut out, mut depth) = (String::with_capacity(json.len() * 2), 0_usize);
-    let (mut in_text, mut is_escaped) = (false, false);
-    let mut letters = json.chars().peekable();
+    let (mut in_string, mut is_escaped) = (false, false);
+    let mut chars = json.chars().peekable();
     let line = |out: &mut String, depth: usize| {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth.min(DEPTH_MAX)));
     };
-    while let Some(letter) = letters.next() {
-        if in_text {
-            out.push(letter);
-            in_text = letter != '"' || is_escaped;
-            is_escaped = letter == '\\' && !is_escaped;
+    while let Some(character) = chars.next() {
+        if in_string {
+            out.push(character);
+            in_string = character != '"' || is_escaped;
+            is_escaped = character == '\\' && !is_escaped;
             continue;
         }
-        match letter {
+        match character {
             ' ' | '\t' | '\n' | '\r' => {}
             '{' | '[' => {
-                out.push(letter);
-                while letters.next_if(|next| next.is_ascii_whitespace()).is_some() {}
-                match letters.next_if(|next| matches!(next, '}' | ']')) {
+                out.push(character);
+                while chars.next_if(|next| next.is_ascii_whitespace()).is_some() {}
+                match chars.next_if(|next| matches!(next, '}' | ']')) {
                     Some(end) => out.push(end),
                     None => {
                         depth += 1;
@@ -113,23 +113,23 @@ pub(crate) fn lay_out(json: &str) -> String {
             '}' | ']' => {
                 depth = depth.saturating_sub(1);
                 line(&mut out, depth);
-                out.push(letter);
+                out.push(character);
             }
             ',' => {
-                out.push(letter);
+                out.push(character);
                 line(&mut out, depth);
             }
             ':' => out.push_str(": "),
-            letter => {
-                in_text = letter == '"';
-                out.push(letter);
+            character => {
+                in_string = character == '"';
+                out.push(character);
             }
         }
     }
     out
 }
 
-fn cut(text: &str, len_max: usize) -> String {
+fn truncate(text: &str, len_max: usize) -> String {
     match text.char_indices().nth(len_max) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -141,10 +141,10 @@ fn dump(bytes: &[u8]) -> String {
     let mut text = String::new();
     for (index, line) in bytes.chunks(DUMP_LINE_LEN).enumerate() {
         let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
-        let letter = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
-        let letters: String = line.iter().map(letter).collect();
+        let printable = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
+        let ascii: String = line.iter().map(printable).collect();
         // Writing to a `String` cannot fail.
-        let _ = writeln!(text, "{:06x}  {:<47}  {letters}", index * DUMP_LINE_LEN, hex.join(" "));
+        let _ = writeln!(text, "{:06x}  {:<47}  {ascii}", index * DUMP_LINE_LEN, hex.join(" "));
     }
     text
 }
@@ -170,36 +170,36 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_read_as_what_it_is() {
-        let body = |text: &str, encoding| Body::of(&message(Value::from(text), encoding));
-        assert_eq!(body("{\"a\":1}", "text"), Body::Json("{\"a\":1}".into()));
-        assert_eq!(body("12", "text"), Body::Text("12".into()), "a bare number is shown as text");
-        assert_eq!(body("/wBB", "base64"), Body::Bytes(vec![0xff, 0, 0x41]));
-        assert_eq!(body("?", "base64"), Body::Text("?".into()));
-        let decoded = Body::of(&message(serde_json::json!({"id": 7}), "avro"));
-        assert_eq!(decoded.short(), "{\"id\":7}");
-        assert_eq!(body("a\nb", "text").short(), "a\\nb");
-        assert_eq!(body("/wBB", "base64").short(), "ff 00 41");
+    fn payloads_are_classified_by_encoding() {
+        let body = |text: &str, encoding| PayloadView::of(&message(Value::from(text), encoding));
+        assert_eq!(body("{\"a\":1}", "text"), PayloadView::Json("{\"a\":1}".into()));
+        assert_eq!(body("12", "text"), PayloadView::Text("12".into()), "a bare number is shown as text");
+        assert_eq!(body("/wBB", "base64"), PayloadView::Bytes(vec![0xff, 0, 0x41]));
+        assert_eq!(body("?", "base64"), PayloadView::Text("?".into()));
+        let decoded = PayloadView::of(&message(serde_json::json!({"id": 7}), "avro"));
+        assert_eq!(decoded.preview(), "{\"id\":7}");
+        assert_eq!(body("a\nb", "text").preview(), "a\\nb");
+        assert_eq!(body("/wBB", "base64").preview(), "ff 00 41");
     }
 
     #[test]
-    fn json_is_laid_out_word_by_word() {
-        let laid = lay_out(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
+    fn pretty_printing_preserves_json_tokens() {
+        let laid = pretty_print(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
         assert_eq!(
             laid,
             "{\n  \"b\": 1.50,\n  \"a\": [],\n  \"t\": \"x, {\\\"y\\\": [1]}\",\n  \"l\": [\n    1,\n    \
              {\n      \"k\": null\n    }\n  ]\n}"
         );
-        lay_out(&"[".repeat(10_000));
+        pretty_print(&"[".repeat(10_000));
     }
 
     #[test]
-    fn bytes_are_dumped_with_their_letters() {
+    fn hex_dump_has_an_escaped_ascii_column() {
         assert_eq!(
             dump(b"\xff\x00Apple <b>"),
             "000000  ff 00 41 70 70 6c 65 20 3c 62 3e                 ..Apple <b>\n"
         );
-        let shown = Body::Bytes(b"<script>".to_vec()).whole().into_string();
+        let shown = PayloadView::Bytes(b"<script>".to_vec()).render_full().into_string();
         assert!(!shown.contains("<script>") && shown.contains("&lt;script&gt;"), "{shown}");
     }
 }

@@ -5,43 +5,43 @@ use danube_ops::{ErrorKind, OpError};
 
 /// An error that prevents a page from being rendered or a form from being processed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct ConsoleError {
     pub(crate) status: StatusCode,
     /// The error message: the event, the object and the cause.
     pub(crate) message: String,
     /// A suggested remedy, shown below the error message.
-    pub(crate) next: Option<String>,
+    pub(crate) remedy: Option<String>,
 }
 
-impl Problem {
-    fn new(status: StatusCode, message: impl Into<String>) -> Problem {
-        Problem { status, message: message.into(), next: None }
+impl ConsoleError {
+    fn new(status: StatusCode, message: impl Into<String>) -> ConsoleError {
+        ConsoleError { status, message: message.into(), remedy: None }
     }
 
-    pub(crate) fn not_found(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::NOT_FOUND, message)
+    pub(crate) fn not_found(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::NOT_FOUND, message)
     }
 
-    pub(crate) fn forbidden(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::FORBIDDEN, message)
+    pub(crate) fn forbidden(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::FORBIDDEN, message)
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, message)
+    pub(crate) fn invalid(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::BAD_REQUEST, message)
     }
 
-    pub(crate) fn busy(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    pub(crate) fn busy(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
     /// Creates an error with HTTP status 500, for a bug in the console.
-    pub(crate) fn internal(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    pub(crate) fn internal(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
     /// Adds a suggested remedy to the error.
-    pub(crate) fn next(self, next: impl Into<String>) -> Problem {
-        Problem { next: Some(next.into()), ..self }
+    pub(crate) fn with_remedy(self, next: impl Into<String>) -> ConsoleError {
+        ConsoleError { remedy: Some(next.into()), ..self }
     }
 
     /// Returns the heading of the error page.
@@ -58,17 +58,17 @@ impl Problem {
     }
 }
 
-impl From<OpError> for Problem {
-    fn from(error: OpError) -> Problem {
+impl From<OpError> for ConsoleError {
+    fn from(error: OpError) -> ConsoleError {
         let status = match error.kind {
             _ if error.not_found => StatusCode::NOT_FOUND,
-            _ if error.is_unknown_caller => StatusCode::UNAUTHORIZED,
+            _ if error.is_unauthenticated => StatusCode::UNAUTHORIZED,
             ErrorKind::Refused => StatusCode::CONFLICT,
             ErrorKind::Usage => StatusCode::BAD_REQUEST,
             ErrorKind::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let look = || "check the topic list; it may have been deleted".to_owned();
-        let next = error.help.or_else(|| error.not_found.then(look));
-        Problem { status, message: error.message, next }
+        let default_remedy = || "check the topic list; it may have been deleted".to_owned();
+        let next = error.help.or_else(|| error.not_found.then(default_remedy));
+        ConsoleError { status, message: error.message, remedy: next }
     }
 }

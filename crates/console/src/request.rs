@@ -5,14 +5,14 @@ use axum::http::HeaderMap;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The characters that are percent-encoded in a path segment.
-const PART: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+const SEGMENT_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
 /// Ordered name-value pairs from a query string or a form.
 pub(crate) type Pairs = Vec<(String, String)>;
 
 /// A parsed HTTP request to the console.
 #[derive(Debug, Default, Clone)]
-pub(crate) struct Request {
+pub(crate) struct PageRequest {
     /// The path and query string as the browser sent them.
     pub(crate) target: String,
     /// The decoded, non-empty segments of the path.
@@ -22,15 +22,15 @@ pub(crate) struct Request {
     pub(crate) headers: HeaderMap,
 }
 
-impl Request {
+impl PageRequest {
     /// Parses a URL path and its query string.
-    pub(crate) fn new(path: &str, query: Option<&str>) -> Request {
+    pub(crate) fn new(path: &str, query: Option<&str>) -> PageRequest {
         let parts = path.split('/').filter(|part| !part.is_empty());
-        Request {
+        PageRequest {
             target: query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}")),
             parts: parts.map(decode_part).collect(),
             query: pairs(query.unwrap_or_default().as_bytes()),
-            ..Request::default()
+            ..PageRequest::default()
         }
     }
 
@@ -79,7 +79,7 @@ pub(crate) fn path(parts: &[&str]) -> String {
 fn encode_part(part: &str) -> String {
     match part {
         "." | ".." => format!("!{part}"),
-        _ => utf8_percent_encode(part, PART).to_string(),
+        _ => utf8_percent_encode(part, SEGMENT_ENCODE_SET).to_string(),
     }
 }
 
@@ -111,14 +111,14 @@ pub(crate) fn with_query(path: &str, pairs: &[(&str, &str)]) -> String {
 }
 
 /// Adds one query parameter to a URL that may already have a query string.
-pub(crate) fn with_more(target: &str, name: &str, value: &str) -> String {
+pub(crate) fn append_param(target: &str, name: &str, value: &str) -> String {
     let joint = if target.contains('?') { '&' } else { '?' };
     let pair = with_query("", &[(name, value)]);
     format!("{target}{joint}{}", pair.trim_start_matches('?'))
 }
 
 /// Returns `target` only if it is a path on this site, to prevent open redirects.
-pub(crate) fn local(target: Option<&str>) -> Option<&str> {
+pub(crate) fn local_target(target: Option<&str>) -> Option<&str> {
     let is_local = |target: &&str| {
         target.starts_with('/')
             && !target.starts_with("//")

@@ -3,18 +3,18 @@
 //! Invariant: every response has the security headers, which forbid inline code, external resources
 //! and framing. Pages are never cached.
 
-use crate::access::{Access, Token, check_form};
-use crate::act::{self, Done};
-use crate::admin::Admin;
-use crate::held::HeldSecrets;
-use crate::layout::{self, Page, THEMES};
+use crate::access::{Access, RandomToken, check_form};
+use crate::submit::{self, FormResponse};
+use crate::admin::OpClient;
+use crate::held_secrets::HeldSecrets;
+use crate::layout::{self, ConsolePage, THEMES};
 use crate::live;
-use crate::outcome::Outcomes;
-use crate::problem::Problem;
-use crate::request::{Request, local, pairs};
+use crate::outcome::FormOutcomes;
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, local_target, pairs};
 use crate::session;
 use crate::sign_in;
-use crate::state::Shared;
+use crate::state::ConsoleState;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The Content Security Policy. Pages may load resources from, and submit forms to, only their own
 /// origin.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
@@ -37,7 +37,7 @@ pub struct Options {
     /// The gRPC channel to the broker in the same process.
     pub broker: Channel,
     /// Whether the broker requires authentication, in which case users must sign in.
-    pub signs_in: bool,
+    pub requires_sign_in: bool,
     /// Whether the console is read-write, read-only or off.
     pub access: Access,
     /// Cancelled when the broker begins to shut down, which ends the live update streams.
@@ -47,19 +47,19 @@ pub struct Options {
 /// The web console of one broker.
 #[derive(Debug)]
 pub struct Console {
-    shared: Arc<Shared>,
+    shared: Arc<ConsoleState>,
 }
 
 impl Console {
     /// Creates a console. It sends no requests to the broker until a page is requested.
     pub fn new(options: Options) -> Console {
-        let shared = Shared {
-            admin: Admin::new(options.broker.clone(), None),
+        let shared = ConsoleState {
+            admin: OpClient::new(options.broker.clone(), None),
             broker: options.broker,
-            signs_in: options.signs_in,
+            requires_sign_in: options.requires_sign_in,
             access: options.access,
-            token: Token::new(),
-            outcomes: Outcomes::default(),
+            csrf_token: RandomToken::new(),
+            outcomes: FormOutcomes::default(),
             held: HeldSecrets::default(),
             viewers: Arc::new(Semaphore::new(live::VIEWERS_MAX)),
             stopping: options.stopping,
@@ -73,7 +73,7 @@ impl Console {
         match self.shared.access {
             Access::Off => Router::new(),
             Access::On | Access::ReadOnly => {
-                Router::new().fallback(answer).with_state(Arc::clone(&self.shared))
+                Router::new().fallback(handle).with_state(Arc::clone(&self.shared))
             }
         }
     }
@@ -81,31 +81,31 @@ impl Console {
 
 /// Handles a request without a network connection, for tests.
 #[cfg(test)]
-pub(crate) async fn answer_to(
+pub(crate) async fn handle_for_test(
     console: &Console,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    answer(State(Arc::clone(&console.shared)), method, uri, headers, body).await
+    handle(State(Arc::clone(&console.shared)), method, uri, headers, body).await
 }
 
-async fn answer(
-    State(shared): State<Arc<Shared>>,
+async fn handle(
+    State(shared): State<Arc<ConsoleState>>,
     method: Method,
     uri: Uri,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
-    let mut request = Request::new(uri.path(), uri.query());
+    let mut request = PageRequest::new(uri.path(), uri.query());
     request.headers = headers;
     // HTTP/2 sends the host in the URI authority instead of a `Host` header.
     if let Some(Ok(host)) = uri.authority().map(|host| host.as_str().try_into()) {
         request.headers.insert(header::HOST, host);
     }
-    let shared = match session::token(&request).filter(|_| shared.signs_in) {
-        Some(token) => Arc::new(shared.of(Some(token))),
+    let shared = match session::token(&request).filter(|_| shared.requires_sign_in) {
+        Some(token) => Arc::new(shared.for_user(Some(token))),
         None => shared,
     };
     let mut response = match method {
@@ -114,15 +114,15 @@ async fn answer(
             request.form = pairs(&body);
             post(&shared, &request).await
         }
-        _ => Err(Problem {
+        _ => Err(ConsoleError {
             status: StatusCode::METHOD_NOT_ALLOWED,
-            ..Problem::invalid(format!("the console does not support the HTTP method {method}"))
+            ..ConsoleError::invalid(format!("the console does not support the HTTP method {method}"))
         }),
     }
     .unwrap_or_else(|problem| {
         // The token is missing or no longer valid, so ask the user to sign in.
         if problem.status == StatusCode::UNAUTHORIZED && method == Method::GET {
-            return sign_in::first(&request);
+            return sign_in::redirect(&request);
         }
         let page = layout::problem(&problem);
         let mut response = render(&shared, &request, &page);
@@ -131,7 +131,7 @@ async fn answer(
     });
     let headers = response.headers_mut();
     for (name, value) in [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::X_FRAME_OPTIONS, "DENY"),
         (header::REFERRER_POLICY, "same-origin"),
@@ -142,17 +142,17 @@ async fn answer(
     response
 }
 
-async fn get(shared: &Arc<Shared>, request: &Request) -> Result<Response, Problem> {
+async fn get(shared: &Arc<ConsoleState>, request: &PageRequest) -> Result<Response, ConsoleError> {
     match request.parts.split_first() {
         Some((first, [name])) if first == "assets" => {
-            crate::assets::find(name).ok_or_else(|| Problem::not_found("file not found"))
+            crate::assets::find(name).ok_or_else(|| ConsoleError::not_found("file not found"))
         }
         Some((first, rest)) if first == "live" => {
             let target = request.target.strip_prefix("/live").unwrap_or_default().to_owned();
-            let page = Request { parts: rest.to_vec(), target, ..request.clone() };
-            live::follow(Arc::clone(shared), page).await
+            let page = PageRequest { parts: rest.to_vec(), target, ..request.clone() };
+            live::stream_updates(Arc::clone(shared), page).await
         }
-        Some((first, [])) if first == "sign-in" && shared.signs_in => {
+        Some((first, [])) if first == "sign-in" && shared.requires_sign_in => {
             Ok(render(shared, request, &sign_in::page(shared, request, None)))
         }
         _ => {
@@ -162,12 +162,12 @@ async fn get(shared: &Arc<Shared>, request: &Request) -> Result<Response, Proble
     }
 }
 
-async fn post(shared: &Arc<Shared>, request: &Request) -> Result<Response, Problem> {
+async fn post(shared: &Arc<ConsoleState>, request: &PageRequest) -> Result<Response, ConsoleError> {
     match request.parts.first().map(String::as_str) {
         Some("theme") => return theme(shared, request),
-        Some("sign-out") => return sign_in::leave(shared, request),
-        Some("sign-in") if shared.signs_in => {
-            return Ok(sign_in::enter(shared, request).await.unwrap_or_else(|problem| {
+        Some("sign-out") => return sign_in::sign_out(shared, request),
+        Some("sign-in") if shared.requires_sign_in => {
+            return Ok(sign_in::submit(shared, request).await.unwrap_or_else(|problem| {
                 let page = sign_in::page(shared, request, Some(&problem));
                 let mut response = render(shared, request, &page);
                 *response.status_mut() = problem.status;
@@ -176,22 +176,22 @@ async fn post(shared: &Arc<Shared>, request: &Request) -> Result<Response, Probl
         }
         _ => {}
     }
-    Ok(match act::post(shared, request).await? {
-        Done::See(path) => Redirect::to(&path).into_response(),
-        Done::Page(page) => render(shared, request, &page),
+    Ok(match submit::post(shared, request).await? {
+        FormResponse::Redirect(path) => Redirect::to(&path).into_response(),
+        FormResponse::Page(page) => render(shared, request, &page),
     })
 }
 
 /// Stores the selected theme in a cookie and redirects back.
-fn theme(shared: &Shared, request: &Request) -> Result<Response, Problem> {
-    check_form(request, &shared.token)?;
-    let wanted = request.field("theme").unwrap_or_default();
-    let theme = THEMES.into_iter().find(|known| *known == wanted).unwrap_or("auto");
-    let then = local(request.field("then")).unwrap_or("/");
+fn theme(shared: &ConsoleState, request: &PageRequest) -> Result<Response, ConsoleError> {
+    check_form(request, &shared.csrf_token)?;
+    let requested = request.field("theme").unwrap_or_default();
+    let theme = THEMES.into_iter().find(|theme| *theme == requested).unwrap_or("auto");
+    let then = local_target(request.field("then")).unwrap_or("/");
     let cookie = format!("theme={theme}; Path=/; Max-Age=31536000; SameSite=Strict; HttpOnly");
     Ok(([(header::SET_COOKIE, cookie)], Redirect::to(then)).into_response())
 }
 
-fn render(shared: &Shared, request: &Request, page: &Page) -> Response {
-    Html(crate::visible::html(layout::document(page, shared, request))).into_response()
+fn render(shared: &ConsoleState, request: &PageRequest, page: &ConsolePage) -> Response {
+    Html(crate::sanitize::html(layout::document(page, shared, request))).into_response()
 }

@@ -5,12 +5,12 @@
 //! and the broker authorizes each one.
 
 use crate::access::check_form;
-use crate::admin::Answer;
-use crate::layout::{self, Page};
-use crate::problem::Problem;
-use crate::request::{Request, local, with_query};
-use crate::session::{NAME, TOKEN};
-use crate::state::Shared;
+use crate::admin::OpResult;
+use crate::layout::{self, ConsolePage};
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, local_target, with_query};
+use crate::session::{NAME_COOKIE, TOKEN_COOKIE};
+use crate::state::ConsoleState;
 use axum::http::{HeaderMap, HeaderValue, header};
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::html;
@@ -29,21 +29,21 @@ struct Identity {
 }
 
 /// Redirects to the sign-in page, which returns the user to the requested page afterwards.
-pub(crate) fn first(request: &Request) -> Response {
+pub(crate) fn redirect(request: &PageRequest) -> Response {
     Redirect::to(&with_query(PATH, &[("then", &request.target)])).into_response()
 }
 
 /// Builds the sign-in page. `problem` is the reason why the previous token was rejected, if any.
-pub(crate) fn page(shared: &Shared, request: &Request, problem: Option<&Problem>) -> Page {
-    let then = local(request.query("then").or(request.field("then"))).unwrap_or("/");
+pub(crate) fn page(shared: &ConsoleState, request: &PageRequest, problem: Option<&ConsoleError>) -> ConsolePage {
+    let then = local_target(request.query("then").or(request.field("then"))).unwrap_or("/");
     let body = html! {
-        @if let Some(problem) = problem { (layout::refusal(problem)) }
+        @if let Some(problem) = problem { (layout::error_notice(problem)) }
         p.lead {
             "This broker requires authentication. Paste a token; its permissions determine \
              what you can see and do."
         }
         form method="post" action=(PATH) {
-            (crate::form::token(shared))
+            (crate::form::csrf_field(shared))
             input type="hidden" name="then" value=(then);
             div.field {
                 label for="caller" { "Token" }
@@ -60,28 +60,28 @@ pub(crate) fn page(shared: &Shared, request: &Request, problem: Option<&Problem>
                 code { "danube ctl security tokens issue --subject ann --type user" } }
         }
     };
-    Page { title: "Sign in".to_owned(), body, ..Page::default() }
+    ConsolePage { title: "Sign in".to_owned(), body, ..ConsolePage::default() }
 }
 
 /// Verifies the submitted token with the broker, sets the session cookies and redirects.
 ///
 /// # Errors
 /// The form fails the CSRF check, or the token is malformed or rejected by the broker.
-pub(crate) async fn enter(shared: &Shared, request: &Request) -> Result<Response, Problem> {
-    check_form(request, &shared.token)?;
+pub(crate) async fn submit(shared: &ConsoleState, request: &PageRequest) -> Result<Response, ConsoleError> {
+    check_form(request, &shared.csrf_token)?;
     let token = request.field("caller").unwrap_or_default().trim();
     let token = token.trim_start_matches("Bearer ").trim();
-    let is_one = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
-    if token.is_empty() || token.len() > TOKEN_LEN_MAX || !is_one {
-        return Err(Problem::invalid("the value entered is not a valid token")
-            .next("paste only the token, which is one line that begins with `ey`"));
+    let is_well_formed = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    if token.is_empty() || token.len() > TOKEN_LEN_MAX || !is_well_formed {
+        return Err(ConsoleError::invalid("the value entered is not a valid token")
+            .with_remedy("paste only the token, which is one line that begins with `ey`"));
     }
-    let caller = shared.of(Some(token));
-    let Answer { data, .. } =
+    let caller = shared.for_user(Some(token));
+    let OpResult { data, .. } =
         caller.admin.read::<Identity>(("security", "whoami"), json!({})).await?;
     let name = data.principal.unwrap_or_default();
-    let then = local(request.field("then")).unwrap_or("/");
-    let cookies = [cookie(request, TOKEN, token), cookie(request, NAME, &name)];
+    let then = local_target(request.field("then")).unwrap_or("/");
+    let cookies = [cookie(request, TOKEN_COOKIE, token), cookie(request, NAME_COOKIE, &name)];
     Ok((headers(cookies), Redirect::to(then)).into_response())
 }
 
@@ -89,9 +89,9 @@ pub(crate) async fn enter(shared: &Shared, request: &Request) -> Result<Response
 ///
 /// # Errors
 /// The form fails the CSRF check.
-pub(crate) fn leave(shared: &Shared, request: &Request) -> Result<Response, Problem> {
-    check_form(request, &shared.token)?;
-    let gone = [TOKEN, NAME].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
+pub(crate) fn sign_out(shared: &ConsoleState, request: &PageRequest) -> Result<Response, ConsoleError> {
+    check_form(request, &shared.csrf_token)?;
+    let gone = [TOKEN_COOKIE, NAME_COOKIE].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
     Ok((headers(gone), Redirect::to(PATH)).into_response())
 }
 
@@ -100,7 +100,7 @@ fn headers(cookies: [String; 2]) -> HeaderMap {
     values.map(|value| (header::SET_COOKIE, value)).collect()
 }
 
-fn cookie(request: &Request, name: &str, value: &str) -> String {
+fn cookie(request: &PageRequest, name: &str, value: &str) -> String {
     // If the page was loaded over TLS, restrict the cookie to TLS.
     let is_secure = request.header("origin").is_some_and(|origin| origin.starts_with("https://"));
     let secure = if is_secure { "; Secure" } else { "" };

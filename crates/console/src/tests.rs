@@ -2,9 +2,9 @@
 
 use crate::access::Access;
 use crate::admin::find;
-use crate::model::{Figures, Row};
-use crate::request::{Request, topic_path};
-use crate::server::{Console, Options, answer_to};
+use crate::model::{TopicStats, TopicRow};
+use crate::request::{PageRequest, topic_path};
+use crate::server::{Console, Options, handle_for_test};
 use axum::body::to_bytes;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use danube_ops::Channel;
@@ -13,41 +13,41 @@ use tokio_util::sync::CancellationToken;
 const HOSTILE: &str = "<script>alert('x')</script>\"&";
 
 /// An address on which nothing listens, so every request to the broker fails.
-const NOBODY: &str = "127.0.0.1:1";
+const UNUSED_ADDRESS: &str = "127.0.0.1:1";
 
 fn console(access: Access) -> Console {
     let stopping = CancellationToken::new();
     let broker = Channel::from_static("http://127.0.0.1:1").connect_lazy();
-    Console::new(Options { broker, signs_in: false, access, stopping })
+    Console::new(Options { broker, requires_sign_in: false, access, stopping })
 }
 
-struct Answer {
+struct TestResponse {
     status: StatusCode,
     headers: HeaderMap,
     text: String,
 }
 
-async fn ask(
+async fn send(
     console: &Console,
     method: Method,
     target: &str,
     headers: &[(&'static str, &str)],
     form: &str,
-) -> Answer {
+) -> TestResponse {
     let mut sent = HeaderMap::new();
     for (name, value) in headers {
         let value = HeaderValue::from_str(value).expect("a value");
         sent.insert(HeaderName::from_static(name), value);
     }
     let target = target.parse().expect("a target");
-    let response = answer_to(console, method, target, sent, form.to_owned().into()).await;
+    let response = handle_for_test(console, method, target, sent, form.to_owned().into()).await;
     let (status, headers) = (response.status(), response.headers().clone());
     let bytes = to_bytes(response.into_body(), 1 << 20).await.expect("a whole answer");
-    Answer { status, headers, text: String::from_utf8_lossy(&bytes).into_owned() }
+    TestResponse { status, headers, text: String::from_utf8_lossy(&bytes).into_owned() }
 }
 
-async fn get(console: &Console, target: &str) -> Answer {
-    ask(console, Method::GET, target, &[], "").await
+async fn get(console: &Console, target: &str) -> TestResponse {
+    send(console, Method::GET, target, &[], "").await
 }
 
 fn token(text: &str) -> String {
@@ -56,7 +56,7 @@ fn token(text: &str) -> String {
 }
 
 #[test]
-fn every_operation_that_a_page_names_is_in_the_list() {
+fn pages_refer_only_to_existing_operations() {
     let sources = [
         include_str!("pages/access.rs"),
         include_str!("pages/apply.rs"),
@@ -90,15 +90,15 @@ fn every_operation_that_a_page_names_is_in_the_list() {
 }
 
 #[test]
-fn a_topic_of_many_parts_has_pages_of_its_own() {
+fn slashes_in_topic_names_are_encoded() {
     let path = topic_path("/agents/emea/planner", &["messages"]);
     assert_eq!(path, "/topics/agents/emea%2Fplanner/messages");
-    let request = Request::new(&path, None);
+    let request = PageRequest::new(&path, None);
     assert_eq!(request.parts, ["topics", "agents", "emea/planner", "messages"]);
 }
 
 #[tokio::test]
-async fn every_answer_keeps_its_page_to_itself() {
+async fn every_response_has_security_headers() {
     let console = console(Access::On);
     for (target, status) in [
         ("/operations", StatusCode::OK),
@@ -119,7 +119,7 @@ async fn every_answer_keeps_its_page_to_itself() {
 }
 
 #[tokio::test]
-async fn nothing_inline_and_nothing_from_elsewhere_is_on_a_page() {
+async fn pages_have_no_inline_code_or_external_resources() {
     let console = console(Access::On);
     for target in ["/operations", "/operations/topics/create", "/apply", "/nowhere", "/"] {
         let text = get(&console, target).await.text;
@@ -131,30 +131,30 @@ async fn nothing_inline_and_nothing_from_elsewhere_is_on_a_page() {
 }
 
 #[tokio::test]
-async fn attack_36_a_form_of_somebody_else_does_nothing() {
+async fn attack_36_forged_forms_are_rejected() {
     let console = console(Access::On);
     let page = get(&console, "/operations/topics/delete").await.text;
     let form = format!("token={}&arg.topic=/default/t", token(&page));
     let path = "/operations/topics/delete";
     let post = |headers: &'static [(&'static str, &'static str)], form: String| {
         let console = &console;
-        async move { ask(console, Method::POST, path, headers, &form).await }
+        async move { send(console, Method::POST, path, headers, &form).await }
     };
     for (headers, form, why) in [
         (
-            &[("host", NOBODY)][..],
+            &[("host", UNUSED_ADDRESS)][..],
             "arg.topic=/default/t".to_owned(),
             "CSRF token is missing or invalid",
         ),
-        (&[("host", NOBODY)][..], format!("token={}&arg.topic=/d/t", "0".repeat(32)), "CSRF token"),
+        (&[("host", UNUSED_ADDRESS)][..], format!("token={}&arg.topic=/d/t", "0".repeat(32)), "CSRF token"),
         (
-            &[("host", NOBODY), ("origin", "http://evil.example")][..],
+            &[("host", UNUSED_ADDRESS), ("origin", "http://evil.example")][..],
             form.clone(),
             "another origin",
         ),
-        (&[("host", NOBODY), ("origin", "null")][..], form.clone(), "another origin"),
-        (&[("host", NOBODY), ("sec-fetch-site", "cross-site")][..], form.clone(), "another origin"),
-        (&[("host", NOBODY), ("sec-fetch-site", "same-site")][..], form.clone(), "another origin"),
+        (&[("host", UNUSED_ADDRESS), ("origin", "null")][..], form.clone(), "another origin"),
+        (&[("host", UNUSED_ADDRESS), ("sec-fetch-site", "cross-site")][..], form.clone(), "another origin"),
+        (&[("host", UNUSED_ADDRESS), ("sec-fetch-site", "same-site")][..], form.clone(), "another origin"),
     ] {
         let answer = post(headers, form).await;
         assert_eq!(answer.status, StatusCode::FORBIDDEN, "{headers:?}");
@@ -162,34 +162,34 @@ async fn attack_36_a_form_of_somebody_else_does_nothing() {
     }
     // A valid form gets the confirmation page, because the operation is destructive.
     let ours =
-        &[("host", NOBODY), ("origin", "http://127.0.0.1:1"), ("sec-fetch-site", "same-origin")];
+        &[("host", UNUSED_ADDRESS), ("origin", "http://127.0.0.1:1"), ("sec-fetch-site", "same-origin")];
     let answer = post(ours, form).await;
     assert_eq!(answer.status, StatusCode::OK);
     assert!(answer.text.contains("Yes, do it"), "{}", answer.text);
 }
 
 #[tokio::test]
-async fn a_read_only_console_offers_and_does_nothing() {
+async fn read_only_console_rejects_changes() {
     let console = console(Access::ReadOnly);
     let page = get(&console, "/operations/topics/create").await.text;
     assert!(page.contains("Read-only") && !page.contains(">Create</button>"), "{page}");
     let form = format!("token={}&arg.topic=/default/t", token(&page));
-    let answer = ask(&console, Method::POST, "/operations/topics/create", &[], &form).await;
+    let answer = send(&console, Method::POST, "/operations/topics/create", &[], &form).await;
     assert_eq!(answer.status, StatusCode::FORBIDDEN);
     assert!(answer.text.contains("read-only"), "{}", answer.text);
     // The theme can still be changed, because it is stored in the browser.
     let answer =
-        ask(&console, Method::POST, "/theme", &[], &format!("{form}&theme=dark&then=/topics"))
+        send(&console, Method::POST, "/theme", &[], &format!("{form}&theme=dark&then=/topics"))
             .await;
     assert_eq!(answer.headers[header::LOCATION], "/topics");
     assert!(answer.headers[header::SET_COOKIE].to_str().expect("text").starts_with("theme=dark;"));
     let elsewhere = format!("{form}&theme=x&then=//evil.example");
-    let answer = ask(&console, Method::POST, "/theme", &[], &elsewhere).await;
+    let answer = send(&console, Method::POST, "/theme", &[], &elsewhere).await;
     assert_eq!(answer.headers[header::LOCATION], "/");
 }
 
 #[tokio::test]
-async fn attack_36_hostile_text_stays_text() {
+async fn attack_36_hostile_text_is_escaped() {
     let console = console(Access::On);
     let encoded = "%3Cscript%3Ealert('x')%3C%2Fscript%3E%22%26";
     for target in [
@@ -204,7 +204,7 @@ async fn attack_36_hostile_text_stays_text() {
     }
     let form = get(&console, &format!("/operations/topics/seek?topic={encoded}")).await.text;
     assert!(form.contains("&lt;script&gt;alert('x')&lt;/script&gt;&quot;&amp;"), "{form}");
-    let row = Row {
+    let row = TopicRow {
         topic: format!("/default/{HOSTILE}"),
         topics: 0,
         partitions: 0,
@@ -212,7 +212,7 @@ async fn attack_36_hostile_text_stays_text() {
         intent: Some(HOSTILE.into()),
         wal_sync_mode: HOSTILE.into(),
         persistence: "wal".into(),
-        figures: Figures::default(),
+        figures: TopicStats::default(),
         dead_letters: 0,
     };
     let table = crate::pages::table_of_topics(&[row]).into_string();
@@ -221,7 +221,7 @@ async fn attack_36_hostile_text_stays_text() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_away_is_told_in_a_sentence() {
+async fn unreachable_broker_gives_an_error_page() {
     let answer = get(&console(Access::On), "/").await;
     assert_eq!(answer.status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(answer.text.contains("Failed to read the broker overview"), "{}", answer.text);
@@ -229,8 +229,8 @@ async fn a_broker_that_is_away_is_told_in_a_sentence() {
 }
 
 #[test]
-fn who_alone_reaches_it_may_act() {
-    let of = |text: &str| Access::of_address(text.parse().expect("an address"));
+fn only_loopback_addresses_are_writable_by_default() {
+    let of = |text: &str| Access::default_for_address(text.parse().expect("an address"));
     assert_eq!(of("127.0.0.1:8080"), Access::On);
     assert_eq!(of("[::1]:8080"), Access::On);
     assert_eq!(of("0.0.0.0:8080"), Access::ReadOnly);

@@ -10,54 +10,54 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Tracks unused topics, grouped by the template that created them.
 #[derive(Debug, Default)]
-pub struct Idle(BTreeMap<TopicPattern, Made>);
+pub struct IdleTopics(BTreeMap<TopicPattern, TemplateTopics>);
 
 /// The idle timeout and the unused topics of one template.
 #[derive(Debug)]
-struct Made {
+struct TemplateTopics {
     /// Idle time after which a topic is due for deletion, in milliseconds.
-    after_ms: u64,
+    timeout_ms: u64,
     /// When each topic was last used, keyed by its name without the partition suffix.
-    since: BTreeMap<TopicName, Tick>,
+    idle_since: BTreeMap<TopicName, Tick>,
 }
 
-impl Idle {
+impl IdleTopics {
     /// Replaces the idle timeouts (in milliseconds, by template). Topics of templates that are not
     /// listed are no longer tracked.
     ///
     /// Returns the templates that were not tracked before. The caller must report their existing
     /// topics with [`mark_idle`](Self::mark_idle).
-    pub fn follow(&mut self, timed: BTreeMap<TopicPattern, u64>) -> BTreeSet<TopicPattern> {
-        self.0.retain(|pattern, _| timed.contains_key(pattern));
+    pub fn set_timeouts(&mut self, timeouts: BTreeMap<TopicPattern, u64>) -> BTreeSet<TopicPattern> {
+        self.0.retain(|pattern, _| timeouts.contains_key(pattern));
         let mut new = BTreeSet::new();
-        for (pattern, after_ms) in timed {
-            let made = self.0.entry(pattern).or_insert_with_key(|pattern| {
+        for (pattern, after_ms) in timeouts {
+            let topics = self.0.entry(pattern).or_insert_with_key(|pattern| {
                 new.insert(pattern.clone());
-                Made { after_ms, since: BTreeMap::new() }
+                TemplateTopics { timeout_ms: after_ms, idle_since: BTreeMap::new() }
             });
-            made.after_ms = after_ms;
+            topics.timeout_ms = after_ms;
         }
         new
     }
 
     /// Records that `topic`, created from `template`, has been unused since `now`.
-    pub fn rests(&mut self, now: Tick, template: &TopicPattern, topic: &TopicName) {
-        if let Some(made) = self.0.get_mut(template) {
-            made.since.insert(topic.base(), now);
+    pub fn mark_idle(&mut self, now: Tick, template: &TopicPattern, topic: &TopicName) {
+        if let Some(topics) = self.0.get_mut(template) {
+            topics.idle_since.insert(topic.base(), now);
         }
     }
 
     /// Removes and returns up to `limit` topics whose idle timeout has elapsed. A returned topic
     /// that the caller keeps is not tracked until it is [marked idle](IdleTopics::mark_idle) again.
-    pub fn take_due(&mut self, now: Tick, most: usize) -> Vec<TopicName> {
+    pub fn take_due(&mut self, now: Tick, limit: usize) -> Vec<TopicName> {
         let mut due = Vec::new();
-        for made in self.0.values_mut() {
-            let is_due = |since: &Tick| since.after_ms(made.after_ms) <= now;
-            let found = made.since.iter().filter(|(_, since)| is_due(since));
-            let found = found.map(|(name, _)| name.clone()).take(most - due.len());
+        for topics in self.0.values_mut() {
+            let is_due = |since: &Tick| since.after_ms(topics.timeout_ms) <= now;
+            let found = topics.idle_since.iter().filter(|(_, since)| is_due(since));
+            let found = found.map(|(name, _)| name.clone()).take(limit - due.len());
             let found: Vec<TopicName> = found.collect();
             for name in &found {
-                made.since.remove(name);
+                topics.idle_since.remove(name);
             }
             due.extend(found);
         }
@@ -80,15 +80,15 @@ mod tests {
     #[test]
     fn a_topic_is_due_when_its_time_has_passed_since_it_was_used() {
         let (all, other) = (pattern("/a/**"), pattern("/b/**"));
-        let mut idle = Idle::default();
-        let timed = BTreeMap::from([(all.clone(), 100)]);
-        assert_eq!(idle.follow(timed.clone()), BTreeSet::from([all.clone()]));
-        assert!(idle.follow(timed).is_empty(), "known already");
-        idle.rests(Tick(0), &all, &topic("/a/x-part-0"));
-        idle.rests(Tick(10), &all, &topic("/a/y"));
-        idle.rests(Tick(10), &other, &topic("/b/z"));
+        let mut idle = IdleTopics::default();
+        let timeouts = BTreeMap::from([(all.clone(), 100)]);
+        assert_eq!(idle.set_timeouts(timeouts.clone()), BTreeSet::from([all.clone()]));
+        assert!(idle.set_timeouts(timeouts).is_empty(), "known already");
+        idle.mark_idle(Tick(0), &all, &topic("/a/x-part-0"));
+        idle.mark_idle(Tick(10), &all, &topic("/a/y"));
+        idle.mark_idle(Tick(10), &other, &topic("/b/z"));
         // Using another partition of the topic resets its idle time.
-        idle.rests(Tick(50), &all, &topic("/a/x-part-1"));
+        idle.mark_idle(Tick(50), &all, &topic("/a/x-part-1"));
         assert!(idle.take_due(Tick(109), 9).is_empty());
         assert_eq!(idle.take_due(Tick(110), 9), [topic("/a/y")]);
         assert_eq!(idle.take_due(Tick(150), 9), [topic("/a/x")]);
@@ -96,17 +96,17 @@ mod tests {
     }
 
     #[test]
-    fn a_template_can_change_its_mind() {
+    fn a_templates_timeout_can_be_changed_or_removed() {
         let all = pattern("/a/**");
-        let mut idle = Idle::default();
-        idle.follow(BTreeMap::from([(all.clone(), 100)]));
+        let mut idle = IdleTopics::default();
+        idle.set_timeouts(BTreeMap::from([(all.clone(), 100)]));
         for name in ["/a/x", "/a/y", "/a/z"] {
-            idle.rests(Tick(0), &all, &topic(name));
+            idle.mark_idle(Tick(0), &all, &topic(name));
         }
-        idle.follow(BTreeMap::from([(all.clone(), 10)]));
+        idle.set_timeouts(BTreeMap::from([(all.clone(), 10)]));
         assert_eq!(idle.take_due(Tick(10), 2), [topic("/a/x"), topic("/a/y")]);
-        idle.follow(BTreeMap::new());
+        idle.set_timeouts(BTreeMap::new());
         assert!(idle.take_due(Tick(1_000), 2).is_empty());
-        assert_eq!(idle.follow(BTreeMap::from([(all.clone(), 10)])), BTreeSet::from([all]));
+        assert_eq!(idle.set_timeouts(BTreeMap::from([(all.clone(), 10)])), BTreeSet::from([all]));
     }
 }

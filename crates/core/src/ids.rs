@@ -80,17 +80,17 @@ number! {
 
 impl NodeId {
     /// The id of a standalone broker.
-    pub const ALONE: NodeId = NodeId(1);
+    pub const STANDALONE: NodeId = NodeId(1);
 
     /// Returns whether this is the id that a standalone broker uses.
     pub fn is_alone(&self) -> bool {
-        *self == NodeId::ALONE
+        *self == NodeId::STANDALONE
     }
 
     /// Returns [`STANDALONE`](Self::STANDALONE), as the serde default for records that have no
     /// broker id.
     pub fn alone() -> NodeId {
-        NodeId::ALONE
+        NodeId::STANDALONE
     }
 }
 
@@ -110,13 +110,13 @@ impl SubscriptionId {
 
     /// Reserved id whose cursor is the log sequence number at which this log adopted the topic's
     /// segments from a failed broker.
-    pub const INHERITED: SubscriptionId = SubscriptionId(u32::MAX - 3);
+    pub const ADOPTED: SubscriptionId = SubscriptionId(u32::MAX - 3);
 
     /// Returns whether this id is reserved for the broker's own bookkeeping. The catalog never
     /// assigns it to a subscription. Progress stored under it stays with the topic and does not
     /// hold back retention.
     pub fn is_reserved(self) -> bool {
-        self == SubscriptionId::REPLAY || self >= SubscriptionId::INHERITED
+        self == SubscriptionId::REPLAY || self >= SubscriptionId::ADOPTED
     }
 }
 
@@ -142,7 +142,7 @@ impl Tick {
 const NAME_BITS: u32 = 31;
 const NAME_MASK: u64 = (1 << NAME_BITS) - 1;
 
-fn scoped(topic: TopicId, parts: &[&str]) -> u64 {
+fn topic_scoped_id(topic: TopicId, parts: &[&str]) -> u64 {
     let mut hash = FNV_OFFSET_BASIS;
     for part in parts {
         hash = fnv1a_64(hash, part.as_bytes());
@@ -156,7 +156,7 @@ fn scoped(topic: TopicId, parts: &[&str]) -> u64 {
 impl ConsumerId {
     /// Derives the stable id of `consumer` on `subscription` of `topic`.
     pub fn derive(topic: TopicId, subscription: &str, consumer: &str) -> ConsumerId {
-        ConsumerId(scoped(topic, &["consumer", subscription, consumer]))
+        ConsumerId(topic_scoped_id(topic, &["consumer", subscription, consumer]))
     }
 
     /// Returns the topic id encoded in this consumer id, or `None` if the value is out of range.
@@ -168,7 +168,7 @@ impl ConsumerId {
 impl ProducerId {
     /// Derives the stable id of `producer` on `topic`.
     pub fn derive(topic: TopicId, producer: &str) -> ProducerId {
-        ProducerId(scoped(topic, &["producer", producer]))
+        ProducerId(topic_scoped_id(topic, &["producer", producer]))
     }
 
     /// Returns the topic id encoded in this producer id, or `None` if the value is out of range.

@@ -128,7 +128,7 @@ pub enum Persistence {
 
 impl Persistence {
     /// The persistence levels that a user can select.
-    pub const CHOSEN: [Persistence; 4] =
+    pub const SELECTABLE: [Persistence; 4] =
         [Persistence::Wal, Persistence::WalShipped, Persistence::WalBuffered, Persistence::Tier];
 
     pub fn as_str(self) -> &'static str {
@@ -147,8 +147,8 @@ impl Persistence {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid levels.
     pub fn parse(text: &str) -> Result<Persistence, Fault> {
-        let wanted = text.to_ascii_lowercase().replace('-', "_");
-        Persistence::CHOSEN.into_iter().find(|level| level.as_str() == wanted).ok_or_else(|| {
+        let normalized = text.to_ascii_lowercase().replace('-', "_");
+        Persistence::SELECTABLE.into_iter().find(|level| level.as_str() == normalized).ok_or_else(|| {
             Fault::invalid(format!(
                 "unknown persistence `{}`; known are wal, wal_shipped, wal_buffered, tier",
                 text.escape_debug()
@@ -161,7 +161,7 @@ impl Persistence {
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid modes.
-    pub fn of_storage_mode(text: &str) -> Result<Persistence, Fault> {
+    pub fn from_storage_mode(text: &str) -> Result<Persistence, Fault> {
         match text {
             "local" => Ok(Persistence::Wal),
             "cloud_tiered" => Ok(Persistence::WalShipped),
@@ -173,7 +173,7 @@ impl Persistence {
     }
 
     /// Returns whether this persistence level requires an object store.
-    pub fn needs_store(self) -> bool {
+    pub fn needs_object_store(self) -> bool {
         self >= Persistence::WalShipped
     }
 
@@ -233,10 +233,10 @@ impl Intent {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing all accepted names.
     pub fn parse(text: &str) -> Result<Intent, Fault> {
-        let wanted = text.to_ascii_lowercase().replace('-', "_");
+        let normalized = text.to_ascii_lowercase().replace('-', "_");
         INTENT_NAMES
             .iter()
-            .find(|(_, name, aliases)| *name == wanted || aliases.contains(&wanted.as_str()))
+            .find(|(_, name, aliases)| *name == normalized || aliases.contains(&normalized.as_str()))
             .map(|(intent, ..)| *intent)
             .ok_or_else(|| {
                 let names: Vec<String> = INTENT_NAMES
@@ -333,7 +333,7 @@ pub struct StreamSettings {
 impl StreamSettings {
     /// Raises the persistence from `wal` to `level`, for use when an object store is configured.
     /// Leaves any other level unchanged.
-    pub fn ship(&mut self, level: Persistence) {
+    pub fn upgrade_persistence(&mut self, level: Persistence) {
         if self.persistence == Persistence::Wal {
             self.persistence = level;
         }
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn all_twenty_one_names_are_taken_in_any_spelling() {
+    fn all_intent_names_parse_in_any_spelling() {
         let mut count = 0;
         for (intent, name, aliases) in INTENT_NAMES {
             assert_eq!(intent.as_str(), name);
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles_are_those_of_the_seed() {
+    fn intent_profiles_are_pinned() {
         let documents: Vec<String> = INTENT_NAMES
             .iter()
             .map(|(intent, ..)| {
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_is_the_line_of_the_seed() {
+    fn the_summary_line_is_pinned() {
         let jobs = topic("/default/agent-jobs");
         expect!["task_queue (delivery=reliable, wal_sync=fsync_batch, max_retries=5, backoff_ms=1000, poison_policy=dead_letter, dlq=/default/agent-jobs-dlq)"]
             .assert_eq(&Intent::TaskQueue.expand(&jobs).summary(jobs.dead_letter().ok().as_ref()));
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_letters_have_no_dead_letters() {
+    fn a_dead_letter_topic_has_no_dead_letter_topic() {
         let settings = Intent::TaskQueue.expand(&topic("/default/jobs-dlq"));
         assert_eq!(settings.poison_policy, PoisonPolicy::Block);
         assert_eq!(settings.dlq_suffix, None);

@@ -25,11 +25,11 @@ pub mod retention;
 pub mod schema;
 pub mod secret;
 pub mod sequence;
-pub mod shipping;
+pub mod upload;
 pub mod small_map;
 pub mod task;
 pub mod text;
-pub mod turns;
+pub mod scheduler;
 
 pub use fault::{Fault, FaultKind};
 pub use ids::{
@@ -47,5 +47,5 @@ pub use policy::{
 };
 pub use position::Position;
 pub use retention::Retention;
-pub use schema::{Compatibility, Levels, SchemaType, SubjectName, ValidationPolicy};
+pub use schema::{Compatibility, CompatibilityLevels, SchemaType, SubjectName, ValidationPolicy};
 pub use secret::Secret;

@@ -8,15 +8,15 @@
 
 /// A broker is unreachable once the leader has received no heartbeat from it for this many
 /// milliseconds.
-pub const SILENT_MS: u64 = 5_000;
+pub const HEARTBEAT_TIMEOUT_MS: u64 = 5_000;
 /// Safety margin by which a lease expires before the heartbeat timeout, to allow for clock drift
 /// and data in transit.
-const MARGIN_MS: u64 = 500;
+const LEASE_MARGIN_MS: u64 = 500;
 
 /// Returns the length of a lease granted `silent_ms` after the leader last heard from the broker.
 /// The broker must measure the lease from when it *sent the request*, not from the response.
 pub fn lease_ms(silent_ms: u64) -> u64 {
-    (SILENT_MS - MARGIN_MS).saturating_sub(silent_ms)
+    (HEARTBEAT_TIMEOUT_MS - LEASE_MARGIN_MS).saturating_sub(silent_ms)
 }
 
 #[cfg(test)]
@@ -30,66 +30,66 @@ mod tests {
     const STEP_MS: u64 = 500;
 
     #[derive(Debug, Clone, Copy, PartialEq)]
-    enum Planted {
+    enum InjectedBug {
         CountedFromReceipt,
         SilenceNotDeducted,
         NoGraceAfterElection,
-        GrantedWhileGivenUp,
+        GrantedWhileDead,
     }
 
     /// State of the lease model. Times are relative to now and capped at [`HEARTBEAT_TIMEOUT_MS`],
     /// which keeps the state space finite.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-    struct World {
+    struct LeaseModel {
         silent: u64,
         left: u64,
         /// The age of the pending lease request, and the granted length if the response is in
         /// transit.
-        asked: Option<(u64, Option<u64>)>,
-        is_given_up: bool,
+        request: Option<(u64, Option<u64>)>,
+        is_declared_dead: bool,
     }
 
-    fn next(it: World, planted: Option<Planted>) -> [World; 6] {
-        let is = |fault| planted == Some(fault);
-        let older = |ms: u64| (ms + STEP_MS).min(SILENT_MS);
-        let renewal = match it.asked {
-            None => World { asked: Some((0, None)), ..it },
-            Some((_, None)) if it.is_given_up && !is(Planted::GrantedWhileGivenUp) => it,
+    fn next(state: LeaseModel, bug: Option<InjectedBug>) -> [LeaseModel; 6] {
+        let is = |fault| bug == Some(fault);
+        let older = |ms: u64| (ms + STEP_MS).min(HEARTBEAT_TIMEOUT_MS);
+        let renewal = match state.request {
+            None => LeaseModel { request: Some((0, None)), ..state },
+            Some((_, None)) if state.is_declared_dead && !is(InjectedBug::GrantedWhileDead) => state,
             Some((age, None)) => {
-                let silent = if is(Planted::SilenceNotDeducted) { 0 } else { it.silent };
-                World { asked: Some((age, Some(lease_ms(silent)))), ..it }
+                let silent = if is(InjectedBug::SilenceNotDeducted) { 0 } else { state.silent };
+                LeaseModel { request: Some((age, Some(lease_ms(silent)))), ..state }
             }
             Some((age, Some(granted))) => {
-                let age = if is(Planted::CountedFromReceipt) { 0 } else { age };
-                World { asked: None, left: it.left.max(granted.saturating_sub(age)), ..it }
+                let age = if is(InjectedBug::CountedFromReceipt) { 0 } else { age };
+                LeaseModel { request: None, left: state.left.max(granted.saturating_sub(age)), ..state }
             }
         };
-        let asked = it.asked.map(|(age, answer)| (older(age), answer));
+        let asked = state.request.map(|(age, answer)| (older(age), answer));
         let time =
-            World { silent: older(it.silent), left: it.left.saturating_sub(STEP_MS), asked, ..it };
-        let (heartbeat, loss) = (World { silent: 0, ..it }, World { asked: None, ..it });
+            LeaseModel { silent: older(state.silent), left: state.left.saturating_sub(STEP_MS), request: asked, ..state };
+        let (heartbeat, loss) = (LeaseModel { silent: 0, ..state }, LeaseModel { request: None, ..state });
         let election =
-            World { silent: if is(Planted::NoGraceAfterElection) { SILENT_MS } else { 0 }, ..it };
-        let verdict = World { is_given_up: it.is_given_up || it.silent >= SILENT_MS, ..it };
+            LeaseModel { silent: if is(InjectedBug::NoGraceAfterElection) { HEARTBEAT_TIMEOUT_MS } else { 0 }, ..state };
+        let verdict = LeaseModel { is_declared_dead: state.is_declared_dead || state.silent >= HEARTBEAT_TIMEOUT_MS, ..state };
         [renewal, time, heartbeat, loss, election, verdict]
     }
 
-    fn two_owners(planted: Option<Planted>) -> Option<World> {
-        let (mut seen, mut open) = (BTreeSet::new(), vec![World::default()]);
+    fn two_owners(bug: Option<InjectedBug>) -> Option<LeaseModel> {
+        let (mut seen, mut open) = (BTreeSet::new(), vec![LeaseModel::default()]);
         while let Some(world) = open.pop() {
-            open.extend(next(world, planted).into_iter().filter(|it| seen.insert(*it)));
+            open.extend(next(world, bug).into_iter().filter(|state| seen.insert(*state)));
         }
-        seen.into_iter().find(|it| it.is_given_up && it.left > 0)
+        seen.into_iter().find(|state| state.is_declared_dead && state.left > 0)
     }
 
     #[test]
-    fn who_is_given_up_has_no_lease_and_each_planted_fault_breaks_that() {
-        use Planted::*;
+    fn a_dead_broker_has_no_lease_and_each_injected_bug_is_detected() {
+        use InjectedBug::*;
         assert_eq!(two_owners(None), None);
-        for planted in
-            [CountedFromReceipt, SilenceNotDeducted, NoGraceAfterElection, GrantedWhileGivenUp]
+        for bug in
+            [CountedFromReceipt, SilenceNotDeducted, NoGraceAfterElection, GrantedWhileDead]
         {
-            assert!(two_owners(Some(planted)).is_some(), "{planted:?} goes unseen");
+            assert!(two_owners(Some(bug)).is_some(), "{bug:?} goes unseen");
         }
     }
 }

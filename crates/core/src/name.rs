@@ -48,7 +48,7 @@ pub(crate) fn check_part(what: &str, whole: &str, part: &str) -> Result<(), Faul
     }
 }
 
-pub(crate) fn check_whole(what: &str, whole: &str) -> Result<(), Fault> {
+pub(crate) fn check_total_len(what: &str, whole: &str) -> Result<(), Fault> {
     if whole.len() > TOPIC_LEN_MAX {
         return Err(Fault::invalid(format!(
             "{what} has {} bytes; at most {TOPIC_LEN_MAX} are allowed",
@@ -92,7 +92,7 @@ impl TopicName {
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the expected form and the violation.
     pub fn parse(text: &str) -> Result<TopicName, Fault> {
-        check_whole("topic name", text)?;
+        check_total_len("topic name", text)?;
         let parts =
             text.strip_prefix('/').filter(|parts| parts.contains('/')).ok_or_else(|| {
                 Fault::invalid(format!(
@@ -171,7 +171,7 @@ impl TopicName {
     /// Returns the name of the topic's placement group: the base name that a topic, its partitions
     /// and its dead-letter topic have in common.
     #[must_use]
-    pub fn company(&self) -> TopicName {
+    pub fn placement_group(&self) -> TopicName {
         let base = self.base();
         base.source_of_dead_letters().unwrap_or(base)
     }
@@ -294,7 +294,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn well_formed_topics_are_taken() {
+    fn well_formed_topics_parse() {
         for text in ["/default/orders", "/a/b", "/größe/пример_1-x", "/n/t-part-0", "/n/t-dlq"]
         {
             assert_eq!(TopicName::parse(text).expect(text).as_str(), text);

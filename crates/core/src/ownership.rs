@@ -17,7 +17,7 @@ use crate::ids::NodeId;
 
 /// The lifecycle state of a topic on one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum LifecycleState {
     /// The topic is assigned to this broker but not loaded.
     Absent,
     /// The topic is kept unloaded while the broker decides whether to delete it. Requests wait.
@@ -27,14 +27,14 @@ pub enum State {
     /// The topic's actor is running and handles requests.
     Serving,
     /// The topic's actor is stopping. It exits once all its pending log writes have completed.
-    Draining(Drain),
+    Draining(DrainReason),
     /// The topic is assigned to another broker.
     Elsewhere(NodeId),
 }
 
 /// The reason for draining a topic. If two reasons apply, the one declared later takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Drain {
+pub enum DrainReason {
     /// The topic is idle. The next request loads it again.
     Idle,
     /// An operator unloaded the topic. The next request loads it again.
@@ -49,7 +49,7 @@ pub enum Drain {
 
 /// An input to the topic lifecycle state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
+pub enum LifecycleEvent {
     /// A request needs the topic to be loaded.
     Needed,
     /// Prevents the topic from loading until `Release`. Ignored unless the topic is unloaded.
@@ -61,7 +61,7 @@ pub enum Event {
     /// Creating the topic's actor failed.
     LoadFailed,
     /// The topic's actor must stop.
-    Drain(Drain),
+    Drain(DrainReason),
     /// The topic's actor has exited, and all its log writes have completed.
     Ended,
     /// The catalog assigned the topic to another broker (`Some`) or to this one (`None`).
@@ -70,7 +70,7 @@ pub enum Event {
 
 /// The action that the broker must take after a topic lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
+pub enum LifecycleEffect {
     Nothing,
     /// Create the topic's actor, then report [`LifecycleEvent::Loaded`] or
     /// [`LifecycleEvent::LoadFailed`].
@@ -88,55 +88,55 @@ pub enum Effect {
 }
 
 /// Returns the next lifecycle state of a topic and the action that the broker must take.
-pub fn step(state: State, event: Event) -> (State, Effect) {
-    use Effect::{Load, Nothing, Refuse, Serve, Start, Stop, Wait};
-    use State::{Absent, Draining, Elsewhere, Held, Loading, Serving};
+pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, LifecycleEffect) {
+    use LifecycleEffect::{Load, Nothing, Refuse, Serve, Start, Stop, Wait};
+    use LifecycleState::{Absent, Draining, Elsewhere, Held, Loading, Serving};
     match (state, event) {
-        (Absent, Event::Needed) => (Loading, Load),
-        (Absent | Held, Event::Assigned(Some(node))) => (Elsewhere(node), Nothing),
+        (Absent, LifecycleEvent::Needed) => (Loading, Load),
+        (Absent | Held, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
 
-        (Absent, Event::Hold) => (Held, Nothing),
-        (Held, Event::Needed) => (Held, Wait),
+        (Absent, LifecycleEvent::Hold) => (Held, Nothing),
+        (Held, LifecycleEvent::Needed) => (Held, Wait),
         // Deletion or shutdown makes the hold unnecessary.
-        (Held, Event::Release | Event::Drain(Drain::Delete | Drain::Shutdown)) => (Absent, Nothing),
+        (Held, LifecycleEvent::Release | LifecycleEvent::Drain(DrainReason::Delete | DrainReason::Shutdown)) => (Absent, Nothing),
 
-        (Loading, Event::Needed) => (Loading, Wait),
-        (Loading, Event::Loaded) => (Serving, Start),
-        (Loading, Event::LoadFailed) => (Absent, Nothing),
+        (Loading, LifecycleEvent::Needed) => (Loading, Wait),
+        (Loading, LifecycleEvent::Loaded) => (Serving, Start),
+        (Loading, LifecycleEvent::LoadFailed) => (Absent, Nothing),
         // There is no actor to stop yet. The one being created will never be started.
-        (Loading, Event::Drain(why)) => (Draining(why), Nothing),
-        (Loading, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Nothing),
+        (Loading, LifecycleEvent::Drain(reason)) => (Draining(reason), Nothing),
+        (Loading, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Nothing),
 
-        (Serving, Event::Needed) => (Serving, Serve),
-        (Serving, Event::Drain(why)) => (Draining(why), Stop),
-        (Serving, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Stop),
+        (Serving, LifecycleEvent::Needed) => (Serving, Serve),
+        (Serving, LifecycleEvent::Drain(reason)) => (Draining(reason), Stop),
+        (Serving, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Stop),
         // The actor failed. The next request creates a new one.
-        (Serving, Event::Ended) => (Absent, Nothing),
+        (Serving, LifecycleEvent::Ended) => (Absent, Nothing),
 
-        (Draining(Drain::Idle | Drain::Unload), Event::Needed) => (state, Wait),
-        (Draining(_), Event::Needed) => (state, Refuse),
-        (Draining(why), Event::Drain(other)) => (Draining(why.max(other)), Nothing),
-        (Draining(Drain::Idle | Drain::Unload | Drain::Move(_)), Event::Assigned(node)) => {
-            (Draining(node.map_or(Drain::Unload, Drain::Move)), Nothing)
+        (Draining(DrainReason::Idle | DrainReason::Unload), LifecycleEvent::Needed) => (state, Wait),
+        (Draining(_), LifecycleEvent::Needed) => (state, Refuse),
+        (Draining(reason), LifecycleEvent::Drain(other)) => (Draining(reason.max(other)), Nothing),
+        (Draining(DrainReason::Idle | DrainReason::Unload | DrainReason::Move(_)), LifecycleEvent::Assigned(node)) => {
+            (Draining(node.map_or(DrainReason::Unload, DrainReason::Move)), Nothing)
         }
-        (Draining(Drain::Move(node)), Event::Loaded | Event::LoadFailed | Event::Ended) => {
+        (Draining(DrainReason::Move(node)), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => {
             (Elsewhere(node), Nothing)
         }
-        (Draining(_), Event::Loaded | Event::LoadFailed | Event::Ended) => (Absent, Nothing),
+        (Draining(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => (Absent, Nothing),
 
-        (Elsewhere(_), Event::Needed) => (state, Refuse),
-        (Elsewhere(_), Event::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
+        (Elsewhere(_), LifecycleEvent::Needed) => (state, Refuse),
+        (Elsewhere(_), LifecycleEvent::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
 
         // Ignore stale and redundant events.
-        (Absent, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Loading, Event::Ended)
-        | (Serving, Event::Loaded | Event::LoadFailed)
-        | (Draining(Drain::Delete | Drain::Shutdown), Event::Assigned(_))
-        | (Elsewhere(_), Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Held, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Absent | Held | Loading | Serving, Event::Assigned(None))
+        (Absent, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Loading, LifecycleEvent::Ended)
+        | (Serving, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed)
+        | (Draining(DrainReason::Delete | DrainReason::Shutdown), LifecycleEvent::Assigned(_))
+        | (Elsewhere(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Held, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Absent | Held | Loading | Serving, LifecycleEvent::Assigned(None))
         // A hold does not apply to a topic that is in use or assigned to another broker.
-        | (_, Event::Hold | Event::Release) => (state, Nothing),
+        | (_, LifecycleEvent::Hold | LifecycleEvent::Release) => (state, Nothing),
     }
 }
 
@@ -147,49 +147,49 @@ mod tests {
     const TWO: NodeId = NodeId(2);
     const THREE: NodeId = NodeId(3);
 
-    const STATES: [State; 10] = [
-        State::Absent,
-        State::Held,
-        State::Loading,
-        State::Serving,
-        State::Draining(Drain::Idle),
-        State::Draining(Drain::Unload),
-        State::Draining(Drain::Move(TWO)),
-        State::Draining(Drain::Delete),
-        State::Draining(Drain::Shutdown),
-        State::Elsewhere(TWO),
+    const STATES: [LifecycleState; 10] = [
+        LifecycleState::Absent,
+        LifecycleState::Held,
+        LifecycleState::Loading,
+        LifecycleState::Serving,
+        LifecycleState::Draining(DrainReason::Idle),
+        LifecycleState::Draining(DrainReason::Unload),
+        LifecycleState::Draining(DrainReason::Move(TWO)),
+        LifecycleState::Draining(DrainReason::Delete),
+        LifecycleState::Draining(DrainReason::Shutdown),
+        LifecycleState::Elsewhere(TWO),
     ];
 
-    const EVENTS: [Event; 12] = [
-        Event::Needed,
-        Event::Hold,
-        Event::Release,
-        Event::Loaded,
-        Event::LoadFailed,
-        Event::Drain(Drain::Idle),
-        Event::Drain(Drain::Unload),
-        Event::Drain(Drain::Delete),
-        Event::Drain(Drain::Shutdown),
-        Event::Ended,
-        Event::Assigned(None),
-        Event::Assigned(Some(THREE)),
+    const EVENTS: [LifecycleEvent; 12] = [
+        LifecycleEvent::Needed,
+        LifecycleEvent::Hold,
+        LifecycleEvent::Release,
+        LifecycleEvent::Loaded,
+        LifecycleEvent::LoadFailed,
+        LifecycleEvent::Drain(DrainReason::Idle),
+        LifecycleEvent::Drain(DrainReason::Unload),
+        LifecycleEvent::Drain(DrainReason::Delete),
+        LifecycleEvent::Drain(DrainReason::Shutdown),
+        LifecycleEvent::Ended,
+        LifecycleEvent::Assigned(None),
+        LifecycleEvent::Assigned(Some(THREE)),
     ];
 
     /// Abbreviates a state for the transition table.
-    fn short(state: State) -> &'static str {
+    fn short(state: LifecycleState) -> &'static str {
         match state {
-            State::Absent => "absent",
-            State::Held => "held",
-            State::Loading => "loading",
-            State::Serving => "serving",
-            State::Draining(Drain::Idle) => "d:idle",
-            State::Draining(Drain::Unload) => "d:unload",
-            State::Draining(Drain::Move(THREE)) => "d:to 3",
-            State::Draining(Drain::Move(_)) => "d:to 2",
-            State::Draining(Drain::Delete) => "d:delete",
-            State::Draining(Drain::Shutdown) => "d:stop",
-            State::Elsewhere(THREE) => "at 3",
-            State::Elsewhere(_) => "at 2",
+            LifecycleState::Absent => "absent",
+            LifecycleState::Held => "held",
+            LifecycleState::Loading => "loading",
+            LifecycleState::Serving => "serving",
+            LifecycleState::Draining(DrainReason::Idle) => "d:idle",
+            LifecycleState::Draining(DrainReason::Unload) => "d:unload",
+            LifecycleState::Draining(DrainReason::Move(THREE)) => "d:to 3",
+            LifecycleState::Draining(DrainReason::Move(_)) => "d:to 2",
+            LifecycleState::Draining(DrainReason::Delete) => "d:delete",
+            LifecycleState::Draining(DrainReason::Shutdown) => "d:stop",
+            LifecycleState::Elsewhere(THREE) => "at 3",
+            LifecycleState::Elsewhere(_) => "at 2",
         }
     }
 
@@ -197,15 +197,15 @@ mod tests {
     /// effect, if any.
     #[test]
     fn every_state_takes_every_event() {
-        let cell = |state: State, event: Event| {
+        let cell = |state: LifecycleState, event: LifecycleEvent| {
             let (next, effect) = step(state, event);
             let next = if next == state { "-" } else { short(next) };
             match effect {
-                Effect::Nothing => next.to_owned(),
+                LifecycleEffect::Nothing => next.to_owned(),
                 effect => format!("{next} {effect:?}"),
             }
         };
-        let row = |state: State| EVENTS.map(|event| cell(state, event)).join(", ");
+        let row = |state: LifecycleState| EVENTS.map(|event| cell(state, event)).join(", ");
         let rows: Vec<String> =
             STATES.iter().map(|state| format!("{}: {}", short(*state), row(*state))).collect();
         // Needed, Hold, Release, Loaded, LoadFailed, Drain(Idle, Unload, Delete, Shutdown), Ended,
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn there_is_one_actor_at_most() {
         // The reachable states, each with its number of running actors.
-        let mut reached = vec![(State::Absent, 0_u32)];
+        let mut reached = vec![(LifecycleState::Absent, 0_u32)];
         let mut at = 0;
         while let Some(&(state, actors)) = reached.get(at) {
             at += 1;
@@ -237,8 +237,8 @@ mod tests {
                 let possible = match event {
                     // Loading completes only while no actor runs, and only a running actor can
                     // exit.
-                    Event::Loaded | Event::LoadFailed => actors == 0 && is_making(state),
-                    Event::Ended => actors == 1,
+                    LifecycleEvent::Loaded | LifecycleEvent::LoadFailed => actors == 0 && may_be_loading(state),
+                    LifecycleEvent::Ended => actors == 1,
                     _ => true,
                 };
                 if !possible {
@@ -246,14 +246,14 @@ mod tests {
                 }
                 let (next, effect) = step(state, event);
                 let actors = match (event, effect) {
-                    (_, Effect::Start) => actors + 1,
-                    (Event::Ended, _) => actors - 1,
+                    (_, LifecycleEffect::Start) => actors + 1,
+                    (LifecycleEvent::Ended, _) => actors - 1,
                     _ => actors,
                 };
                 assert!(actors <= 1, "{state:?} and {event:?} start a second actor");
-                assert!(effect != Effect::Load || actors == 0, "{state:?} loads beside an actor");
-                let rests = matches!(next, State::Absent | State::Held | State::Elsewhere(_));
-                assert!(!rests || actors == 0, "{state:?} and {event:?} forget an actor");
+                assert!(effect != LifecycleEffect::Load || actors == 0, "{state:?} loads beside an actor");
+                let is_unloaded = matches!(next, LifecycleState::Absent | LifecycleState::Held | LifecycleState::Elsewhere(_));
+                assert!(!is_unloaded || actors == 0, "{state:?} and {event:?} forget an actor");
                 if !reached.contains(&(next, actors)) {
                     reached.push((next, actors));
                 }
@@ -262,7 +262,7 @@ mod tests {
         assert!(reached.len() > STATES.len(), "all states are reached, some with an actor");
     }
 
-    fn is_making(state: State) -> bool {
-        matches!(state, State::Loading | State::Draining(_))
+    fn may_be_loading(state: LifecycleState) -> bool {
+        matches!(state, LifecycleState::Loading | LifecycleState::Draining(_))
     }
 }

@@ -9,7 +9,7 @@
 //! sorts before `*`, and `*` before `**`.
 
 use crate::fault::Fault;
-use crate::name::{NamespaceName, TopicName, check_part, check_whole, impl_text};
+use crate::name::{NamespaceName, TopicName, check_part, check_total_len, impl_text};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::fmt;
@@ -22,7 +22,7 @@ pub struct TopicPattern(Arc<str>);
 
 /// One slash-separated part of a pattern. Variants are ordered from most to least specific.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Part<'a> {
+enum PatternPart<'a> {
     Name(&'a str),
     One,
     Rest,
@@ -42,9 +42,9 @@ impl TopicPattern {
     /// # Ok::<(), danube_core::Fault>(())
     /// ```
     pub fn parse(text: &str) -> Result<TopicPattern, Fault> {
-        check_whole("pattern", text)?;
+        check_total_len("pattern", text)?;
         let invalid =
-            |why: &str| Err(Fault::invalid(format!("pattern `{}` {why}", text.escape_debug())));
+            |reason: &str| Err(Fault::invalid(format!("pattern `{}` {reason}", text.escape_debug())));
         let Some(parts) = text.strip_prefix('/') else {
             return invalid("does not begin with a slash; write it as `/namespace/**`");
         };
@@ -79,16 +79,16 @@ impl TopicPattern {
     /// Returns the pattern's namespace, or `None` if its first part is a wildcard.
     pub fn namespace(&self) -> Option<NamespaceName> {
         match self.parts().next() {
-            Some(Part::Name(name)) => NamespaceName::parse(name).ok(),
+            Some(PatternPart::Name(name)) => NamespaceName::parse(name).ok(),
             _ => None,
         }
     }
 
-    fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+    fn parts(&self) -> impl Iterator<Item = PatternPart<'_>> {
         self.0[1..].split('/').map(|part| match part {
-            "*" => Part::One,
-            "**" => Part::Rest,
-            name => Part::Name(name),
+            "*" => PatternPart::One,
+            "**" => PatternPart::Rest,
+            name => PatternPart::Name(name),
         })
     }
 
@@ -96,9 +96,9 @@ impl TopicPattern {
         let mut names = topic.parts();
         for part in self.parts() {
             match (part, names.next()) {
-                (Part::Rest, _) => return true,
-                (Part::One, Some(_)) => {}
-                (Part::Name(wanted), Some(name)) if wanted == name => {}
+                (PatternPart::Rest, _) => return true,
+                (PatternPart::One, Some(_)) => {}
+                (PatternPart::Name(literal), Some(name)) if literal == name => {}
                 _ => return false,
             }
         }
@@ -106,7 +106,7 @@ impl TopicPattern {
     }
 
     /// Returns the one topic that this pattern matches, or `None` if it has a wildcard.
-    pub fn only(&self) -> Option<TopicName> {
+    pub fn as_literal(&self) -> Option<TopicName> {
         TopicName::parse(&self.0).ok()
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_patterns_are_refused_with_a_way_out() {
+    fn malformed_patterns_are_rejected_with_a_remedy() {
         for (text, reason) in [
             ("", "begin with a slash"),
             ("agents/**", "begin with a slash"),
@@ -218,7 +218,7 @@ mod tests {
             if let Ok(pattern) = TopicPattern::parse(&text) {
                 let name = TopicName::parse(&topic).expect("well formed");
                 prop_assert_eq!(pattern.matches(&name), naive(&text, &topic));
-                prop_assert_eq!(pattern.only().is_some(), !text.contains('*'));
+                prop_assert_eq!(pattern.as_literal().is_some(), !text.contains('*'));
             }
         }
 
@@ -229,7 +229,7 @@ mod tests {
         ) {
             let name = TopicName::parse(&topic).expect("well formed");
             let itself = pattern(&topic);
-            prop_assert_eq!(itself.only(), Some(name.clone()));
+            prop_assert_eq!(itself.as_literal(), Some(name.clone()));
             if let Ok(pattern) = TopicPattern::parse(&text) && pattern.matches(&name) {
                 prop_assert!(itself <= pattern);
             }

@@ -197,7 +197,7 @@ impl FailurePolicy {
     /// Returns the redelivery delay in milliseconds after delivery `attempt` (counted from 1)
     /// failed. A delay requested by the client is a lower bound, and `max_redelivery_delay_ms` caps
     /// the result.
-    pub fn redelivery_delay_ms(&self, attempt: u32, asked_ms: Option<u64>) -> u64 {
+    pub fn redelivery_delay_ms(&self, attempt: u32, requested_ms: Option<u64>) -> u64 {
         let own = match self.backoff_strategy {
             Backoff::Fixed => self.base_redelivery_delay_ms,
             Backoff::Exponential => {
@@ -205,7 +205,7 @@ impl FailurePolicy {
                 self.base_redelivery_delay_ms.saturating_mul(factor)
             }
         };
-        own.max(asked_ms.unwrap_or(0)).min(self.max_redelivery_delay_ms)
+        own.max(requested_ms.unwrap_or(0)).min(self.max_redelivery_delay_ms)
     }
 
     /// Returns whether a message that failed on delivery `attempt` has no redeliveries left.

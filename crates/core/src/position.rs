@@ -47,12 +47,12 @@ impl Position {
             None if text == "earliest" => Ok(Position::Earliest),
             None if text == "latest" => Ok(Position::Latest),
             Some(("offset", number)) => {
-                let offset = digits(number.as_bytes()).and_then(|()| number.parse().ok());
+                let offset = check_digits(number.as_bytes()).and_then(|()| number.parse().ok());
                 offset.map(|n| Position::Offset(Offset(n))).ok_or_else(|| {
                     malformed("has no number from 0 to 18446744073709551615 after `offset:`")
                 })
             }
-            Some(("time", time)) => rfc3339(time).map(Position::Time).map_err(malformed),
+            Some(("time", time)) => parse_rfc3339(time).map(Position::Time).map_err(malformed),
             _ => Err(malformed("is not recognized")),
         }
     }
@@ -99,7 +99,7 @@ impl fmt::Display for Rfc3339 {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let WallMs(ms) = self.0;
         let (seconds, millis) = (ms / 1_000, ms % 1_000);
-        let (year, month, day) = civil(seconds / 86_400);
+        let (year, month, day) = civil_from_days(seconds / 86_400);
         let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
         write!(f, "{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
     }
@@ -109,7 +109,7 @@ impl std::str::FromStr for Rfc3339 {
     type Err = Fault;
 
     fn from_str(text: &str) -> Result<Rfc3339, Fault> {
-        rfc3339(text).map(Rfc3339).map_err(|what| {
+        parse_rfc3339(text).map(Rfc3339).map_err(|what| {
             Fault::invalid(format!(
                 "`{}` {what}; use a time with its zone, such as 2026-11-30T12:00:00Z",
                 text.escape_debug()
@@ -118,17 +118,17 @@ impl std::str::FromStr for Rfc3339 {
     }
 }
 
-fn digits(text: &[u8]) -> Option<()> {
+fn check_digits(text: &[u8]) -> Option<()> {
     (!text.is_empty() && text.iter().all(u8::is_ascii_digit)).then_some(())
 }
 
 /// Parses a time such as `2026-11-30T12:00:00.5+01:00` into Unix milliseconds, truncating finer
 /// digits. The error text completes a sentence about the input.
-fn rfc3339(text: &str) -> Result<WallMs, &'static str> {
+fn parse_rfc3339(text: &str) -> Result<WallMs, &'static str> {
     let bytes = text.as_bytes();
     let number = |at: usize, len: usize| -> Result<i64, &'static str> {
         let field = bytes.get(at..at + len).ok_or("has a timestamp that is too short")?;
-        digits(field).ok_or("has no time of the form YYYY-MM-DDTHH:MM:SS")?;
+        check_digits(field).ok_or("has no time of the form YYYY-MM-DDTHH:MM:SS")?;
         Ok(field.iter().fold(0, |sum, digit| sum * 10 + i64::from(digit - b'0')))
     };
     let [year, month, day] = [number(0, 4)?, number(5, 2)?, number(8, 2)?];
@@ -151,7 +151,7 @@ fn rfc3339(text: &str) -> Result<WallMs, &'static str> {
         return Err("has a date or time field that is out of range");
     }
     let (millis, zone) = fraction(&bytes[19..])?;
-    let seconds = (days(year, month, day) * 86_400) + hour * 3_600 + minute * 60 + second;
+    let seconds = (days_from_civil(year, month, day) * 86_400) + hour * 3_600 + minute * 60 + second;
     let ms = (seconds - offset_seconds(zone)?) * 1_000 + millis;
     u64::try_from(ms).map(WallMs).map_err(|_| "has a time before 1970")
 }
@@ -173,7 +173,7 @@ fn offset_seconds(zone: &[u8]) -> Result<i64, &'static str> {
     match zone {
         [b'Z' | b'z'] => Ok(0),
         [sign @ (b'+' | b'-'), h @ .., b':', m1, m2] if h.len() == 2 => {
-            digits(h).and(digits(&[*m1, *m2])).ok_or("has no zone such as Z or +01:00")?;
+            check_digits(h).and(check_digits(&[*m1, *m2])).ok_or("has no zone such as Z or +01:00")?;
             let two = |a: u8, b: u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
             let (hours, minutes) = (two(h[0], h[1]), two(*m1, *m2));
             if hours > 23 || minutes > 59 {
@@ -201,7 +201,7 @@ fn days_in(year: i64, month: i64) -> i64 {
 
 /// Returns the days from 1970-01-01 to a Gregorian date. The calculation starts years in March, so
 /// that the leap day comes last.
-fn days(year: i64, month: i64, day: i64) -> i64 {
+fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
     let of_era = year.rem_euclid(400);
@@ -211,7 +211,7 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
 
 /// Returns the year, month and day that lie `days` after 1970-01-01. The inverse of
 /// [`days_from_civil`].
-fn civil(days: u64) -> (u64, u64, u64) {
+fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, of_era) = (days / 146_097, days % 146_097);
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_refused_with_the_reason() {
+    fn invalid_positions_are_rejected_with_a_reason() {
         for (text, why) in [
             ("", "is not recognized"),
             ("Earliest", "is not recognized"),
@@ -296,7 +296,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_is_read_back(ms in 0_u64..253_402_300_800_000, offset: u64) {
+        fn display_and_parse_round_trip(ms in 0_u64..253_402_300_800_000, offset: u64) {
             for position in [time(ms), Position::Offset(Offset(offset)), Position::Latest] {
                 prop_assert_eq!(Position::parse(&position.to_string()), Ok(position));
             }

@@ -10,62 +10,62 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// Size of a CPU cache line, in bytes.
-const LINE: usize = 64;
+const CACHE_LINE_LEN: usize = 64;
 /// Size of the reference counts that precede the value in an [`Arc`] allocation.
-const COUNTS_LEN: usize = 2 * size_of::<usize>();
+const REF_COUNTS_LEN: usize = 2 * size_of::<usize>();
 /// Maximum number of list items to prefetch.
 const ITEMS_MAX: usize = 2;
 
 /// A range of CPU cache lines, packed as the address of the first line with the line count in its
 /// low bits.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Lines(usize);
+pub struct CacheLines(usize);
 
-impl Lines {
-    fn new(address: usize, len: usize) -> Lines {
-        let count = if len == 0 { 0 } else { (address % LINE + len).div_ceil(LINE) };
-        Lines(address - address % LINE + count.min(LINE - 1))
+impl CacheLines {
+    fn new(address: usize, len: usize) -> CacheLines {
+        let count = if len == 0 { 0 } else { (address % CACHE_LINE_LEN + len).div_ceil(CACHE_LINE_LEN) };
+        CacheLines(address - address % CACHE_LINE_LEN + count.min(CACHE_LINE_LEN - 1))
     }
 
     /// Returns the cache lines of `value` itself, excluding any memory that it points to.
-    pub fn of<T: ?Sized>(value: &T) -> Lines {
-        Lines::new(std::ptr::from_ref(value).addr(), size_of_val(value))
+    pub fn of<T: ?Sized>(value: &T) -> CacheLines {
+        CacheLines::new(std::ptr::from_ref(value).addr(), size_of_val(value))
     }
 
     /// Returns the cache line that contains `address`.
-    pub fn at(address: *const ()) -> Lines {
-        Lines::new(address.addr(), 1)
+    pub fn at(address: *const ()) -> CacheLines {
+        CacheLines::new(address.addr(), 1)
     }
 
     /// Returns the cache lines of an `Arc`'s value and of its reference counts, which cloning
     /// writes to.
-    pub fn shared<T: ?Sized>(value: &Arc<T>) -> Lines {
-        let address = Arc::as_ptr(value).addr().wrapping_sub(COUNTS_LEN);
-        Lines::new(address, COUNTS_LEN + size_of_val(&**value))
+    pub fn shared<T: ?Sized>(value: &Arc<T>) -> CacheLines {
+        let address = Arc::as_ptr(value).addr().wrapping_sub(REF_COUNTS_LEN);
+        CacheLines::new(address, REF_COUNTS_LEN + size_of_val(&**value))
     }
 
     /// Returns the cache lines of an `Arc`'s reference counts only.
-    pub fn counts<T: ?Sized>(value: &Arc<T>) -> Lines {
-        Lines::new(Arc::as_ptr(value).addr().wrapping_sub(COUNTS_LEN), COUNTS_LEN)
+    pub fn counts<T: ?Sized>(value: &Arc<T>) -> CacheLines {
+        CacheLines::new(Arc::as_ptr(value).addr().wrapping_sub(REF_COUNTS_LEN), REF_COUNTS_LEN)
     }
 
     /// Returns the cache lines at the start of a vector's buffer.
-    pub fn list<T>(list: &Vec<T>) -> Lines {
-        Lines::new(list.as_ptr().addr(), size_of::<T>() * list.capacity().min(ITEMS_MAX))
+    pub fn list<T>(list: &Vec<T>) -> CacheLines {
+        CacheLines::new(list.as_ptr().addr(), size_of::<T>() * list.capacity().min(ITEMS_MAX))
     }
 
     /// Returns the cache lines of a queue's last item and of the slot after it.
-    pub fn end<T>(queue: &VecDeque<T>) -> Lines {
+    pub fn end<T>(queue: &VecDeque<T>) -> CacheLines {
         let last = queue.back().map_or(queue.as_slices().0.as_ptr(), std::ptr::from_ref);
-        Lines::new(last.addr(), size_of::<T>() * queue.capacity().min(ITEMS_MAX))
+        CacheLines::new(last.addr(), size_of::<T>() * queue.capacity().min(ITEMS_MAX))
     }
 
     /// Prefetches the cache lines for writing.
     #[inline]
     pub fn prefetch(self) {
-        let first = std::ptr::without_provenance::<u8>(self.0 - self.0 % LINE);
-        for line in 0..self.0 % LINE {
-            branches::prefetch_write_data::<_, 0>(first.wrapping_add(line * LINE));
+        let first = std::ptr::without_provenance::<u8>(self.0 - self.0 % CACHE_LINE_LEN);
+        for line in 0..self.0 % CACHE_LINE_LEN {
+            branches::prefetch_write_data::<_, 0>(first.wrapping_add(line * CACHE_LINE_LEN));
         }
     }
 }
@@ -73,18 +73,18 @@ impl Lines {
 /// Up to `N` memory ranges that an operation touches. They are recorded once, so that they can all
 /// be prefetched without following pointers.
 #[derive(Debug, Clone, Copy)]
-pub struct Footprint<const N: usize = 6>([Lines; N]);
+pub struct Footprint<const N: usize = 6>([CacheLines; N]);
 
 impl<const N: usize> Default for Footprint<N> {
     fn default() -> Footprint<N> {
-        Footprint([Lines::default(); N])
+        Footprint([CacheLines::default(); N])
     }
 }
 
-impl<const N: usize> FromIterator<Lines> for Footprint<N> {
-    fn from_iter<I: IntoIterator<Item = Lines>>(places: I) -> Footprint<N> {
-        let mut places = places.into_iter();
-        Footprint(std::array::from_fn(|_| places.next().unwrap_or_default()))
+impl<const N: usize> FromIterator<CacheLines> for Footprint<N> {
+    fn from_iter<I: IntoIterator<Item = CacheLines>>(ranges: I) -> Footprint<N> {
+        let mut ranges = ranges.into_iter();
+        Footprint(std::array::from_fn(|_| ranges.next().unwrap_or_default()))
     }
 }
 
@@ -101,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_lines_that_a_value_touches_are_named_and_a_huge_one_is_cut() {
-        let named = |address, len| Lines::new(address, len).0;
+    fn a_range_covers_every_touched_line_up_to_the_cap() {
+        let named = |address, len| CacheLines::new(address, len).0;
         assert_eq!(
             [named(640, 0), named(640, 64), named(641, 64), named(703, 1)],
             [640, 641, 642, 641]

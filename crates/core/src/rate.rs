@@ -11,13 +11,13 @@ pub struct RateLimit {
     /// Available tokens, in thousandths. Negative after an overdraft.
     credit: i64,
     /// When `credit` was last refilled.
-    at: Option<Tick>,
+    refilled_at: Option<Tick>,
 }
 
 impl RateLimit {
     /// Creates a full bucket with a rate of `per_second`; 0 means unlimited.
     pub fn new(per_second: u32) -> RateLimit {
-        RateLimit { per_second, credit: i64::from(per_second) * 1000, at: None }
+        RateLimit { per_second, credit: i64::from(per_second) * 1000, refilled_at: None }
     }
 
     /// Changes the rate. An existing overdraft must still be paid back.
@@ -40,10 +40,10 @@ impl RateLimit {
             return 0;
         }
         let rate = i64::from(self.per_second);
-        let passed = self.at.map_or(0, |at| now.0.saturating_sub(at.0));
+        let passed = self.refilled_at.map_or(0, |at| now.0.saturating_sub(at.0));
         let earned = i64::try_from(passed).unwrap_or(i64::MAX).saturating_mul(rate);
         self.credit = self.credit.saturating_add(earned).min(rate * 1000);
-        self.at = Some(now);
+        self.refilled_at = Some(now);
         if self.credit > 0 {
             return 0;
         }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_is_saved_up_and_the_rest_waits() {
+    fn the_burst_is_one_second_of_tokens() {
         let mut limit = RateLimit::new(10);
         for _ in 0..10 {
             assert_eq!(limit.wait_ms(Tick(5)), 0);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn over_any_time_no_more_than_the_rate_goes() {
+    fn throughput_never_exceeds_the_rate() {
         let mut limit = RateLimit::new(7);
         let mut gone = 0_u64;
         for ms in 0..60_000 {

@@ -82,7 +82,7 @@ impl Borrow<str> for SubjectName {
 }
 
 /// Builds the error for a value that is not one of `choices`.
-fn unknown(what: &str, got: &str, choices: &str) -> Fault {
+fn unknown_value(what: &str, got: &str, choices: &str) -> Fault {
     let got: String = got.chars().take(64).flat_map(char::escape_debug).collect();
     Fault::invalid(format!("{what} `{got}` is unknown; use {choices}"))
 }
@@ -93,7 +93,7 @@ fn normalised(text: &str) -> String {
 
 /// Implements `as_str`, `Display` and `FromStr` for an enum, given each variant's spelling and
 /// aliases.
-macro_rules! words {
+macro_rules! impl_spellings {
     ($name:ident, $what:literal, $choices:literal, $($variant:ident = $word:literal $(| $alias:literal)*),+) => {
         impl $name {
             /// Returns the canonical lower-case spelling used in the API.
@@ -117,7 +117,7 @@ macro_rules! words {
             fn from_str(text: &str) -> Result<$name, Fault> {
                 match normalised(text).as_str() {
                     $($word $(| $alias)* => Ok($name::$variant),)+
-                    _ => Err(unknown($what, text, $choices)),
+                    _ => Err(unknown_value($what, text, $choices)),
                 }
             }
         }
@@ -142,7 +142,7 @@ pub enum SchemaType {
     Bytes,
 }
 
-words!(
+impl_spellings!(
     SchemaType,
     "schema type",
     "avro, json_schema, protobuf, string, number or bytes",
@@ -169,7 +169,7 @@ pub enum Compatibility {
     Full,
 }
 
-words!(
+impl_spellings!(
     Compatibility,
     "compatibility mode",
     "none, backward, forward or full",
@@ -193,7 +193,7 @@ pub enum JsonLevel {
     Strict,
 }
 
-words!(
+impl_spellings!(
     JsonLevel,
     "level for JSON Schema",
     "lenient or strict",
@@ -212,12 +212,12 @@ pub enum ProtobufLevel {
     Json,
 }
 
-words!(ProtobufLevel, "level for Protobuf", "wire or json", Wire = "wire", Json = "json");
+impl_spellings!(ProtobufLevel, "level for Protobuf", "wire or json", Wire = "wire", Json = "json");
 
 /// A subject's strictness settings for compatibility checks, one for each schema language that has
 /// any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
-pub struct Levels {
+pub struct CompatibilityLevels {
     #[serde(default)]
     pub json: JsonLevel,
     #[serde(default)]
@@ -237,7 +237,7 @@ pub enum ValidationPolicy {
     Enforce,
 }
 
-words!(
+impl_spellings!(
     ValidationPolicy,
     "validation policy",
     "none, warn or enforce",

@@ -9,7 +9,7 @@
 //! duplicated, skipped or reordered across retries and reconnects.
 
 use crate::ids::{Offset, ProducerId};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 use crate::small_map::SmallMap;
 use std::collections::VecDeque;
 use std::fmt;
@@ -23,7 +23,7 @@ pub const RUNS_MAX: usize = 64;
 
 /// The producer identity and sequence numbers that accompany a published batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Origin {
+pub struct BatchOrigin {
     pub producer: ProducerId,
     /// The producer's epoch, from [`ProducerSequences::open`].
     pub epoch: u32,
@@ -36,7 +36,7 @@ pub struct Origin {
 
 /// The result of checking a batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Admission {
+pub enum SequenceAdmission {
     /// The batch directly follows the producer's previous one and must be written.
     Append,
     /// The batch is a duplicate, and is already stored starting at this offset.
@@ -92,7 +92,7 @@ impl fmt::Display for SequenceRefusal {
 
 /// The state returned to a producer when it opens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenedProducer {
     /// The producer's new epoch. Streams with a lower epoch are fenced.
     pub epoch: u32,
     /// The producer's last stored sequence number, or 0 if it has stored nothing.
@@ -101,13 +101,13 @@ pub struct Opened {
 
 /// A range of consecutive producer sequence numbers stored at consecutive offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run {
+pub struct SequenceRun {
     pub first_sequence: u64,
     pub first_offset: Offset,
     pub count: u64,
 }
 
-impl Run {
+impl SequenceRun {
     fn end(&self) -> u64 {
         self.first_sequence.saturating_add(self.count)
     }
@@ -115,26 +115,26 @@ impl Run {
 
 /// The deduplication state of one producer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Producer {
+struct ProducerState {
     epoch: u32,
     /// The last sequence number that is durably stored.
     last: u64,
     /// The last sequence number admitted for writing. Equals `last` when no write is in progress.
     written: u64,
     /// The most recently stored sequence ranges, oldest first.
-    runs: VecDeque<Run>,
+    runs: VecDeque<SequenceRun>,
     /// Value of the use counter when this producer was last active, for LRU eviction.
     used: u64,
 }
 
-impl Producer {
+impl ProducerState {
     fn offset_of(&self, first: u64, count: u64) -> Option<Offset> {
         let end = first.saturating_add(count);
         let run = self.runs.iter().rev().find(|run| run.first_sequence <= first)?;
         (end <= run.end()).then(|| run.first_offset.plus(first - run.first_sequence))
     }
 
-    fn stored(&mut self, run: Run) {
+    fn push_run(&mut self, run: SequenceRun) {
         if run.end() <= self.last.saturating_add(1) {
             // Already restored from a checkpoint.
             return;
@@ -161,18 +161,18 @@ impl Producer {
 /// The deduplication state of all idempotent producers of one topic. Two values are equal if they
 /// would write the same checkpoint.
 #[derive(Debug, Clone, Default)]
-pub struct Sequences {
-    producers: SmallMap<ProducerId, Producer>,
+pub struct ProducerSequences {
+    producers: SmallMap<ProducerId, ProducerState>,
     uses: u64,
     /// Eviction candidates with their use counter, least recently used last. A candidate that has
     /// been active since is skipped. The list is built in bulk, because maintaining LRU order would
     /// slow down every batch.
-    oldest: Vec<(u64, ProducerId)>,
+    eviction_order: Vec<(u64, ProducerId)>,
 }
 
-impl PartialEq for Sequences {
-    fn eq(&self, other: &Sequences) -> bool {
-        let all = |of: &Sequences| -> Vec<_> {
+impl PartialEq for ProducerSequences {
+    fn eq(&self, other: &ProducerSequences) -> bool {
+        let all = |of: &ProducerSequences| -> Vec<_> {
             let each = of.export();
             each.map(|(id, epoch, last, runs)| (id, epoch, last, runs.collect::<Vec<_>>()))
                 .collect()
@@ -181,49 +181,49 @@ impl PartialEq for Sequences {
     }
 }
 
-impl Sequences {
+impl ProducerSequences {
     /// Opens `producer` with a new epoch, which fences batches of earlier epochs. Must not be
     /// called while an admitted batch is still being written.
-    pub fn open(&mut self, producer: ProducerId) -> Opened {
-        let known = self.touch(producer);
-        known.epoch = known.epoch.saturating_add(1);
-        Opened { epoch: known.epoch, last_sequence: known.last }
+    pub fn open(&mut self, producer: ProducerId) -> OpenedProducer {
+        let state = self.touch(producer);
+        state.epoch = state.epoch.saturating_add(1);
+        OpenedProducer { epoch: state.epoch, last_sequence: state.last }
     }
 
     /// Checks the sequence numbers of a batch of `count` messages, and decides whether to append
     /// it, report it as a duplicate or reject it.
-    pub fn admit(&mut self, origin: &Origin, count: u32) -> Admission {
+    pub fn admit(&mut self, origin: &BatchOrigin, count: u32) -> SequenceAdmission {
         use SequenceRefusal::{Fenced, Forgotten, OutOfOrder, Unknown};
-        let Some(known) = self.producers.get_mut(&origin.producer) else {
-            return Admission::Refused(Unknown);
+        let Some(state) = self.producers.get_mut(&origin.producer) else {
+            return SequenceAdmission::Refused(Unknown);
         };
-        let Producer { epoch, last, written, .. } = *known;
+        let ProducerState { epoch, last, written, .. } = *state;
         let batch_last = origin.first_sequence.saturating_add(u64::from(count).saturating_sub(1));
         if origin.epoch != epoch {
-            return Admission::Refused(Fenced { epoch });
+            return SequenceAdmission::Refused(Fenced { epoch });
         }
         if origin.after <= written && written < origin.first_sequence {
             // Prefetch for the `mark_stored` call that follows.
-            Lines::end(&known.runs).prefetch();
+            CacheLines::end(&state.runs).prefetch();
             self.uses += 1;
-            (known.written, known.used) = (batch_last, self.uses);
-            return Admission::Append;
+            (state.written, state.used) = (batch_last, self.uses);
+            return SequenceAdmission::Append;
         }
         if count == 0 || batch_last > last {
-            return Admission::Refused(OutOfOrder { last });
+            return SequenceAdmission::Refused(OutOfOrder { last });
         }
-        match known.offset_of(origin.first_sequence, count.into()) {
-            Some(first) => Admission::Duplicate(first),
-            None => Admission::Refused(Forgotten { last }),
+        match state.offset_of(origin.first_sequence, count.into()) {
+            Some(first) => SequenceAdmission::Duplicate(first),
+            None => SequenceAdmission::Refused(Forgotten { last }),
         }
     }
 
     /// Records that an admitted batch is stored starting at offset `first`. Recovery also calls
     /// this for every batch, in log order.
-    pub fn stored(&mut self, origin: &Origin, count: u32, first: Offset) {
-        let known = self.touch(origin.producer);
-        known.epoch = known.epoch.max(origin.epoch);
-        known.stored(Run {
+    pub fn mark_stored(&mut self, origin: &BatchOrigin, count: u32, first: Offset) {
+        let state = self.touch(origin.producer);
+        state.epoch = state.epoch.max(origin.epoch);
+        state.push_run(SequenceRun {
             first_sequence: origin.first_sequence,
             first_offset: first,
             count: count.into(),
@@ -231,36 +231,36 @@ impl Sequences {
     }
 
     /// Rolls back all batches that were admitted but not stored, after a failed write.
-    pub fn take_back(&mut self) {
-        self.producers.values_mut().for_each(|known| known.written = known.last);
+    pub fn roll_back(&mut self) {
+        self.producers.values_mut().for_each(|state| state.written = state.last);
     }
 
     /// Returns the state to save in a checkpoint, least recently used producer first: the id,
     /// epoch, last sequence number and sequence ranges of each.
     pub fn export(
         &self,
-    ) -> impl Iterator<Item = (ProducerId, u32, u64, impl Iterator<Item = Run>)> {
+    ) -> impl Iterator<Item = (ProducerId, u32, u64, impl Iterator<Item = SequenceRun>)> {
         let mut all: Vec<_> = self.producers.iter().collect();
-        all.sort_unstable_by_key(|(_, known)| known.used);
+        all.sort_unstable_by_key(|(_, state)| state.used);
         all.into_iter()
-            .map(|(id, known)| (*id, known.epoch, known.last, known.runs.iter().copied()))
+            .map(|(id, state)| (*id, state.epoch, state.last, state.runs.iter().copied()))
     }
 
     /// Restores one producer from a checkpoint. Call it in the order that [`export`](Self::export)
     /// produced.
-    pub fn import(&mut self, id: ProducerId, epoch: u32, last: u64, runs: Vec<Run>) {
-        let known = self.touch(id);
-        known.epoch = known.epoch.max(epoch);
-        runs.into_iter().for_each(|run| known.stored(run));
-        known.last = known.last.max(last);
-        known.written = known.last;
+    pub fn import(&mut self, id: ProducerId, epoch: u32, last: u64, runs: Vec<SequenceRun>) {
+        let state = self.touch(id);
+        state.epoch = state.epoch.max(epoch);
+        runs.into_iter().for_each(|run| state.push_run(run));
+        state.last = state.last.max(last);
+        state.written = state.last;
     }
 
     /// Returns the last sequence number stored for `producer`, and its offset.
     pub fn last(&self, producer: ProducerId) -> Option<(u64, Offset)> {
-        let known = self.producers.get(&producer)?;
-        let run = known.runs.back()?;
-        Some((known.last, run.first_offset.plus(run.count.saturating_sub(1))))
+        let state = self.producers.get(&producer)?;
+        let run = state.runs.back()?;
+        Some((state.last, run.first_offset.plus(run.count.saturating_sub(1))))
     }
 
     /// Returns the number of tracked producers.
@@ -273,24 +273,24 @@ impl Sequences {
     }
 
     /// Returns the producer's state, creating it if needed, and marks it as most recently used.
-    fn touch(&mut self, id: ProducerId) -> &mut Producer {
+    fn touch(&mut self, id: ProducerId) -> &mut ProducerState {
         self.uses += 1;
         while self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&id) {
-            self.forget_oldest();
+            self.evict_oldest();
         }
-        let known = self.producers.get_or_insert_with(id, Producer::default);
-        known.used = self.uses;
-        known
+        let state = self.producers.get_or_insert_with(id, ProducerState::default);
+        state.used = self.uses;
+        state
     }
 
     /// Evicts the next LRU candidate unless it has been active since, or rebuilds the candidate
     /// list if it is empty. Call it repeatedly until a producer is evicted.
-    fn forget_oldest(&mut self) {
-        let Some((used, id)) = self.oldest.pop() else {
-            self.oldest = self.producers.iter().map(|(id, known)| (known.used, *id)).collect();
-            return self.oldest.sort_unstable_by(|one, other| other.cmp(one));
+    fn evict_oldest(&mut self) {
+        let Some((used, id)) = self.eviction_order.pop() else {
+            self.eviction_order = self.producers.iter().map(|(id, state)| (state.used, *id)).collect();
+            return self.eviction_order.sort_unstable_by(|one, other| other.cmp(one));
         };
-        if self.producers.get(&id).is_some_and(|known| known.used == used) {
+        if self.producers.get(&id).is_some_and(|state| state.used == used) {
             self.producers.remove(&id);
         }
     }

@@ -11,20 +11,20 @@ use std::ops::RangeBounds;
 #[derive(Debug, Clone)]
 pub struct SmallMap<K, V> {
     /// The inline entry. It is `Some` only while `many` is empty.
-    lone: Option<(K, V)>,
+    inline: Option<(K, V)>,
     many: BTreeMap<K, V>,
 }
 
 impl<K, V> Default for SmallMap<K, V> {
     fn default() -> SmallMap<K, V> {
-        SmallMap { lone: None, many: BTreeMap::new() }
+        SmallMap { inline: None, many: BTreeMap::new() }
     }
 }
 
 #[expect(missing_docs, reason = "the methods mirror those of BTreeMap")]
 impl<K: Ord, V> SmallMap<K, V> {
     pub fn len(&self) -> usize {
-        usize::from(self.lone.is_some()) + self.many.len()
+        usize::from(self.inline.is_some()) + self.many.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -32,14 +32,14 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        match &self.lone {
+        match &self.inline {
             Some((lone, value)) => (lone == key).then_some(value),
             None => self.many.get(key),
         }
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        match &mut self.lone {
+        match &mut self.inline {
             Some((lone, value)) => (lone == key).then_some(value),
             None => self.many.get_mut(key),
         }
@@ -50,44 +50,44 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        if self.stays_lone(&key) {
-            return self.lone.replace((key, value)).map(|(_, before)| before);
+        if self.fits_inline(&key) {
+            return self.inline.replace((key, value)).map(|(_, before)| before);
         }
         self.many.insert(key, value)
     }
 
     pub fn get_or_insert_with(&mut self, key: K, new: impl FnOnce() -> V) -> &mut V {
-        if self.stays_lone(&key) {
-            return &mut self.lone.get_or_insert_with(|| (key, new())).1;
+        if self.fits_inline(&key) {
+            return &mut self.inline.get_or_insert_with(|| (key, new())).1;
         }
         self.many.entry(key).or_insert_with(new)
     }
 
     /// Returns whether `key` would be the map's only key. If not, moves the inline entry into the
     /// tree.
-    fn stays_lone(&mut self, key: &K) -> bool {
-        if let Some((other, value)) = self.lone.take_if(|(lone, _)| lone != key) {
+    fn fits_inline(&mut self, key: &K) -> bool {
+        if let Some((other, value)) = self.inline.take_if(|(lone, _)| lone != key) {
             self.many.insert(other, value);
         }
         self.many.is_empty()
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let lone = self.lone.take_if(|(lone, _)| lone == key);
+        let lone = self.inline.take_if(|(lone, _)| lone == key);
         lone.map(|(_, value)| value).or_else(|| self.many.remove(key))
     }
 
     pub fn retain(&mut self, mut stays: impl FnMut(&K, &mut V) -> bool) {
-        self.lone.take_if(|(key, value)| !stays(key, value));
+        self.inline.take_if(|(key, value)| !stays(key, value));
         self.many.retain(stays);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> + Clone {
-        self.lone.iter().map(|(key, value)| (key, value)).chain(&self.many)
+        self.inline.iter().map(|(key, value)| (key, value)).chain(&self.many)
     }
 
     pub fn range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V)> + Clone {
-        let lone = self.lone.as_ref().filter(|(key, _)| range.contains(key));
+        let lone = self.inline.as_ref().filter(|(key, _)| range.contains(key));
         lone.map(|(key, value)| (key, value)).into_iter().chain(self.many.range(range))
     }
 
@@ -100,7 +100,7 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
-        self.lone.iter_mut().map(|(_, value)| value).chain(self.many.values_mut())
+        self.inline.iter_mut().map(|(_, value)| value).chain(self.many.values_mut())
     }
 }
 

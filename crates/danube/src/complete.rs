@@ -18,13 +18,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Environment variable that marks a completion request and names the shell.
-const VARIABLE: &str = "DANUBE_COMPLETE";
+const COMPLETE_VARIABLE: &str = "DANUBE_COMPLETE";
 /// Timeout for fetching names from the broker. After it, no names are offered.
 const TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The kind of broker resource that an argument names.
 #[derive(Debug, Clone, Copy)]
-enum Named {
+enum ResourceKind {
     Topic,
     Subscription,
     Namespace,
@@ -33,8 +33,8 @@ enum Named {
 
 /// Prints completions and exits if a shell requested them. Must run before any output to stdout and
 /// before threads start.
-pub fn if_asked() {
-    CompleteEnv::with_factory(|| with_names(Cli::command())).var(VARIABLE).complete();
+pub fn run_if_requested() {
+    CompleteEnv::with_factory(|| with_names(Cli::command())).var(COMPLETE_VARIABLE).complete();
 }
 
 /// Returns the completion script for `shell`, or an error if the shell is unsupported.
@@ -42,7 +42,7 @@ pub fn script(shell: &str) -> std::io::Result<String> {
     let shells = Shells::builtins();
     let shell = shells.completer(shell).ok_or(std::io::ErrorKind::Unsupported)?;
     let mut script = Vec::new();
-    shell.write_registration(VARIABLE, "danube", "danube", "danube", &mut script)?;
+    shell.write_registration(COMPLETE_VARIABLE, "danube", "danube", "danube", &mut script)?;
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
@@ -51,10 +51,10 @@ fn with_names(command: Command) -> Command {
     let command = command.mut_args(|argument| {
         let value = argument.get_value_names().and_then(<[_]>::first).map(|name| name.as_str());
         let named = match (argument.get_id().as_str(), value) {
-            ("subscription", _) => Named::Subscription,
-            (_, Some("TOPIC")) => Named::Topic,
-            (_, Some("NAMESPACE")) => Named::Namespace,
-            (_, Some("SUBJECT")) => Named::Subject,
+            ("subscription", _) => ResourceKind::Subscription,
+            (_, Some("TOPIC")) => ResourceKind::Topic,
+            (_, Some("NAMESPACE")) => ResourceKind::Namespace,
+            (_, Some("SUBJECT")) => ResourceKind::Subject,
             _ => return argument,
         };
         argument.add(ArgValueCandidates::new(move || candidates(named)))
@@ -62,9 +62,9 @@ fn with_names(command: Command) -> Command {
     command.mut_subcommands(with_names)
 }
 
-fn candidates(named: Named) -> Vec<CompletionCandidate> {
+fn candidates(named: ResourceKind) -> Vec<CompletionCandidate> {
     let names = || {
-        let typed = Typed::read()?;
+        let typed = PartialCommand::read()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
         let asking = async { tokio::time::timeout(TIME_MAX, names(named, typed)).await };
         runtime.block_on(asking).ok()?.ok()
@@ -73,14 +73,14 @@ fn candidates(named: Named) -> Vec<CompletionCandidate> {
 }
 
 /// The broker and topic selected by the partial command line.
-struct Typed {
+struct PartialCommand {
     broker: Target,
     topic: Option<TopicName>,
 }
 
-impl Typed {
+impl PartialCommand {
     /// Parses the partial command line, which the shell passes after `--`.
-    fn read() -> Option<Typed> {
+    fn read() -> Option<PartialCommand> {
         let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
         let matches = Cli::command().ignore_errors(true).try_get_matches_from(words).ok()?;
         let text = |matches: &ArgMatches, name: &str| {
@@ -97,31 +97,31 @@ impl Typed {
             Err(_) => return None,
         };
         let topic = text(last, "topic").and_then(|name| TopicName::parse(&name).ok());
-        Some(Typed { broker, topic })
+        Some(PartialCommand { broker, topic })
     }
 }
 
-async fn names(named: Named, typed: Typed) -> Result<BTreeSet<String>, OpError> {
+async fn names(named: ResourceKind, typed: PartialCommand) -> Result<BTreeSet<String>, OpError> {
     let session = typed.broker.session();
     let failed = |status| danube_ops::channel::error("no names", &status);
     Ok(match named {
-        Named::Subscription => {
+        ResourceKind::Subscription => {
             let Some(topic) = typed.topic else { return Ok(BTreeSet::new()) };
             let request = TopicRequest { name: topic.to_string() };
-            let known = call(session.topics().await?.list_subscriptions(request)).await;
-            known.map_err(failed)?.subscriptions.into_iter().collect()
+            let response = call(session.topics().await?.list_subscriptions(request)).await;
+            response.map_err(failed)?.subscriptions.into_iter().collect()
         }
-        Named::Subject => {
-            let known = call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
-            known.map_err(failed)?.subjects.into_iter().map(|subject| subject.subject).collect()
+        ResourceKind::Subject => {
+            let response = call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
+            response.map_err(failed)?.subjects.into_iter().map(|subject| subject.subject).collect()
         }
-        Named::Namespace => danube_ops::namespaces::names(&session).await?.into_iter().collect(),
-        Named::Topic => {
+        ResourceKind::Namespace => danube_ops::namespaces::names(&session).await?.into_iter().collect(),
+        ResourceKind::Topic => {
             let mut names = BTreeSet::new();
             for name in danube_ops::namespaces::names(&session).await? {
                 let mut topics = session.topics().await?;
-                let known = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
-                let topics = known.map_err(failed)?.topics.into_iter();
+                let response = call(topics.list_namespace_topics(NamespaceRequest { name })).await;
+                let topics = response.map_err(failed)?.topics.into_iter();
                 // Offer a partitioned topic once, under its base name.
                 names.extend(topics.map(|topic| match TopicName::parse(&topic.name) {
                     Ok(name) => name.base().to_string(),

@@ -9,9 +9,9 @@ use danube_broker::CATALOG_FILE_NAME;
 use danube_ops::view::Table;
 use danube_store::OpenError;
 use danube_store::disk::{Disk, OsDisk};
-use danube_store::doctor::{self, Lost, Problem, Repaired, Report};
+use danube_store::doctor::{self, LostRange, LogProblem, RepairOutcome, DoctorReport};
 use danube_store::started;
-use danube_tier::AwayDisk;
+use danube_tier::TieredDisk;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,21 +39,21 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     // Segments offloaded to the object store must not be reported as missing.
     let disk: Arc<dyn Disk> =
-        Arc::new(AwayDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
+        Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
     if arguments.accept_lost_log {
         return accept(&*disk, &arguments.data_dir);
     }
-    let place = Place::find(&arguments.data_dir)?;
+    let layout = DataDirLayout::find(&arguments.data_dir)?;
     if arguments.repair {
-        let repaired = doctor::repair(&disk, &place.journal).map_err(refused)?;
+        let repaired = doctor::repair(&disk, &layout.journal).map_err(refused)?;
         let (document, text) =
-            (repaired_document(&place, &repaired), repaired_text(&place, &repaired));
+            (repaired_document(&layout, &repaired), repaired_text(&layout, &repaired));
         output::print(arguments.output, &document, &text)?;
-        return verdict(&repaired.before, &repaired.after, true);
+        return exit_status(&repaired.before, &repaired.after, true);
     }
-    let report = doctor::examine(&disk, &place.journal).map_err(refused)?;
-    output::print(arguments.output, &document(&place, &report), &text(&place, &report))?;
-    verdict(&report, &report, false)
+    let report = doctor::examine(&disk, &layout.journal).map_err(refused)?;
+    output::print(arguments.output, &document(&layout, &report), &text(&layout, &report))?;
+    exit_status(&report, &report, false)
 }
 
 /// Writes the marker that accepts a lost log. `dir` is the log directory or the data directory.
@@ -68,8 +68,8 @@ fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     ))
 }
 
-fn verdict(before: &Report, after: &Report, repaired: bool) -> Result<(), Failure> {
-    let damage = |report: &Report| report.problems.iter().filter(|it| it.is_damage).count();
+fn exit_status(before: &DoctorReport, after: &DoctorReport, repaired: bool) -> Result<(), Failure> {
+    let damage = |report: &DoctorReport| report.problems.iter().filter(|it| it.is_damage).count();
     let (found, left) = (damage(before), damage(after));
     match (found, left, repaired) {
         (0, 0, _) => Ok(()),
@@ -95,15 +95,15 @@ fn refused(error: OpenError) -> Failure {
 }
 
 /// Paths of the journal and the catalog in a data directory.
-struct Place {
+struct DataDirLayout {
     data_dir: PathBuf,
     journal: PathBuf,
     /// Path and size in bytes of the catalog file.
     catalog: Option<(PathBuf, u64)>,
 }
 
-impl Place {
-    fn find(data_dir: &Path) -> Result<Place, Failure> {
+impl DataDirLayout {
+    fn find(data_dir: &Path) -> Result<DataDirLayout, Failure> {
         if !data_dir.is_dir() {
             return Err(Failure::usage(format!("`{}` is not a directory", data_dir.display()))
                 .help("give the --data-dir that the broker was started with"));
@@ -124,7 +124,7 @@ impl Place {
         }
         let catalog = data_dir.join("raft").join(CATALOG_FILE_NAME);
         let catalog = catalog.metadata().ok().map(|file| (catalog, file.len()));
-        Ok(Place { data_dir: data_dir.to_path_buf(), journal, catalog })
+        Ok(DataDirLayout { data_dir: data_dir.to_path_buf(), journal, catalog })
     }
 
     fn catalog_text(&self) -> String {
@@ -143,11 +143,11 @@ impl Place {
     }
 }
 
-fn text(place: &Place, report: &Report) -> String {
-    let mut lines = vec![format!("journal   {}", place.journal.display()), place.catalog_text()];
+fn text(layout: &DataDirLayout, report: &DoctorReport) -> String {
+    let mut lines = vec![format!("journal   {}", layout.journal.display()), layout.catalog_text()];
     let mut files = Table::new(&["file", "bytes", "what it is"]);
     for file in &report.files {
-        let name = file.path.strip_prefix(&place.journal).unwrap_or(&file.path);
+        let name = file.path.strip_prefix(&layout.journal).unwrap_or(&file.path);
         files.row([name.display().to_string(), file.bytes.to_string(), file.what.clone()]);
     }
     lines.push(format!("\n{}", files.render()));
@@ -170,7 +170,7 @@ fn text(place: &Place, report: &Report) -> String {
     lines.join("\n")
 }
 
-fn problems_text(report: &Report) -> String {
+fn problems_text(report: &DoctorReport) -> String {
     if report.problems.is_empty() {
         return "nothing is wrong".into();
     }
@@ -178,31 +178,31 @@ fn problems_text(report: &Report) -> String {
     problems.join("\n")
 }
 
-fn problem_text(problem: &Problem) -> String {
+fn problem_text(problem: &LogProblem) -> String {
     let kind = if problem.is_damage { "damage" } else { "note" };
     let at = problem.position.map_or_else(String::new, |position| format!(", byte {position}"));
     let mut text =
-        format!("{kind}: {}{at}: {}; {}", problem.path.display(), problem.what, problem.means);
-    for Lost { topic, first, end } in &problem.lost {
+        format!("{kind}: {}{at}: {}; {}", problem.path.display(), problem.what, problem.impact);
+    for LostRange { topic, first, end } in &problem.lost {
         text += &format!("\n  lost: topic {topic}, offsets {first} to {}", end.saturating_sub(1));
     }
     text
 }
 
-fn repaired_text(place: &Place, repaired: &Repaired) -> String {
+fn repaired_text(layout: &DataDirLayout, repaired: &RepairOutcome) -> String {
     let mut lines = vec!["before:".to_owned(), problems_text(&repaired.before)];
     lines.push("\nrepair:".into());
     if repaired.done.is_empty() {
         lines.push("nothing was changed".into());
     }
     lines.extend(repaired.done.iter().map(|done| format!("done: {done}")));
-    lines.extend(repaired.left.iter().map(|left| format!("left: {left}")));
+    lines.extend(repaired.unrepaired.iter().map(|left| format!("left: {left}")));
     lines.push("\nafter:".into());
-    lines.push(text(place, &repaired.after));
+    lines.push(text(layout, &repaired.after));
     lines.join("\n")
 }
 
-fn document(place: &Place, report: &Report) -> Value {
+fn document(layout: &DataDirLayout, report: &DoctorReport) -> Value {
     let files: Vec<Value> = report
         .files
         .iter()
@@ -235,15 +235,15 @@ fn document(place: &Place, report: &Report) -> Value {
                 "path": problem.path,
                 "position": problem.position,
                 "what": problem.what,
-                "means": problem.means,
+                "means": problem.impact,
                 "lost": lost,
                 "is_damage": problem.is_damage,
             })
         })
         .collect();
     json!({
-        "journal": place.journal,
-        "catalog": place.catalog.as_ref().map(|(path, _)| path),
+        "journal": layout.journal,
+        "catalog": layout.catalog.as_ref().map(|(path, _)| path),
         "healthy": report.is_healthy(),
         "files": files,
         "topics": topics,
@@ -251,11 +251,11 @@ fn document(place: &Place, report: &Report) -> Value {
     })
 }
 
-fn repaired_document(place: &Place, repaired: &Repaired) -> Value {
+fn repaired_document(layout: &DataDirLayout, repaired: &RepairOutcome) -> Value {
     json!({
-        "before": document(place, &repaired.before),
+        "before": document(layout, &repaired.before),
         "done": repaired.done,
-        "left": repaired.left,
-        "after": document(place, &repaired.after),
+        "left": repaired.unrepaired,
+        "after": document(layout, &repaired.after),
     })
 }

@@ -69,9 +69,9 @@ impl Failure {
     /// Prints the error and turns it into the exit code.
     pub fn report(self) -> ExitCode {
         if !matches!(self.exit, Exit::PipeClosed | Exit::Pending) {
-            tell!("error: {}", self.message);
+            eprint_line!("error: {}", self.message);
             if let Some(help) = self.help {
-                tell!(" help: {help}");
+                eprint_line!(" help: {help}");
             }
         }
         ExitCode::from(self.exit as u8)

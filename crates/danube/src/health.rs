@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Maximum number of bytes read from the HTTP response.
-const ANSWER_LEN_MAX: usize = 4_096;
+const RESPONSE_LEN_MAX: usize = 4_096;
 
 /// Check whether a broker is ready; exits with 0 if it is
 #[derive(Debug, clap::Args)]
@@ -30,9 +30,9 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { http_addr, timeout_ms } = arguments;
     // Reach a wildcard listener through loopback.
     let address = http_addr.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let asked = tokio::time::timeout(Duration::from_millis(timeout_ms), ask(&address)).await;
+    let asked = tokio::time::timeout(Duration::from_millis(timeout_ms), get_readyz(&address)).await;
     let why = match asked {
-        Ok(Ok(answer)) => return judge(&address, &answer),
+        Ok(Ok(response)) => return check_response(&address, &response),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("no answer within {timeout_ms} ms"),
     };
@@ -40,22 +40,22 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         .help("is the broker running, and is this its --http-addr?"))
 }
 
-async fn ask(address: &str) -> std::io::Result<String> {
+async fn get_readyz(address: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     // A loopback listener rejects unknown `Host` names, so send the IP address.
     let host = stream.peer_addr()?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Ignore read errors: the bytes received so far show whether this is a broker.
-    let _ = stream.take(ANSWER_LEN_MAX as u64).read_to_end(&mut answer).await;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let _ = stream.take(RESPONSE_LEN_MAX as u64).read_to_end(&mut response).await;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Converts the HTTP response to the command's result.
-fn judge(address: &str, answer: &str) -> Result<(), Failure> {
-    let status = answer.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.split(' ').next());
-    let body = answer.rsplit("\r\n\r\n").next().unwrap_or("").trim();
+fn check_response(address: &str, response: &str) -> Result<(), Failure> {
+    let status = response.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.split(' ').next());
+    let body = response.rsplit("\r\n\r\n").next().unwrap_or("").trim();
     match status {
         Some("200") => output::line("ready"),
         Some("503") => {
@@ -71,12 +71,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_told_apart() {
-        assert!(judge("a:1", "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").is_ok());
-        let stopping = judge("a:1", "HTTP/1.1 503 Service Unavailable\r\n\r\nstopping\n");
+    fn responses_are_classified() {
+        assert!(check_response("a:1", "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").is_ok());
+        let stopping = check_response("a:1", "HTTP/1.1 503 Service Unavailable\r\n\r\nstopping\n");
         assert!(stopping.expect_err("not ready").message.ends_with("not ready: stopping"));
         for strange in ["", "HTTP/1.1 404 Not Found\r\n\r\n", "\0\0\u{4}\0"] {
-            assert!(judge("a:1", strange).expect_err("no broker").message.contains("no broker"));
+            assert!(check_response("a:1", strange).expect_err("no broker").message.contains("no broker"));
         }
     }
 }

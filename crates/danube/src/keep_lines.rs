@@ -12,31 +12,31 @@ use tracing_subscriber::layer::Context;
 
 /// Tracing layer that appends each event to the broker's buffer of recent log lines.
 #[derive(Debug)]
-pub struct KeepLines(pub Logs);
+pub struct LogBufferLayer(pub Logs);
 
-impl<S: Subscriber> Layer<S> for KeepLines {
+impl<S: Subscriber> Layer<S> for LogBufferLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut said = Said::default();
-        event.record(&mut said);
+        let mut visitor = EventFields::default();
+        event.record(&mut visitor);
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.0.push(LogLine {
             at: WallMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)),
             level: *event.metadata().level(),
             target: event.metadata().target().to_owned(),
-            message: said.message,
-            fields: said.fields,
+            message: visitor.message,
+            fields: visitor.fields,
         });
     }
 }
 
 /// The message and fields of one log event.
 #[derive(Default)]
-struct Said {
+struct EventFields {
     message: String,
     fields: Vec<(&'static str, String)>,
 }
 
-impl Said {
+impl EventFields {
     fn take(&mut self, field: &Field, value: String) {
         match field.name() {
             "message" => self.message = value,
@@ -45,7 +45,7 @@ impl Said {
     }
 }
 
-impl Visit for Said {
+impl Visit for EventFields {
     fn record_str(&mut self, field: &Field, value: &str) {
         self.take(field, value.to_owned());
     }

@@ -90,10 +90,10 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    complete::if_asked();
-    do_without_huge_pages();
-    use_all_descriptors();
-    let words = ctl::official_words(std::env::args_os());
+    complete::run_if_requested();
+    disable_huge_pages();
+    raise_open_file_limit();
+    let words = ctl::normalize_upstream_args(std::env::args_os());
     let cli = Cli::try_parse_from(&words)
         .unwrap_or_else(|error| usage::clean(error, &Cli::command(), &words).exit());
     let mut threads = tokio::runtime::Builder::new_multi_thread();
@@ -124,14 +124,14 @@ fn workers() -> usize {
 
 /// Disables transparent huge pages. The kernel zeroes one on first touch, which can stall a thread
 /// for milliseconds on a virtual machine.
-fn do_without_huge_pages() {
+fn disable_huge_pages() {
     // A failure only makes latency less even.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Raises the soft limit on open files, usually 1,024, to the hard limit.
-fn use_all_descriptors() {
+fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     // On failure the broker works within the old limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });

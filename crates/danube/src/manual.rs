@@ -36,12 +36,12 @@ pub fn completions(arguments: &Completions) -> Result<(), Failure> {
 /// Writes one man page for each command and subcommand.
 pub fn pages(arguments: &Manual, mut command: Command) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    std::fs::create_dir_all(dir).map_err(|error| cannot(dir, &error))?;
+    std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
     command.build();
     write(dir, &command, "danube")
 }
 
-fn cannot(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::refused(format!("`{}` cannot be written: {error}", path.display()))
 }
 
@@ -49,7 +49,7 @@ fn write(dir: &Path, command: &Command, name: &str) -> Result<(), Failure> {
     let path = dir.join(format!("{name}.1"));
     let mut page = Vec::new();
     let rendered = clap_mangen::Man::new(command.clone()).title(name).render(&mut page);
-    rendered.and_then(|()| std::fs::write(&path, page)).map_err(|error| cannot(&path, &error))?;
+    rendered.and_then(|()| std::fs::write(&path, page)).map_err(|error| write_failure(&path, &error))?;
     for inner in
         command.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
     {

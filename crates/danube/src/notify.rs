@@ -7,20 +7,20 @@ const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Notifies systemd that the broker is serving.
 pub fn ready() {
-    tell("READY=1");
+    notify_systemd("READY=1");
 }
 
 /// Extends systemd's startup timeout by ten minutes.
 pub fn extend_start_timeout() {
-    tell("EXTEND_TIMEOUT_USEC=600000000");
+    notify_systemd("EXTEND_TIMEOUT_USEC=600000000");
 }
 
 /// Notifies systemd that shutdown has begun.
 pub fn stopping() {
-    tell("STOPPING=1");
+    notify_systemd("STOPPING=1");
 }
 
-fn tell(state: &str) {
+fn notify_systemd(state: &str) {
     let Some(socket) = std::env::var_os(SOCKET_VARIABLE).filter(|name| !name.is_empty()) else {
         return;
     };
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_hears_it() {
+    fn datagram_reaches_the_socket() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).expect("bound");

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// Maximum number of schemas a consumer caches; messages can refer to any number of them.
-const KEPT_MAX: usize = 1_000;
+const CACHED_SCHEMAS_MAX: usize = 1_000;
 
 /// Flags that select the schema of published messages.
 #[derive(Debug, clap::Args)]
@@ -125,7 +125,7 @@ async fn register(
         channel::failure(&format!("file `{}` cannot be registered", path.display()), &status)
     })?;
     if answer.is_new_version {
-        tell!("registered version {} of schema subject `{subject}`", answer.version);
+        eprint_line!("registered version {} of schema subject `{subject}`", answer.version);
     }
     Ok(answer.version)
 }
@@ -166,7 +166,7 @@ impl Codec {
     /// Validates `payload` against the schema and returns it unchanged. The error locates the
     /// mismatch.
     pub fn check(&self, payload: &[u8]) -> Result<Bytes, String> {
-        self.schema.validate(payload).map_err(misfit)?;
+        self.schema.validate(payload).map_err(mismatch_message)?;
         Ok(Bytes::copy_from_slice(payload))
     }
 
@@ -177,7 +177,7 @@ impl Codec {
         }
         let value: Value =
             serde_json::from_str(text).map_err(|error| format!("is not JSON: {error}"))?;
-        self.schema.encode_as(&value, self.form).map_err(misfit)
+        self.schema.encode_as(&value, self.form).map_err(mismatch_message)
     }
 
     fn decode(&self, payload: &[u8]) -> Option<Decoded> {
@@ -185,7 +185,7 @@ impl Codec {
     }
 }
 
-fn misfit(error: danube_sdk::Error) -> String {
+fn mismatch_message(error: danube_sdk::Error) -> String {
     match error {
         danube_sdk::Error::Payload { of, why, .. } => format!("does not fit {of}: {why}"),
         other => other.to_string(),
@@ -205,13 +205,13 @@ pub struct Decoder {
     client: Client,
     form: AvroJson,
     /// Codecs by schema id and version. `None` if the fetch failed or payloads need no decoding.
-    known: HashMap<(u64, Option<u32>), Option<Codec>>,
+    codecs: HashMap<(u64, Option<u32>), Option<Codec>>,
 }
 
 impl Decoder {
     /// Creates a decoder that uses the schema registry of `broker`.
     pub fn new(broker: &Target, avro: &AvroArguments) -> Result<Decoder, Failure> {
-        Ok(Decoder { client: client(broker)?, form: avro.avro_json, known: HashMap::new() })
+        Ok(Decoder { client: client(broker)?, form: avro.avro_json, codecs: HashMap::new() })
     }
 
     /// Decodes an Avro or Protobuf payload. Returns `None` for other payloads or if decoding fails.
@@ -221,14 +221,14 @@ impl Decoder {
         payload: &[u8],
     ) -> Option<Decoded> {
         let key = schema?;
-        if !self.known.contains_key(&key) {
+        if !self.codecs.contains_key(&key) {
             let codec = self.fetch(key).await;
-            if self.known.len() >= KEPT_MAX {
-                self.known.clear();
+            if self.codecs.len() >= CACHED_SCHEMAS_MAX {
+                self.codecs.clear();
             }
-            self.known.insert(key, codec);
+            self.codecs.insert(key, codec);
         }
-        self.known.get(&key)?.as_ref()?.decode(payload)
+        self.codecs.get(&key)?.as_ref()?.decode(payload)
     }
 
     async fn fetch(&mut self, (schema_id, version): (u64, Option<u32>)) -> Option<Codec> {
@@ -237,7 +237,7 @@ impl Decoder {
                 Some(Codec { schema, form: self.form, validates: false }).filter(Codec::encodes)
             }
             Err(error) => {
-                tell!("warning: messages of schema id {schema_id} are shown as they are: {error}");
+                eprint_line!("warning: messages of schema id {schema_id} are shown as they are: {error}");
                 None
             }
         }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 const HEADING: &str = "Security";
 
 /// Maps each security flag to its environment variable in the admin commands.
-const OF_ADMINISTRATION: [(&str, &str); 5] = [
+const ADMIN_VARIABLES: [(&str, &str); 5] = [
     ("tls", "DANUBE_ADMIN_TLS"),
     ("ca", "DANUBE_ADMIN_CA"),
     ("cert", "DANUBE_ADMIN_CERT"),
@@ -70,7 +70,7 @@ impl Security {
 
     /// Keeps only values given on the command line, dropping those from environment variables.
     #[must_use]
-    pub fn typed(self, matches: &ArgMatches) -> Security {
+    pub fn command_line_only(self, matches: &ArgMatches) -> Security {
         let is_typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
         Security {
             tls: self.tls && is_typed("tls"),
@@ -145,11 +145,11 @@ fn checked(path: &Path, credentials: &Credentials) -> Result<(), Failure> {
 
 /// The security flags of admin commands, which read `DANUBE_ADMIN_*` variables.
 #[derive(Debug, Clone)]
-pub struct Administration(pub Security);
+pub struct AdminSecurity(pub Security);
 
-impl FromArgMatches for Administration {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Administration, clap::Error> {
-        Security::from_arg_matches(matches).map(Administration)
+impl FromArgMatches for AdminSecurity {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<AdminSecurity, clap::Error> {
+        Security::from_arg_matches(matches).map(AdminSecurity)
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -157,16 +157,16 @@ impl FromArgMatches for Administration {
     }
 }
 
-impl Args for Administration {
+impl Args for AdminSecurity {
     fn augment_args(command: Command) -> Command {
         let command = Security::augment_args(command).mut_arg("token_file", |arg| arg.global(true));
-        OF_ADMINISTRATION.into_iter().fold(command, |command, (name, variable)| {
+        ADMIN_VARIABLES.into_iter().fold(command, |command, (name, variable)| {
             command.mut_arg(name, |arg| arg.env(variable).global(true))
         })
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Administration::augment_args(command)
+        AdminSecurity::augment_args(command)
     }
 }
 
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_together_comes_from_one_place() {
+    fn paired_settings_come_from_one_source() {
         let context = Security {
             ca: Some("ca.pem".into()),
             cert: Some("old.pem".into()),

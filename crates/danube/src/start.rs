@@ -5,13 +5,13 @@
 
 use crate::config::{Flags, LogFormat, Settings};
 use crate::failure::Failure;
-use crate::keep_lines::KeepLines;
+use crate::keep_lines::LogBufferLayer;
 use crate::log_format::{JsonLines, TextFields};
 use crate::notify;
 use crate::output;
 use crate::secrets;
 use crate::signals::Signals;
-use crate::stderr::Log;
+use crate::stderr::LogWriter;
 use crate::tier;
 use crate::traces::Traces;
 use danube_broker::{
@@ -102,7 +102,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let signs_in = certificates.is_some();
     let console = move |broker: Inside| {
         let Inside { stopping, channel, .. } = broker;
-        let options = Options { broker: channel, signs_in, access, stopping };
+        let options = Options { broker: channel, requires_sign_in: signs_in, access, stopping };
         Console::new(options).router()
     };
     crate::migrate::run(settings.broker.log_dir()).await?;
@@ -172,17 +172,17 @@ async fn restore(
     buffer: Option<SecretUrl>,
 ) -> Result<(), Failure> {
     let Some(url) = url else { return Ok(()) };
-    let place = tier::place(&url, &store)?;
+    let place = tier::location(&url, &store)?;
     let buffer = buffer.as_ref().map(SecretUrl::expose);
     let owner = match owner {
-        Owner::Gone => danube_tier::Owner::Gone,
-        Owner::Ended => danube_tier::Owner::Ended,
-        Owner::Stays => danube_tier::Owner::Stays,
+        Owner::Gone => danube_tier::RestoreMode::TakeOverIfIdle,
+        Owner::Ended => danube_tier::RestoreMode::ForceTakeOver,
+        Owner::Stays => danube_tier::RestoreMode::Copy,
     };
-    let mut told = 0;
+    let mut reported_bytes = 0;
     let progress = |bytes: u64| {
-        if bytes >= told + PROGRESS_BYTES {
-            told = bytes;
+        if bytes >= reported_bytes + PROGRESS_BYTES {
+            reported_bytes = bytes;
             tracing::info!(%place, "restoring the log: {} MiB", bytes >> 20);
         }
     };
@@ -195,19 +195,19 @@ async fn restore(
 }
 
 /// Guard that flushes pending log lines when dropped.
-struct Flush(Log);
+struct LogFlushGuard(LogWriter);
 
-impl Drop for Flush {
+impl Drop for LogFlushGuard {
     fn drop(&mut self) {
         self.0.flush();
     }
 }
 
-fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<Flush, Failure> {
+fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<LogFlushGuard, Failure> {
     let filter = filter(level)?;
-    let log = Log::start(std::io::stderr())
+    let log = LogWriter::start(std::io::stderr())
         .map_err(|error| Failure::refused(format!("no thread for the log: {error}")))?;
-    let flush = Flush(log.clone());
+    let flush = LogFlushGuard(log.clone());
     let lines = tracing_subscriber::fmt::layer()
         // Internal errors are printed with `eprintln!`, which panics if stderr cannot be written.
         .log_internal_errors(false);
@@ -219,7 +219,7 @@ fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<F
             .boxed(),
         LogFormat::Json => lines.json().with_writer(move || JsonLines(log.clone())).boxed(),
     };
-    tracing_subscriber::registry().with(filter).with(lines).with(KeepLines(kept)).init();
+    tracing_subscriber::registry().with(filter).with(lines).with(LogBufferLayer(kept)).init();
     Ok(flush)
 }
 

@@ -18,7 +18,7 @@ const LINES_MAX: usize = 4_096;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints a line to stderr through [`print_line`], ignoring write errors.
-macro_rules! tell {
+macro_rules! eprint_line {
     ($($text:tt)*) => { $crate::stderr::print_line(format_args!($($text)*)) };
 }
 
@@ -42,16 +42,16 @@ enum Entry {
 
 /// Non-blocking log writer that queues lines for a background thread.
 #[derive(Clone)]
-pub struct Log {
+pub struct LogWriter {
     entries: SyncSender<Entry>,
     lost: Arc<AtomicU64>,
 }
 
-impl Log {
+impl LogWriter {
     /// Spawns the thread that writes log lines to `target`.
-    pub fn start(target: impl Write + Send + 'static) -> io::Result<Log> {
+    pub fn start(target: impl Write + Send + 'static) -> io::Result<LogWriter> {
         let (entries, waiting) = sync_channel(LINES_MAX);
-        let log = Log { entries, lost: Arc::default() };
+        let log = LogWriter { entries, lost: Arc::default() };
         let lost = Arc::clone(&log.lost);
         Builder::new()
             .name("log-lines".into())
@@ -70,7 +70,7 @@ impl Log {
 }
 
 /// Each `write` call must hold one whole log event.
-impl Write for Log {
+impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.entries.try_send(Entry::Line(line.to_vec())).is_err() {
             self.lost.fetch_add(1, Relaxed);
@@ -130,11 +130,11 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_reader_and_what_is_lost_is_counted() {
+    fn logging_never_blocks_and_counts_dropped_lines() {
         let (open, gate) = sync_channel(0);
         let written = Arc::new(Mutex::new(Vec::new()));
         let target = Stuck { gate, refuses: true, written: Arc::clone(&written) };
-        let mut log = Log::start(target).expect("a thread");
+        let mut log = LogWriter::start(target).expect("a thread");
         // The writer thread may already have taken one line.
         for _ in 0..LINES_MAX + 11 {
             log.write_all(b"line\n").expect("a log takes everything");

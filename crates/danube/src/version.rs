@@ -15,20 +15,20 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     if arguments.json {
-        return output::line(format!("{:#}", whole()));
+        return output::line(format!("{:#}", build_info()));
     }
     output::line(concat!("danube ", env!("CARGO_PKG_VERSION")))
 }
 
-fn whole() -> Value {
-    let known = |value: &'static str| (!value.is_empty()).then_some(value);
-    let epoch = known(env!("DANUBE_BUILD_EPOCH")).and_then(|epoch| epoch.parse::<u64>().ok());
+fn build_info() -> Value {
+    let non_empty = |value: &'static str| (!value.is_empty()).then_some(value);
+    let epoch = non_empty(env!("DANUBE_BUILD_EPOCH")).and_then(|epoch| epoch.parse::<u64>().ok());
     json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "commit": known(env!("DANUBE_BUILD_COMMIT")),
+        "commit": non_empty(env!("DANUBE_BUILD_COMMIT")),
         "build_date_epoch": epoch,
-        "rustc": known(env!("DANUBE_BUILD_RUSTC")),
-        "target": known(env!("DANUBE_BUILD_TARGET")),
+        "rustc": non_empty(env!("DANUBE_BUILD_RUSTC")),
+        "target": non_empty(env!("DANUBE_BUILD_TARGET")),
         "formats": {
             "record": danube_wire::record::VERSION,
             "journal": danube_store::JOURNAL_VERSION,

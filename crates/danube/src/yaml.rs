@@ -19,7 +19,7 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
     match documents.as_slice() {
         [] => Ok(None),
         [document] => {
-            Option::<T>::deserialize(At(document, None)).map_err(|error| error.to_string())
+            Option::<T>::deserialize(NodeDeserializer(document, None)).map_err(|error| error.to_string())
         }
         [_, second, ..] => {
             Err(format!("there is a second document at line {}; one is read", second.at.line))
@@ -39,7 +39,7 @@ fn whole_number(word: &str) -> Result<u64, std::num::ParseIntError> {
 
 /// Serde deserializer over a YAML node and its mapping key, if any.
 #[derive(Clone, Copy)]
-struct At<'a>(&'a Node, Option<&'a Node>);
+struct NodeDeserializer<'a>(&'a Node, Option<&'a Node>);
 
 /// A deserialization error with its key path and line number.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ struct Error {
 }
 
 impl Error {
-    fn within(mut self, At(node, key): At<'_>) -> Error {
+    fn within(mut self, NodeDeserializer(node, key): NodeDeserializer<'_>) -> Error {
         if let Some(NodeValue::Plain(key) | NodeValue::Text(key)) = key.map(|key| &key.value) {
             let dot = if self.keys.is_empty() { "" } else { "." };
             self.keys = format!("{}{dot}{}", key.escape_debug(), self.keys);
@@ -78,7 +78,7 @@ impl serde::de::Error for Error {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Error> for At<'de> {
+impl<'de> IntoDeserializer<'de, Error> for NodeDeserializer<'de> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -86,7 +86,7 @@ impl<'de> IntoDeserializer<'de, Error> for At<'de> {
     }
 }
 
-impl<'de> Deserializer<'de> for At<'de> {
+impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -107,10 +107,10 @@ impl<'de> Deserializer<'de> for At<'de> {
                 }
             }
             NodeValue::List(nodes) => {
-                visitor.visit_seq(SeqDeserializer::new(nodes.iter().map(|node| At(node, None))))
+                visitor.visit_seq(SeqDeserializer::new(nodes.iter().map(|node| NodeDeserializer(node, None))))
             }
             NodeValue::Map(pairs) => visitor.visit_map(MapDeserializer::new(
-                pairs.iter().map(|(key, value)| (At(key, None), At(value, Some(key)))),
+                pairs.iter().map(|(key, value)| (NodeDeserializer(key, None), NodeDeserializer(value, Some(key)))),
             )),
         };
         visited.map_err(|error| error.within(self))
@@ -150,7 +150,7 @@ impl<'de> Deserializer<'de> for At<'de> {
     ) -> Result<V::Value, Error> {
         match self.0.value {
             NodeValue::Null => {
-                let nothing = std::iter::empty::<(At<'de>, At<'de>)>();
+                let nothing = std::iter::empty::<(NodeDeserializer<'de>, NodeDeserializer<'de>)>();
                 visitor.visit_map(MapDeserializer::new(nothing))
             }
             _ => self.deserialize_any(visitor),
@@ -166,12 +166,12 @@ impl<'de> Deserializer<'de> for At<'de> {
 /// Renders `document` as YAML with a trailing newline.
 pub fn write(document: &Value) -> String {
     let mut text = String::new();
-    put(document, 0, &mut text);
+    write_value(document, 0, &mut text);
     text
 }
 
 /// Appends `value` to `text`, continuing the current line.
-fn put(value: &Value, depth: usize, text: &mut String) {
+fn write_value(value: &Value, depth: usize, text: &mut String) {
     let begin = |text: &mut String, at: usize| {
         // The first entry inside a list item goes on the line of the dash.
         if at > 0 || !text.ends_with("- ") {
@@ -189,14 +189,14 @@ fn put(value: &Value, depth: usize, text: &mut String) {
                 let nested = matches!(value, Value::Object(fields) if !fields.is_empty())
                     || matches!(value, Value::Array(entries) if !entries.is_empty());
                 text.push_str(if nested { ":" } else { ": " });
-                put(value, depth + 1, text);
+                write_value(value, depth + 1, text);
             }
         }
         Value::Array(entries) if !entries.is_empty() => {
             for (at, entry) in entries.iter().enumerate() {
                 begin(text, at);
                 text.push_str("- ");
-                put(entry, depth + 1, text);
+                write_value(entry, depth + 1, text);
             }
         }
         other => {

@@ -53,7 +53,7 @@ fn is_zero(count: &u64) -> bool {
 
 /// Why a line of the audit log fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ChainError {
+pub enum AuditChainError {
     #[error("not a valid audit log line: {0}")]
     Unreadable(String),
     /// The sequence numbers are not consecutive, so audit log lines were removed or inserted.
@@ -64,7 +64,7 @@ pub enum ChainError {
         "audit record {last} does not match the hash stored in the next record; one of them was \
          modified"
     )]
-    Seal {
+    HashMismatch {
         /// Sequence number of the previous audit log line.
         last: u64,
     },
@@ -72,34 +72,34 @@ pub enum ChainError {
 
 /// The head of an audit log's hash chain: the number and hash of its last line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Chain {
+pub struct AuditChain {
     last: u64,
-    seal: String,
+    hash: String,
 }
 
-impl Default for Chain {
+impl Default for AuditChain {
     /// Returns the chain of an empty audit log.
-    fn default() -> Chain {
-        Chain { last: 0, seal: seal(b"") }
+    fn default() -> AuditChain {
+        AuditChain { last: 0, hash: hash(b"") }
     }
 }
 
-impl Chain {
+impl AuditChain {
     /// Resumes the hash chain after `line`, the last line of an existing audit log.
     ///
     /// # Errors
     /// [`AuditChainError::Unreadable`] if the line cannot be parsed.
-    pub fn after(line: &[u8]) -> Result<Chain, ChainError> {
+    pub fn after(line: &[u8]) -> Result<AuditChain, AuditChainError> {
         let read = serde_json::from_slice::<AuditLine>(line);
-        let read = read.map_err(|error| ChainError::Unreadable(error.to_string()))?;
-        Ok(Chain { last: read.number, seal: seal(line) })
+        let read = read.map_err(|error| AuditChainError::Unreadable(error.to_string()))?;
+        Ok(AuditChain { last: read.number, hash: hash(line) })
     }
 
     /// Appends an entry to the hash chain and returns the encoded line to write.
     pub fn add(&mut self, entry: AuditEntry) -> Vec<u8> {
-        let line = AuditLine { number: self.last + 1, before: self.seal.clone(), entry };
+        let line = AuditLine { number: self.last + 1, before: self.hash.clone(), entry };
         let line = serde_json::to_vec(&line).expect("an audit line serializes to JSON");
-        *self = Chain { last: self.last + 1, seal: seal(&line) };
+        *self = AuditChain { last: self.last + 1, hash: hash(&line) };
         line
     }
 
@@ -109,24 +109,24 @@ impl Chain {
     /// # Errors
     /// On a number or hash mismatch the chain still advances, so verification can continue. An
     /// unreadable line leaves it unchanged.
-    pub fn follow(&mut self, line: &[u8]) -> Result<AuditLine, ChainError> {
-        let next = Chain::after(line)?;
+    pub fn verify_next(&mut self, line: &[u8]) -> Result<AuditLine, AuditChainError> {
+        let next = AuditChain::after(line)?;
         let before = std::mem::replace(self, next);
         let read: AuditLine = serde_json::from_slice(line).expect("the line was parsed above");
-        match (read.number == before.last + 1, read.before == before.seal) {
-            (false, _) => Err(ChainError::Number { last: before.last, found: read.number }),
-            (true, false) => Err(ChainError::Seal { last: before.last }),
+        match (read.number == before.last + 1, read.before == before.hash) {
+            (false, _) => Err(AuditChainError::Number { last: before.last, found: read.number }),
+            (true, false) => Err(AuditChainError::HashMismatch { last: before.last }),
             (true, true) => Ok(read),
         }
     }
 
     /// Returns the sequence number and hex hash of the last audit log line.
     pub fn end(&self) -> (u64, &str) {
-        (self.last, &self.seal)
+        (self.last, &self.hash)
     }
 }
 
-fn seal(line: &[u8]) -> String {
+fn hash(line: &[u8]) -> String {
     let mut hex = String::with_capacity(64);
     for byte in digest(&SHA256, line).as_ref() {
         write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
@@ -142,7 +142,7 @@ mod tests {
     fn entry(on: &str) -> AuditEntry {
         AuditEntry {
             at: WallMs(1_700_000_000_000),
-            node: NodeId::ALONE,
+            node: NodeId::STANDALONE,
             who: Some("user:ann".into()),
             from: Some("10.0.0.7".into()),
             call: "/danube_admin.TopicAdmin/DeleteTopic".into(),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     fn lines() -> Vec<Vec<u8>> {
-        let mut chain = Chain::default();
+        let mut chain = AuditChain::default();
         let denied = AuditEntry {
             who: None,
             outcome: "permission_denied".into(),
@@ -165,9 +165,9 @@ mod tests {
         vec![chain.add(entry("topic `/a/b`")), chain.add(denied), chain.add(entry("the cluster"))]
     }
 
-    fn broken(lines: &[Vec<u8>]) -> Vec<ChainError> {
-        let mut chain = Chain::default();
-        lines.iter().filter_map(|line| chain.follow(line).err()).collect()
+    fn broken(lines: &[Vec<u8>]) -> Vec<AuditChainError> {
+        let mut chain = AuditChain::default();
+        lines.iter().filter_map(|line| chain.verify_next(line).err()).collect()
     }
 
     #[test]
@@ -178,26 +178,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_left_out_or_put_in_shows() {
+    fn modified_removed_and_inserted_lines_are_detected() {
         let lines = lines();
         assert_eq!(broken(&lines), []);
         let mut changed = lines.clone();
         let text = String::from_utf8(changed[1].clone()).expect("text").replace("/a/c", "/a/d");
         changed[1] = text.into_bytes();
-        assert_eq!(broken(&changed), [ChainError::Seal { last: 2 }]);
+        assert_eq!(broken(&changed), [AuditChainError::HashMismatch { last: 2 }]);
         let left_out = [lines[0].clone(), lines[2].clone()];
-        assert_eq!(broken(&left_out), [ChainError::Number { last: 1, found: 3 }]);
+        assert_eq!(broken(&left_out), [AuditChainError::Number { last: 1, found: 3 }]);
         let mut put_in = lines.clone();
-        put_in.insert(1, Chain::after(&lines[0]).expect("ours").add(entry("topic `/a/x`")));
-        assert_eq!(broken(&put_in), [ChainError::Number { last: 2, found: 2 }]);
+        put_in.insert(1, AuditChain::after(&lines[0]).expect("ours").add(entry("topic `/a/x`")));
+        assert_eq!(broken(&put_in), [AuditChainError::Number { last: 2, found: 2 }]);
         let noise = [lines[0].clone(), b"{}".to_vec(), lines[1].clone()];
-        assert!(matches!(&broken(&noise)[..], [ChainError::Unreadable(_)]));
+        assert!(matches!(&broken(&noise)[..], [AuditChainError::Unreadable(_)]));
     }
 
     #[test]
-    fn a_chain_goes_on_after_its_last_line() {
+    fn chain_resumes_after_its_last_line() {
         let mut lines = lines();
-        let mut chain = Chain::after(lines.last().expect("some")).expect("ours");
+        let mut chain = AuditChain::after(lines.last().expect("some")).expect("ours");
         assert_eq!(chain.end().0, 3);
         lines.push(chain.add(entry("topic `/a/b`")));
         assert_eq!(broken(&lines), []);

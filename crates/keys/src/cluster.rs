@@ -5,7 +5,7 @@
 //!
 //! Invariant: the same secret yields the same keys in every version. A test pins them.
 
-use crate::certificate::Authority;
+use crate::certificate::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use p256::SecretKey;
@@ -65,14 +65,14 @@ impl ClusterSecret {
     }
 
     /// Derives the certificate authority that signs the certificates of all brokers.
-    pub fn authority(&self) -> Authority {
+    pub fn authority(&self) -> ClusterCa {
         // About 1 in 2^32 values is not a valid P-256 scalar, so retry with a counter.
         let key = (0u8..).find_map(|attempt| {
             let bytes = self.derive(&[b"certificate authority", &[attempt]]);
             SecretKey::from_slice(&*bytes).ok()
         });
         let key = key.expect("one of 256 attempts yields a valid key").to_pkcs8_der();
-        Authority::new(key.expect("a P-256 key encodes as PKCS #8").as_bytes())
+        ClusterCa::new(key.expect("a P-256 key encodes as PKCS #8").as_bytes())
     }
 
     /// Derives the secret that signs the cluster's tokens, as base64 text that external tools can
@@ -81,10 +81,10 @@ impl ClusterSecret {
         Zeroizing::new(BASE64.encode(self.derive(&[b"tokens"]).as_slice()))
     }
 
-    fn derive(&self, what: &[&[u8]]) -> Zeroizing<[u8; DERIVED_LEN]> {
+    fn derive(&self, info: &[&[u8]]) -> Zeroizing<[u8; DERIVED_LEN]> {
         let root: Prk = Salt::new(HKDF_SHA256, b"danube cluster").extract(self.0.as_bytes());
         let mut derived = Zeroizing::new([0; DERIVED_LEN]);
-        let filled = root.expand(what, HKDF_SHA256).and_then(|key| key.fill(&mut *derived));
+        let filled = root.expand(info, HKDF_SHA256).and_then(|key| key.fill(&mut *derived));
         filled.expect("as long as the digest");
         derived
     }
@@ -97,7 +97,7 @@ mod tests {
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
     #[test]
-    fn a_secret_gives_the_same_keys_for_ever() {
+    fn derived_keys_are_pinned() {
         let secret = ClusterSecret::new(SECRET).expect("long enough");
         assert_eq!(*secret.token_secret(), "uShl7Qsdp-NpZscs9Wzl4ZG2eYEsfBd2qSEVJRjDSlM");
         assert_eq!(
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_secret_is_refused_and_a_made_one_is_not_shown() {
+    fn short_secret_is_rejected_and_debug_hides_the_secret() {
         assert_eq!(ClusterSecret::new(&SECRET[1..]).unwrap_err(), ClusterSecretError { len: 31 });
         let made = ClusterSecret::generate();
         assert!(ClusterSecret::new(made.expose()).is_ok());

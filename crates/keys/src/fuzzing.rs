@@ -23,13 +23,13 @@ pub fn token(bytes: &[u8]) {
         assert!(KEY.verify(text, NOW).is_err(), "an unsigned token must be rejected");
         assert!(TRUST.check(&[bytes.into()], text, NOW).is_err());
     }
-    assert!(TRUST.check(&[bytes.into()], &TRUST.introduction("broker"), NOW).is_err());
+    assert!(TRUST.check(&[bytes.into()], &TRUST.peer_credential("broker"), NOW).is_err());
     let Ok(claims) = serde_json::from_slice::<serde_json::Value>(bytes) else { return };
     let header = Header::new(Algorithm::HS256);
     let Ok(signed) = jsonwebtoken::encode(&header, &claims, KEY.encoding()) else { return };
-    if let Ok(of) = KEY.verify(&signed, NOW) {
-        assert!(of.expires_at > NOW, "{claims}");
-        assert_eq!(claims["sub"], of.subject.as_str());
+    if let Ok(verified) = KEY.verify(&signed, NOW) {
+        assert!(verified.expires_at > NOW, "{claims}");
+        assert_eq!(claims["sub"], verified.subject.as_str());
     }
 }
 

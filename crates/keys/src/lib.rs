@@ -14,12 +14,12 @@ mod cluster;
 pub mod fuzzing;
 mod token;
 
-pub use audit::{AuditEntry, AuditLine, Chain, ChainError};
+pub use audit::{AuditEntry, AuditLine, AuditChain, AuditChainError};
 pub use certificate::{
-    Authority, BrokerTrust, Certificate, CertificateError, NoBroker, Pem, TlsServer, expiry,
+    ClusterCa, BrokerTrust, Certificate, CertificateError, PeerAuthError, PemKeyPair, TlsServer, expiry,
 };
 pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
 pub use rustls::pki_types::{CertificateDer, ServerName};
 pub use token::{
-    Issued, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenError, TokenKey, TokenKeyError, TokenOf,
+    IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenError, TokenKey, TokenKeyError, TokenClaims,
 };

@@ -53,7 +53,7 @@ const KEY_PARTS: &str = "snapshot_parts";
 /// standalone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Identity {
+pub(crate) struct ClusterIdentity {
     /// The cluster's name, assigned when the cluster is bootstrapped.
     pub cluster: Option<String>,
     /// Node ids and addresses of the initial voters, if this node bootstraps the cluster.
@@ -67,7 +67,7 @@ pub(crate) struct Identity {
 
 /// A failure to read or write the catalog file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+pub(crate) enum CatalogFileError {
     #[error("{0}")]
     Database(redb::Error),
     /// A stored record is missing or cannot be decoded.
@@ -75,15 +75,15 @@ pub(crate) enum FileError {
     Record { record: String, why: String },
 }
 
-impl<E: Into<redb::Error>> From<E> for FileError {
-    fn from(error: E) -> FileError {
-        FileError::Database(error.into())
+impl<E: Into<redb::Error>> From<E> for CatalogFileError {
+    fn from(error: E) -> CatalogFileError {
+        CatalogFileError::Database(error.into())
     }
 }
 
 /// The open catalog database, locked exclusively for this process.
 #[derive(Debug)]
-pub(crate) struct File {
+pub(crate) struct CatalogFile {
     path: PathBuf,
     database: Database,
     /// Held while waiting to begin a write transaction. Without it, redb lets one busy writer
@@ -96,10 +96,10 @@ pub(crate) struct File {
     _lock: OsFile,
 }
 
-impl File {
+impl CatalogFile {
     /// Opens the catalog file in `dir`, creating both if missing. `node` is stored as the node id
     /// only in a new file.
-    pub(crate) fn open(dir: &Path, node: u64) -> Result<File, MetaError> {
+    pub(crate) fn open(dir: &Path, node: u64) -> Result<CatalogFile, MetaError> {
         let io = |doing, path: &Path, error: std::io::Error| MetaError::Io {
             doing,
             path: path.to_path_buf(),
@@ -111,7 +111,7 @@ impl File {
         match path.try_exists() {
             Ok(true) => {
                 let database = open_database(dir, &path)?;
-                let file = File {
+                let file = CatalogFile {
                     path,
                     database,
                     next_writer: Mutex::default(),
@@ -130,7 +130,7 @@ impl File {
                     _ => {}
                 }
                 let database = open_database(dir, &unfinished)?;
-                let file = File {
+                let file = CatalogFile {
                     path: path.clone(),
                     database,
                     next_writer: Mutex::default(),
@@ -147,7 +147,7 @@ impl File {
         }
     }
 
-    fn initialise(&self, node: u64) -> Result<(), FileError> {
+    fn initialise(&self, node: u64) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         {
             write.open_table(LOG)?;
@@ -170,30 +170,30 @@ impl File {
     }
 
     /// Converts a file error into a [`MetaError`] that names the catalog file.
-    pub(crate) fn error(&self, doing: &'static str, error: &FileError) -> MetaError {
+    pub(crate) fn error(&self, doing: &'static str, error: &CatalogFileError) -> MetaError {
         match error {
-            FileError::Database(redb::Error::Corrupted(_)) | FileError::Record { .. } => {
+            CatalogFileError::Database(redb::Error::Corrupted(_)) | CatalogFileError::Record { .. } => {
                 MetaError::Damaged { path: self.path.clone(), why: error.to_string() }
             }
-            FileError::Database(error) => {
+            CatalogFileError::Database(error) => {
                 MetaError::Io { doing, path: self.path.clone(), why: error.to_string() }
             }
         }
     }
 
     /// Returns the Raft node id stored in the catalog file.
-    pub(crate) fn node(&self) -> Result<u64, FileError> {
-        self.get(KEY_NODE)?.ok_or_else(|| FileError::Record {
+    pub(crate) fn node(&self) -> Result<u64, CatalogFileError> {
+        self.get(KEY_NODE)?.ok_or_else(|| CatalogFileError::Record {
             record: KEY_NODE.to_owned(),
             why: "it is missing".to_owned(),
         })
     }
 
-    pub(crate) fn identity(&self) -> Result<Identity, FileError> {
+    pub(crate) fn identity(&self) -> Result<ClusterIdentity, CatalogFileError> {
         Ok(self.get(KEY_IDENTITY)?.unwrap_or_default())
     }
 
-    pub(crate) fn save_identity(&self, identity: &Identity) -> Result<(), FileError> {
+    pub(crate) fn save_identity(&self, identity: &ClusterIdentity) -> Result<(), CatalogFileError> {
         self.put(&[(KEY_IDENTITY, &encode(identity))])
     }
 
@@ -201,9 +201,9 @@ impl File {
     /// membership entry and a vote with a higher term.
     pub(crate) fn save_recovery(
         &self,
-        identity: &Identity,
+        identity: &ClusterIdentity,
         forced: Option<(Entry, Vote)>,
-    ) -> Result<(), FileError> {
+    ) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         write.open_table(STATE)?.insert(KEY_IDENTITY, encode(identity).as_slice())?;
         if let Some((entry, vote)) = forced {
@@ -213,26 +213,26 @@ impl File {
         Ok(write.commit()?)
     }
 
-    pub(crate) fn vote(&self) -> Result<Option<Vote>, FileError> {
+    pub(crate) fn vote(&self) -> Result<Option<Vote>, CatalogFileError> {
         self.get(KEY_VOTE)
     }
 
-    pub(crate) fn save_vote(&self, vote: &Vote) -> Result<(), FileError> {
+    pub(crate) fn save_vote(&self, vote: &Vote) -> Result<(), CatalogFileError> {
         self.put(&[(KEY_VOTE, &encode(vote))])
     }
 
     /// Returns the id of the last Raft log entry that was purged after a snapshot.
-    pub(crate) fn purged(&self) -> Result<Option<LogId>, FileError> {
+    pub(crate) fn purged(&self) -> Result<Option<LogId>, CatalogFileError> {
         self.get(KEY_PURGED)
     }
 
-    pub(crate) fn last_entry(&self) -> Result<Option<Entry>, FileError> {
+    pub(crate) fn last_entry(&self) -> Result<Option<Entry>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let log = read.open_table(LOG)?;
         log.last()?.map(|(index, bytes)| decode_entry(index.value(), bytes.value())).transpose()
     }
 
-    pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, FileError> {
+    pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let log = read.open_table(LOG)?;
         let mut entries = Vec::new();
@@ -243,7 +243,7 @@ impl File {
         Ok(entries)
     }
 
-    pub(crate) fn append(&self, entries: &[Entry]) -> Result<(), FileError> {
+    pub(crate) fn append(&self, entries: &[Entry]) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         {
             let mut log = write.open_table(LOG)?;
@@ -255,14 +255,14 @@ impl File {
     }
 
     /// Removes the Raft log entries at and after `index`.
-    pub(crate) fn truncate(&self, index: u64) -> Result<(), FileError> {
+    pub(crate) fn truncate(&self, index: u64) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         remove_range(&mut write.open_table(LOG)?, index..)?;
         Ok(write.commit()?)
     }
 
     /// Removes the Raft log entries up to and including `last`.
-    pub(crate) fn purge(&self, last: &LogId) -> Result<(), FileError> {
+    pub(crate) fn purge(&self, last: &LogId) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         {
             write.open_table(STATE)?.insert(KEY_PURGED, encode(last).as_slice())?;
@@ -271,16 +271,16 @@ impl File {
         Ok(write.commit()?)
     }
 
-    pub(crate) fn snapshot_meta(&self) -> Result<Option<SnapshotMeta>, FileError> {
+    pub(crate) fn snapshot_meta(&self) -> Result<Option<SnapshotMeta>, CatalogFileError> {
         self.get(KEY_SNAPSHOT_META)
     }
 
-    pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, FileError> {
+    pub(crate) fn snapshot(&self) -> Result<Option<(SnapshotMeta, Vec<u8>)>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let state = read.open_table(STATE)?;
         let Some(meta) = get(&state, KEY_SNAPSHOT_META)? else { return Ok(None) };
-        let Some(number) = get::<u64>(&state, KEY_PARTS)? else {
-            let missing = || FileError::Record {
+        let Some(slot) = get::<u64>(&state, KEY_PARTS)? else {
+            let missing = || CatalogFileError::Record {
                 record: KEY_SNAPSHOT.to_owned(),
                 why: "it is missing".to_owned(),
             };
@@ -290,7 +290,7 @@ impl File {
             )));
         };
         let mut bytes = Vec::new();
-        for part in read.open_table(PARTS)?.range((number, 0)..=(number, u64::MAX))? {
+        for part in read.open_table(PARTS)?.range((slot, 0)..=(slot, u64::MAX))? {
             bytes.extend_from_slice(part?.1.value());
         }
         Ok(Some((meta, bytes)))
@@ -303,24 +303,24 @@ impl File {
         meta: &SnapshotMeta,
         level: u32,
         bytes: &[u8],
-    ) -> Result<(), FileError> {
-        let _alone = self.saving.lock();
+    ) -> Result<(), CatalogFileError> {
+        let _guard = self.saving.lock();
         // A newer snapshot from the leader may have been installed while this one was built.
-        if self.snapshot_meta()?.is_some_and(|it| it.last_log_id > meta.last_log_id) {
+        if self.snapshot_meta()?.is_some_and(|stored| stored.last_log_id > meta.last_log_id) {
             return Ok(());
         }
         if level < PARTS_LEVEL {
             return self.put(&[(KEY_SNAPSHOT_META, &encode(meta)), (KEY_SNAPSHOT, bytes)]);
         }
-        let number = self.get::<u64>(KEY_PARTS)?.map_or(0, |before| before ^ 1);
+        let slot = self.get::<u64>(KEY_PARTS)?.map_or(0, |before| before ^ 1);
         // Overwrite the inactive slot, then remove any extra parts of the snapshot that it held.
         for (at, part) in (0..).zip(bytes.chunks(PART_LEN)) {
             let write = self.begin_write()?;
-            write.open_table(PARTS)?.insert((number, at), part)?;
+            write.open_table(PARTS)?.insert((slot, at), part)?;
             write.commit()?;
         }
         let (write, end) = (self.begin_write()?, bytes.len().div_ceil(PART_LEN) as u64);
-        write.open_table(PARTS)?.retain_in((number, end)..=(number, u64::MAX), |_, _| false)?;
+        write.open_table(PARTS)?.retain_in((slot, end)..=(slot, u64::MAX), |_, _| false)?;
         write.commit()?;
         // Older versions read only this record, and use it to report the format level that they
         // lack.
@@ -328,11 +328,11 @@ impl File {
         self.put(&[
             (KEY_SNAPSHOT_META, &encode(meta)),
             (KEY_SNAPSHOT, &head),
-            (KEY_PARTS, &encode(&number)),
+            (KEY_PARTS, &encode(&slot)),
         ])
     }
 
-    fn begin_write(&self) -> Result<redb::WriteTransaction, FileError> {
+    fn begin_write(&self) -> Result<redb::WriteTransaction, CatalogFileError> {
         let _next = self.next_writer.lock();
         let mut write = self.database.begin_write()?;
         // With one-phase commit, redb cannot tell a corrupt last commit from one interrupted by a
@@ -342,11 +342,11 @@ impl File {
         Ok(write)
     }
 
-    fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, FileError> {
+    fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, CatalogFileError> {
         get(&self.database.begin_read()?.open_table(STATE)?, key)
     }
 
-    fn put(&self, records: &[(&str, &[u8])]) -> Result<(), FileError> {
+    fn put(&self, records: &[(&str, &[u8])]) -> Result<(), CatalogFileError> {
         let write = self.begin_write()?;
         {
             let mut state = write.open_table(STATE)?;
@@ -361,10 +361,10 @@ impl File {
 fn get<T: DeserializeOwned>(
     state: &redb::ReadOnlyTable<&str, &[u8]>,
     key: &str,
-) -> Result<Option<T>, FileError> {
+) -> Result<Option<T>, CatalogFileError> {
     let read = state.get(key)?.map(|bytes| serde_json::from_slice(bytes.value()));
     read.transpose()
-        .map_err(|error| FileError::Record { record: key.to_owned(), why: error.to_string() })
+        .map_err(|error| CatalogFileError::Record { record: key.to_owned(), why: error.to_string() })
 }
 
 fn lock(dir: &Path) -> Result<OsFile, MetaError> {
@@ -423,7 +423,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, MetaError> {
 fn remove_range(
     log: &mut redb::Table<'_, u64, &[u8]>,
     range: impl RangeBounds<u64>,
-) -> Result<(), FileError> {
+) -> Result<(), CatalogFileError> {
     let range: (Bound<u64>, Bound<u64>) =
         (range.start_bound().cloned(), range.end_bound().cloned());
     Ok(log.retain_in(range, |_, _| false)?)
@@ -433,8 +433,8 @@ fn encode(record: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("a Raft record serializes to JSON")
 }
 
-fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, FileError> {
-    let damaged = |why: String| FileError::Record { record: format!("log entry {index}"), why };
+fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, CatalogFileError> {
+    let damaged = |why: String| CatalogFileError::Record { record: format!("log entry {index}"), why };
     let entry: Entry = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     if entry.log_id.index != index {
         return Err(damaged(format!("it contains log index {}", entry.log_id.index)));

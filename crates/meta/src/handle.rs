@@ -1,11 +1,11 @@
 //! [`Meta`], the public handle to the replicated catalog.
 
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{RaftCluster, RaftMember};
 use crate::error::MetaError;
-use crate::node::{self, PROPOSALS_MAX, Request, Task};
+use crate::node::{self, PROPOSALS_MAX, NodeRequest, ClusterTask};
 use crate::options::{ClusterOptions, MetaOptions};
-use crate::peers::{Enrol, Pending};
-use crate::published::{MetaStats, Published};
+use crate::peers::{MembershipChange, BoxedFuture};
+use crate::published::{MetaStats, PublishedState};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
 use danube_core::{Fault, NodeId, TopicId, WallMs};
@@ -24,10 +24,10 @@ const PROPOSE_TIMEOUT_CLUSTER: Duration = Duration::from_secs(11);
 /// it in the background; call [`Meta::close`] to wait for that.
 #[derive(Debug, Clone)]
 pub struct Meta {
-    pub(crate) requests: mpsc::Sender<Request>,
-    tasks: mpsc::Sender<Task>,
+    pub(crate) requests: mpsc::Sender<NodeRequest>,
+    tasks: mpsc::Sender<ClusterTask>,
     timeout: Duration,
-    published: Arc<Published>,
+    published: Arc<PublishedState>,
     node: NodeId,
     /// The Raft thread drops the sender of this channel after closing the catalog's files.
     alive: watch::Receiver<()>,
@@ -63,16 +63,16 @@ impl Meta {
     ) -> Result<Meta, MetaError> {
         let timeout = if cluster.is_some() { PROPOSE_TIMEOUT_CLUSTER } else { PROPOSE_TIMEOUT };
         let (requests, queue) = mpsc::channel(PROPOSALS_MAX);
-        let (tasks, asked) = mpsc::channel(TASKS_MAX);
+        let (tasks, task_rx) = mpsc::channel(TASKS_MAX);
         let (ready, opened) = oneshot::channel();
-        let (living, alive) = watch::channel(());
-        let published = Arc::new(Published::new());
+        let (alive_tx, alive) = watch::channel(());
+        let published = Arc::new(PublishedState::new());
         let dir = options.dir.clone();
         let not_started = |why: String| MetaError::NotStarted { dir: dir.clone(), why };
-        let shown = Arc::clone(&published);
+        let thread_published = Arc::clone(&published);
         std::thread::Builder::new()
             .name("danube-meta".to_owned())
-            .spawn(move || node::run((&options, cluster), &shown, ready, (queue, asked), living))
+            .spawn(move || node::run((&options, cluster), &thread_published, ready, (queue, task_rx), alive_tx))
             .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
         // The thread exits without reporting only if it panics, which redb may do on a corrupted
         // file.
@@ -119,14 +119,14 @@ impl Meta {
         self.view().check_level(&command)?;
         self.view().admit(&command.change)?;
         let command = command.from_node(self.node()).encode();
-        let (reply, answer) = oneshot::channel();
-        let asking = async {
-            let request = Request::Propose { command, reply };
-            self.requests.send(request).await.map_err(|_| self.gone())?;
-            answer.await.unwrap_or_else(|_| Err(self.gone()))
+        let (reply, reply_rx) = oneshot::channel();
+        let proposal = async {
+            let request = NodeRequest::Propose { command, reply };
+            self.requests.send(request).await.map_err(|_| self.closed_error())?;
+            reply_rx.await.unwrap_or_else(|_| Err(self.closed_error()))
         };
-        match tokio::time::timeout(self.timeout, asking).await {
-            Ok(end) => end,
+        match tokio::time::timeout(self.timeout, proposal).await {
+            Ok(result) => result,
             Err(_) => Err(Fault::retry(format!(
                 "the catalog did not respond within {} s; the change may still happen, so \
                  check the current state before retrying",
@@ -158,8 +158,8 @@ impl Meta {
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub async fn members(&self) -> Result<Vec<Member>, Fault> {
-        self.with_cluster(|cluster| async move { cluster.survey().await }).await
+    pub async fn members(&self) -> Result<Vec<RaftMember>, Fault> {
+        self.with_cluster(|cluster| async move { cluster.member_status().await }).await
     }
 
     /// Returns the members and their liveness if this broker is the leader; otherwise clears its
@@ -168,17 +168,17 @@ impl Meta {
     ///
     /// # Errors
     /// `Retry` if the catalog is closing.
-    pub async fn led_members(&self) -> Result<Option<Vec<Member>>, Fault> {
-        self.with_cluster(|cluster| async move { cluster.led_members().await }).await
+    pub async fn members_if_leader(&self) -> Result<Option<Vec<RaftMember>>, Fault> {
+        self.with_cluster(|cluster| async move { cluster.members_if_leader().await }).await
     }
 
     /// Returns the node id of the broker at `address`, which need not be a cluster member.
     ///
     /// # Errors
     /// `Precondition` if no broker responds there.
-    pub async fn who_is(&self, address: &str) -> Result<NodeId, Fault> {
+    pub async fn node_id_at(&self, address: &str) -> Result<NodeId, Fault> {
         let address = address.to_owned();
-        self.with_cluster(|cluster| async move { cluster.who_is(&address).await }).await?
+        self.with_cluster(|cluster| async move { cluster.node_id_at(&address).await }).await?
     }
 
     /// Adds, promotes or removes a member of the Raft cluster.
@@ -186,21 +186,21 @@ impl Meta {
     /// # Errors
     /// `Precondition` if the change is not allowed; `Retry` if there is no leader or another change
     /// is in progress.
-    pub async fn enrol(&self, change: Enrol) -> Result<(), Fault> {
-        self.with_cluster(|cluster| async move { cluster.enrol(&change).await }).await?
+    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Fault> {
+        self.with_cluster(|cluster| async move { cluster.change_membership(&change).await }).await?
     }
 
     /// Runs `work` as a separate task on the Raft thread, so that it does not block proposals.
     async fn with_cluster<T: Send + 'static, F: Future<Output = T> + Send>(
         &self,
-        work: impl FnOnce(Arc<Cluster>) -> F + Send + 'static,
+        work: impl FnOnce(Arc<RaftCluster>) -> F + Send + 'static,
     ) -> Result<T, Fault> {
-        let (reply, answer) = oneshot::channel();
-        let task: Task = Box::new(move |cluster| {
-            Box::pin(async move { drop(reply.send(work(cluster).await)) }) as Pending<()>
+        let (reply, reply_rx) = oneshot::channel();
+        let task: ClusterTask = Box::new(move |cluster| {
+            Box::pin(async move { drop(reply.send(work(cluster).await)) }) as BoxedFuture<()>
         });
-        self.tasks.send(task).await.map_err(|_| self.gone())?;
-        answer.await.map_err(|_| self.gone())
+        self.tasks.send(task).await.map_err(|_| self.closed_error())?;
+        reply_rx.await.map_err(|_| self.closed_error())
     }
 
     /// Returns the catalog as applied on this broker so far. It may lag behind the leader.
@@ -249,7 +249,7 @@ impl Meta {
     pub async fn close(&self) {
         self.published.close();
         // A send error means that the Raft thread is already shutting down.
-        let _ = self.requests.send(Request::Close).await;
+        let _ = self.requests.send(NodeRequest::Close).await;
         let mut alive = self.alive.clone();
         while alive.changed().await.is_ok() {}
     }
@@ -259,7 +259,7 @@ impl Meta {
         self.alive.clone()
     }
 
-    fn gone(&self) -> Fault {
+    fn closed_error(&self) -> Fault {
         match self.published.stopped() {
             Some(fault) => fault.clone(),
             None => {

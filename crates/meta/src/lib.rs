@@ -21,10 +21,10 @@
 mod cluster;
 mod error;
 mod file;
-mod forming;
+mod bootstrap;
 mod handle;
 mod log;
-mod machine;
+mod state_machine;
 mod network;
 mod node;
 mod options;
@@ -37,11 +37,11 @@ mod seed_vote;
 mod tests;
 mod types;
 
-pub use cluster::{Member, Post};
+pub use cluster::{RaftMember, PeerRpcHandler};
 pub use error::MetaError;
 pub use handle::Meta;
-pub use options::{ClusterOptions, MetaOptions, Waiting};
-pub use peers::{Enrol, Peers, Pending, Unsent};
+pub use options::{ClusterOptions, MetaOptions, StartupWait};
+pub use peers::{MembershipChange, PeerTransport, BoxedFuture, PeerTransportError};
 pub use published::MetaStats;
 pub use restore::restore;
 

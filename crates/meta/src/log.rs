@@ -2,7 +2,7 @@
 //!
 //! Invariant (required by openraft): the log has no gaps, and writes are serialized.
 
-use crate::file::File;
+use crate::file::CatalogFile;
 use crate::types::{Entry, LogId, StorageError, Types, Vote};
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, RaftLogReader, StorageIOError};
@@ -12,17 +12,17 @@ use std::sync::Arc;
 
 /// Storage for the Raft log and vote. Clones share the same file.
 #[derive(Debug, Clone)]
-pub(crate) struct Log {
-    file: Arc<File>,
+pub(crate) struct RaftLogStore {
+    file: Arc<CatalogFile>,
 }
 
-impl Log {
-    pub(crate) fn new(file: Arc<File>) -> Log {
-        Log { file }
+impl RaftLogStore {
+    pub(crate) fn new(file: Arc<CatalogFile>) -> RaftLogStore {
+        RaftLogStore { file }
     }
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<Types> for RaftLogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
         &mut self,
         range: R,
@@ -34,8 +34,8 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Log;
+impl RaftLogStorage<Types> for RaftLogStore {
+    type LogReader = RaftLogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
         let read = || {
@@ -43,12 +43,12 @@ impl RaftLogStorage<Types> for Log {
             let last = self.file.last_entry()?.map(|entry| entry.log_id);
             Ok(LogState { last_purged_log_id, last_log_id: last.or(last_purged_log_id) })
         };
-        Ok(read().map_err(|error: crate::file::FileError| {
+        Ok(read().map_err(|error: crate::file::CatalogFileError| {
             StorageIOError::read_logs(AnyError::new(&error))
         })?)
     }
 
-    async fn get_log_reader(&mut self) -> Log {
+    async fn get_log_reader(&mut self) -> RaftLogStore {
         self.clone()
     }
 

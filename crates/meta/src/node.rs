@@ -6,19 +6,19 @@
 //!
 //! Invariant: when the node reports ready, it has applied every entry committed until then.
 
-use crate::cluster::{Cluster, Heard, Post, fault};
+use crate::cluster::{RaftCluster, PeerContact, PeerRpcHandler, into_fault};
 use crate::error::MetaError;
-use crate::file::{File, Identity};
-use crate::forming::{Next, next};
-use crate::log::Log;
-use crate::machine::Machine;
-use crate::network::Network;
-use crate::options::{ClusterOptions, MetaOptions, Waiting};
-use crate::peers::{Ask, Enrol, Pending, Who};
-use crate::published::Published;
+use crate::file::{CatalogFile, ClusterIdentity};
+use crate::bootstrap::{BootstrapStep, next_step};
+use crate::log::RaftLogStore;
+use crate::state_machine::CatalogStateMachine;
+use crate::network::RaftClientFactory;
+use crate::options::{ClusterOptions, MetaOptions, StartupWait};
+use crate::peers::{PeerRpc, MembershipChange, BoxedFuture, NodeInfo};
+use crate::published::PublishedState;
 use crate::recovery::recover;
 use crate::seed_vote;
-use crate::types::{Batch, Raft};
+use crate::types::{CommandBatch, Raft};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
 use openraft::{BasicNode, Config, SnapshotPolicy};
@@ -37,32 +37,32 @@ const ENTRIES_KEPT: u64 = 100;
 /// snapshot.
 const ENTRIES_KEPT_CLUSTER: u64 = 10_000;
 /// How long a standalone node may take to elect itself, which needs only a few disk writes.
-const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const SELF_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between polls of other brokers while creating, joining or rejoining a cluster.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const DISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of an `Identify` RPC to a seed node or a silent leader.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Raft heartbeat interval.
 const HEARTBEAT_MS: u64 = 250;
 /// Minimum and maximum election timeout. openraft waits for the leader lease (the maximum) plus one
 /// election timeout, so a silent leader is replaced after 1.2 to 1.8 s.
-const ELECTION_MS: (u64, u64) = (500, 700);
+const ELECTION_TIMEOUT_MS: (u64, u64) = (500, 700);
 /// Bytes per InstallSnapshot RPC.
-const SNAPSHOT_PART: u64 = 1 << 20;
+const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 /// Timeout of one InstallSnapshot RPC. The last chunk includes decoding and syncing the whole
 /// catalog.
-const SNAPSHOT_PART_MS: u64 = 30_000;
+const SNAPSHOT_CHUNK_TIMEOUT_MS: u64 = 30_000;
 /// Delay between successive voters' early elections after the leader dies, to avoid split votes.
-const STAND_APART: Duration = Duration::from_millis(75);
+const ELECTION_STAGGER: Duration = Duration::from_millis(75);
 /// Interval between the two probes of a silent leader. An early election starts if the second
 /// connection is refused.
-const PROBES_APART: Duration = Duration::from_millis(300);
+const LEADER_PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// Node id stored in a new catalog file in standalone mode.
-const FIRST_NODE: u64 = NodeId::ALONE.0;
+const STANDALONE_NODE: u64 = NodeId::STANDALONE.0;
 
 /// A request to the Raft thread.
 #[derive(Debug)]
-pub(crate) enum Request {
+pub(crate) enum NodeRequest {
     /// Commit and apply an encoded catalog command.
     Propose {
         command: serde_json::Value,
@@ -72,15 +72,15 @@ pub(crate) enum Request {
 }
 
 /// Work other than a proposal that runs on the Raft thread.
-pub(crate) type Task = Box<dyn FnOnce(Arc<Cluster>) -> Pending<()> + Send>;
+pub(crate) type ClusterTask = Box<dyn FnOnce(Arc<RaftCluster>) -> BoxedFuture<()> + Send>;
 
 /// Runs the Raft node until it is closed or all handles are dropped. Must be called on a dedicated
 /// thread. Drops `alive` after closing all files.
 pub(crate) fn run(
     (options, cluster): (&MetaOptions, Option<ClusterOptions>),
-    published: &Arc<Published>,
+    published: &Arc<PublishedState>,
     mut ready: oneshot::Sender<Result<NodeId, MetaError>>,
-    (requests, tasks): (mpsc::Receiver<Request>, mpsc::Receiver<Task>),
+    (requests, tasks): (mpsc::Receiver<NodeRequest>, mpsc::Receiver<ClusterTask>),
     alive: watch::Sender<()>,
 ) {
     let (runtime, cluster) = match start((options, cluster), published, &mut ready) {
@@ -92,7 +92,7 @@ pub(crate) fn run(
         }
     };
     let _ = ready.send(Ok(NodeId(cluster.node)));
-    runtime.spawn(work(Arc::clone(&cluster), tasks));
+    runtime.spawn(run_tasks(Arc::clone(&cluster), tasks));
     runtime.block_on(serve(&cluster, requests));
     drop(cluster);
     // Dropping the runtime cancels all tasks and waits for any snapshot write. The last task closes
@@ -101,13 +101,13 @@ pub(crate) fn run(
     drop(alive);
 }
 
-type Started = (tokio::runtime::Runtime, Arc<Cluster>);
+type Started = (tokio::runtime::Runtime, Arc<RaftCluster>);
 
 /// Opens the catalog file and starts Raft. Returns `None` if the caller stopped waiting for
 /// startup.
 fn start(
     (options, options_cluster): (&MetaOptions, Option<ClusterOptions>),
-    published: &Arc<Published>,
+    published: &Arc<PublishedState>,
     ready: &mut oneshot::Sender<Result<NodeId, MetaError>>,
 ) -> Result<Option<Started>, MetaError> {
     let not_started = |why: String| MetaError::NotStarted { dir: options.dir.clone(), why };
@@ -117,8 +117,8 @@ fn start(
         runtime.enable_io();
     }
     let runtime = runtime.build().map_err(|error| not_started(error.to_string()))?;
-    let new = options_cluster.as_ref().map_or(FIRST_NODE, |cluster| cluster.new_node.0);
-    let file = Arc::new(File::open(&options.dir, new)?);
+    let new = options_cluster.as_ref().map_or(STANDALONE_NODE, |cluster| cluster.new_node.0);
+    let file = Arc::new(CatalogFile::open(&options.dir, new)?);
     let read = |error| file.error("read", &error);
     let node = file.node().map_err(read)?;
     let identity = file.identity().map_err(read)?;
@@ -129,26 +129,26 @@ fn start(
                 .to_owned(),
         ));
     }
-    let machine = Machine::load(Arc::clone(&file), Arc::clone(published))
+    let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(published))
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
-    let log = Log::new(Arc::clone(&file));
+    let log = RaftLogStore::new(Arc::clone(&file));
     let (at, peers) = match &options_cluster {
         None => Default::default(),
-        Some(of) => ((of.address.clone(), of.seeds.clone()), Some(Arc::clone(&of.peers))),
+        Some(cluster_options) => ((cluster_options.address.clone(), cluster_options.seeds.clone()), Some(Arc::clone(&cluster_options.peers))),
     };
     let cluster =
-        Cluster::new(node, at, peers, (Arc::clone(&file), identity), Arc::clone(published));
-    if let Some(of) = &options_cluster {
-        let left = if of.recovers { &*of.seeds } else { &[] };
-        runtime.block_on(recover(&cluster, &file, left)).map_err(not_started)?;
+        RaftCluster::new(node, at, peers, (Arc::clone(&file), identity), Arc::clone(published));
+    if let Some(cluster_options) = &options_cluster {
+        let survivors = if cluster_options.force_recovery { &*cluster_options.seeds } else { &[] };
+        runtime.block_on(recover(&cluster, &file, survivors)).map_err(not_started)?;
     }
     let term_before = file.vote().map_err(read)?.map_or(0, |vote| vote.leader_id().term);
     let started = runtime.block_on(async {
         let started = async {
             match options_cluster {
-                None => lead(options, &cluster, log, machine).await,
-                Some(of) => meet(options, of, &cluster, log, machine).await,
+                None => start_standalone(options, &cluster, log, machine).await,
+                Some(cluster_options) => start_clustered(options, cluster_options, &cluster, log, machine).await,
             }
         };
         tokio::select! {
@@ -159,7 +159,7 @@ fn start(
     match started {
         None => Ok(None),
         Some(Ok(raft)) => {
-            published.follow(raft.metrics(), term_before);
+            published.set_metrics_source(raft.metrics(), term_before);
             Ok(Some((runtime, cluster)))
         }
         Some(Err(why)) => Err(match published.stopped() {
@@ -170,93 +170,93 @@ fn start(
 }
 
 /// Creates the openraft instance and registers it with `cluster`.
-async fn engine(
+async fn start_raft(
     config: Config,
-    cluster: &Arc<Cluster>,
-    log: Log,
-    machine: Machine,
+    cluster: &Arc<RaftCluster>,
+    log: RaftLogStore,
+    machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
-    let network = Network(Arc::clone(cluster));
+    let network = RaftClientFactory(Arc::clone(cluster));
     let raft = Raft::new(cluster.node, Arc::new(config), network, log, machine).await;
     let raft = raft.map_err(|error| error.to_string())?;
-    cluster.runs(raft.clone());
+    cluster.set_raft(raft.clone());
     Ok(raft)
 }
 
 /// Starts Raft in standalone mode and waits until this node is the leader and has applied its log.
-pub(crate) async fn lead(
+pub(crate) async fn start_standalone(
     options: &MetaOptions,
-    cluster: &Arc<Cluster>,
-    log: Log,
-    machine: Machine,
+    cluster: &Arc<RaftCluster>,
+    log: RaftLogStore,
+    machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
-    let raft = engine(config(options), cluster, log, machine).await?;
+    let raft = start_raft(config(options), cluster, log, machine).await?;
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
         // Elect immediately, since there is no other candidate.
         raft.trigger().elect().await.map_err(|error| error.to_string())?;
     } else {
-        let alone = BTreeMap::from([(cluster.node, BasicNode::default())]);
-        raft.initialize(alone).await.map_err(|error| error.to_string())?;
+        let single_node = BTreeMap::from([(cluster.node, BasicNode::default())]);
+        raft.initialize(single_node).await.map_err(|error| error.to_string())?;
     }
-    raft.wait(Some(LEAD_TIMEOUT))
+    raft.wait(Some(SELF_ELECTION_TIMEOUT))
         .current_leader(cluster.node, "to lead")
         .await
         .map_err(|error| error.to_string())?;
     // Committing an entry in this term commits and applies all earlier entries.
-    let nothing = Batch { commands: Vec::new() };
-    raft.client_write(nothing).await.map_err(|error| error.to_string())?;
+    let empty = CommandBatch { commands: Vec::new() };
+    raft.client_write(empty).await.map_err(|error| error.to_string())?;
     Ok(raft)
 }
 
 /// Starts Raft as a cluster member, creating or joining the cluster if necessary, and waits until
 /// this node has caught up with the leader.
-async fn meet(
+async fn start_clustered(
     options: &MetaOptions,
-    of: ClusterOptions,
-    cluster: &Arc<Cluster>,
-    log: Log,
-    machine: Machine,
+    cluster_options: ClusterOptions,
+    cluster: &Arc<RaftCluster>,
+    log: RaftLogStore,
+    machine: CatalogStateMachine,
 ) -> Result<Raft, String> {
     let config = Config {
         max_in_snapshot_log_to_keep: ENTRIES_KEPT_CLUSTER,
-        snapshot_max_chunk_size: SNAPSHOT_PART,
-        install_snapshot_timeout: SNAPSHOT_PART_MS,
+        snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
+        install_snapshot_timeout: SNAPSHOT_CHUNK_TIMEOUT_MS,
         heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS.0,
-        election_timeout_max: ELECTION_MS.1,
+        election_timeout_min: ELECTION_TIMEOUT_MS.0,
+        election_timeout_max: ELECTION_TIMEOUT_MS.1,
         enable_tick: true,
         ..config(options)
     };
-    let raft = engine(config, cluster, log, machine).await?;
-    let ClusterOptions { new_cluster, waits, serve, mut tell, .. } = of;
-    tokio::spawn(serve(Post(Arc::clone(cluster))));
-    tokio::spawn(succeed(Arc::clone(cluster), raft.clone()));
-    let mut told = String::new();
-    let mut tell = |what: String| {
-        if told != what {
-            told.clone_from(&what);
-            tell(Waiting { node: NodeId(cluster.node), what });
+    let raft = start_raft(config, cluster, log, machine).await?;
+    let ClusterOptions { new_cluster, waits_to_be_added: waits, serve, on_wait: mut report_wait, .. } = cluster_options;
+    tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
+    tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
+    let mut last_reason = String::new();
+    let mut report_wait = |reason: String| {
+        if last_reason != reason {
+            last_reason.clone_from(&reason);
+            report_wait(StartupWait { node: NodeId(cluster.node), reason });
         }
     };
     let initialised = raft.is_initialized().await.map_err(|error| error.to_string())?;
     if initialised {
         // A formerly standalone node becomes the first member of a new cluster and keeps its
         // catalog.
-        let new = Identity { cluster: Some(new_cluster), ..Identity::default() };
+        let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
     } else {
-        form(cluster, &raft, (new_cluster, waits), &mut tell).await?;
+        create_or_join(cluster, &raft, (new_cluster, waits), &mut report_wait).await?;
     }
-    announce(cluster, &raft, &mut tell).await;
-    if votes_alone(cluster, &raft) {
+    update_own_address(cluster, &raft, &mut report_wait).await;
+    if is_only_voter(cluster, &raft) {
         raft.trigger().elect().await.map_err(|error| error.to_string())?;
     }
     while let Err(why) = cluster.catch_up().await {
         if let Some(stopped) = cluster.published.stopped() {
             return Err(stopped.message.clone());
         }
-        tell(why.message);
+        report_wait(why.message);
     }
     if !waits {
         seed_vote::start(cluster, &raft).await;
@@ -264,164 +264,164 @@ async fn meet(
     Ok(raft)
 }
 
-fn votes_alone(cluster: &Cluster, raft: &Raft) -> bool {
+fn is_only_voter(cluster: &RaftCluster, raft: &Raft) -> bool {
     raft.metrics().borrow().membership_config.voter_ids().all(|voter| voter == cluster.node)
 }
 
 /// Starts an election early when the leader's address refuses connections. openraft cannot tell a
 /// dead leader from a slow one and would wait about twice as long.
-async fn succeed(cluster: Arc<Cluster>, raft: Raft) {
-    let mut led = cluster.led.subscribe();
+async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
+    let mut heartbeats = cluster.leader_heartbeat.subscribe();
     loop {
-        let known = raft.metrics().borrow().clone();
-        if known.running_state.is_err() {
+        let state = raft.metrics().borrow().clone();
+        if state.running_state.is_err() {
             return;
         }
-        let voters = known.membership_config.voter_ids();
+        let voters = state.membership_config.voter_ids();
         // Within one term openraft prefers the candidate with the higher node id, so that one
         // starts later.
         let turn = voters
-            .filter(|it| Some(*it) != known.current_leader)
+            .filter(|voter| Some(*voter) != state.current_leader)
             .zip(1..)
-            .find(|(it, _)| *it == cluster.node);
-        let patience =
-            Duration::from_millis(ELECTION_MS.1) + STAND_APART * turn.map_or(0, |(_, turn)| turn);
-        if timeout(patience - PROBES_APART, led.changed()).await.is_ok() || turn.is_none() {
+            .find(|(voter, _)| *voter == cluster.node);
+        let election_delay =
+            Duration::from_millis(ELECTION_TIMEOUT_MS.1) + ELECTION_STAGGER * turn.map_or(0, |(_, turn)| turn);
+        if timeout(election_delay - LEADER_PROBE_INTERVAL, heartbeats.changed()).await.is_ok() || turn.is_none() {
             continue;
         }
         let Some((leader, at)) =
-            known.membership_config.nodes().find(|(it, _)| Some(**it) == known.current_leader)
+            state.membership_config.nodes().find(|(voter, _)| Some(**voter) == state.current_leader)
         else {
             continue;
         };
-        let has_ended = async || {
-            let answer = timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, &at.addr), Ask::Who, &[]));
-            answer.await.is_ok_and(|answer| answer.is_err_and(|unsent| unsent.is_refused))
+        let is_refusing = async || {
+            let response = timeout(IDENTIFY_TIMEOUT, cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify, &[]));
+            response.await.is_ok_and(|response| response.is_err_and(|error| error.is_refused))
         };
-        let (since, had_ended) = (Instant::now(), has_ended().await);
-        if timeout_at(since + PROBES_APART, led.changed()).await.is_ok()
-            || !has_ended().await
+        let (since, was_refusing) = (Instant::now(), is_refusing().await);
+        if timeout_at(since + LEADER_PROBE_INTERVAL, heartbeats.changed()).await.is_ok()
+            || !is_refusing().await
             || raft.metrics().borrow().current_leader != Some(*leader)
         {
             continue;
         }
         // An error means that Raft has stopped, which is already logged.
         let _ = raft.trigger().elect().await;
-        let elected = raft.wait(Some(STAND_APART)).current_leader(cluster.node, "to lead").await;
-        if elected.is_ok() && had_ended {
+        let elected = raft.wait(Some(ELECTION_STAGGER)).current_leader(cluster.node, "to lead").await;
+        if elected.is_ok() && was_refusing {
             // Count the two refused probes, so that detecting the old leader's failure does not
             // start from zero.
-            cluster.heard().insert(*leader, Heard { at: since, refused: 2 });
+            cluster.contacts().insert(*leader, PeerContact { at: since, refused: 2 });
         }
     }
 }
 
 /// Creates or joins a cluster, and returns once this node's Raft state is initialized.
-async fn form(
-    cluster: &Arc<Cluster>,
+async fn create_or_join(
+    cluster: &Arc<RaftCluster>,
     raft: &Raft,
     (new_cluster, waits): (String, bool),
-    tell: &mut impl FnMut(String),
+    report_wait: &mut impl FnMut(String),
 ) -> Result<(), String> {
     let mut metrics = raft.metrics();
-    let mut asked = false;
+    let mut join_requested = false;
     while !raft.is_initialized().await.map_err(|error| error.to_string())? {
-        let Identity { cluster: belongs_to, founded, .. } = cluster.identity().clone();
+        let ClusterIdentity { cluster: belongs_to, founded, .. } = cluster.identity().clone();
         if let Some(members) = founded {
             let nodes = members.into_iter().map(|(node, at)| (node, BasicNode::new(at)));
             let nodes: BTreeMap<u64, BasicNode> = nodes.collect();
             raft.initialize(nodes).await.map_err(|error| error.to_string())?;
             return Ok(());
         }
-        let found = |members| Identity {
+        let new_identity = |members| ClusterIdentity {
             cluster: Some(new_cluster.clone()),
             founded: Some(members),
-            ..Identity::default()
+            ..ClusterIdentity::default()
         };
-        if belongs_to.is_some() || asked {
-            tell("waiting for the cluster's leader to replicate the catalog".to_owned());
+        if belongs_to.is_some() || join_requested {
+            report_wait("waiting for the cluster's leader to replicate the catalog".to_owned());
         } else if waits {
-            tell(format!(
+            report_wait(format!(
                 "waiting to be added to a cluster: danube ctl cluster add-node --node-addr {}",
                 cluster.address
             ));
         } else if cluster.seeds.is_empty() {
-            let alone = BTreeMap::from([(cluster.node, cluster.address.clone())]);
-            cluster.join(found(alone)).map_err(|fault| fault.message)?;
+            let single_node = BTreeMap::from([(cluster.node, cluster.address.clone())]);
+            cluster.join(new_identity(single_node)).map_err(|fault| fault.message)?;
             continue;
         } else {
-            let mut answers = Vec::with_capacity(cluster.seeds.len());
-            let mut trouble = None;
+            let mut responses = Vec::with_capacity(cluster.seeds.len());
+            let mut transport_error = None;
             for seed in &cluster.seeds {
-                let answer = timeout(LOOK_TIMEOUT, cluster.ask::<Who>((None, seed), Ask::Who, &[]));
-                let answer = answer.await.ok();
-                if let Some(Err(unsent)) = &answer
-                    && !unsent.is_refused
+                let response = timeout(IDENTIFY_TIMEOUT, cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify, &[]));
+                let response = response.await.ok();
+                if let Some(Err(error)) = &response
+                    && !error.is_refused
                 {
-                    trouble = Some(unsent.why.clone());
+                    transport_error = Some(error.why.clone());
                 }
-                answers.push(answer.and_then(Result::ok).and_then(Result::ok));
+                responses.push(response.and_then(Result::ok).and_then(Result::ok));
             }
-            match next(cluster.node, &cluster.seeds, &answers) {
-                Next::Found(members) => {
-                    cluster.join(found(members)).map_err(|fault| fault.message)?;
+            match next_step(cluster.node, &cluster.seeds, &responses) {
+                BootstrapStep::Create(members) => {
+                    cluster.join(new_identity(members)).map_err(|fault| fault.message)?;
                     continue;
                 }
-                Next::Join(address) => {
-                    let me = Enrol::Add { node: cluster.node, address: cluster.address.clone() };
-                    match cluster.ask::<()>((None, &address), Ask::Enrol(me), &[]).await {
-                        Ok(Ok(())) => asked = true,
-                        Ok(Err(refusal)) => tell(fault(refusal).message),
-                        Err(unsent) => tell(unsent.why),
+                BootstrapStep::Join(address) => {
+                    let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
+                    match cluster.call_peer::<()>((None, &address), PeerRpc::ChangeMembership(me), &[]).await {
+                        Ok(Ok(())) => join_requested = true,
+                        Ok(Err(rejection)) => report_wait(into_fault(rejection).message),
+                        Err(error) => report_wait(error.why),
                     }
                 }
-                Next::Wait(why) => tell(match trouble {
-                    Some(trouble) => format!("{why}: {trouble}"),
+                BootstrapStep::Wait(why) => report_wait(match transport_error {
+                    Some(transport_error) => format!("{why}: {transport_error}"),
                     None => why,
                 }),
             }
         }
         // Wake up as soon as a leader replicates to this node.
-        let taken_in = metrics.wait_for(|now| now.last_log_index.is_some());
-        let _ = timeout(LOOK_PAUSE, taken_in).await;
+        let replicated = metrics.wait_for(|now| now.last_log_index.is_some());
+        let _ = timeout(DISCOVERY_INTERVAL, replicated).await;
     }
     Ok(())
 }
 
 /// Updates this node's address in the Raft membership if it has changed, retrying until a leader
 /// accepts it.
-async fn announce(cluster: &Arc<Cluster>, raft: &Raft, tell: &mut impl FnMut(String)) {
+async fn update_own_address(cluster: &Arc<RaftCluster>, raft: &Raft, report_wait: &mut impl FnMut(String)) {
     let mut metrics = raft.metrics();
     loop {
         let members: BTreeMap<u64, String> = {
-            let known = metrics.borrow_and_update();
-            let nodes = known.membership_config.nodes();
+            let state = metrics.borrow_and_update();
+            let nodes = state.membership_config.nodes();
             nodes.map(|(node, at)| (*node, at.addr.clone())).collect()
         };
-        let known = members.get(&cluster.node);
-        if members.is_empty() || known.is_none_or(|address| *address == cluster.address) {
+        let registered = members.get(&cluster.node);
+        if members.is_empty() || registered.is_none_or(|address| *address == cluster.address) {
             return;
         }
-        if votes_alone(cluster, raft) {
-            let me = Enrol::Add { node: cluster.node, address: cluster.address.clone() };
+        if is_only_voter(cluster, raft) {
+            let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
             let _ = raft.trigger().elect().await;
-            if cluster.enrol(&me).await.is_ok() {
+            if cluster.change_membership(&me).await.is_ok() {
                 return;
             }
         }
         for (node, address) in members.iter().filter(|(node, _)| **node != cluster.node) {
-            let me = Enrol::Add { node: cluster.node, address: cluster.address.clone() };
-            if let Ok(Ok(())) = cluster.ask::<()>((Some(*node), address), Ask::Enrol(me), &[]).await
+            let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
+            if let Ok(Ok(())) = cluster.call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(me), &[]).await
             {
                 return;
             }
         }
-        tell(
+        report_wait(
             "this broker's address has changed; waiting for a leader to record the new one"
                 .to_owned(),
         );
-        let led = metrics.wait_for(|now| now.current_leader.is_some());
-        let _ = timeout(LOOK_PAUSE, led).await;
+        let has_leader = metrics.wait_for(|now| now.current_leader.is_some());
+        let _ = timeout(DISCOVERY_INTERVAL, has_leader).await;
     }
 }
 
@@ -438,25 +438,25 @@ fn config(options: &MetaOptions) -> Config {
 
 /// Spawns each queued cluster task, so that tasks run concurrently with each other and with
 /// proposals.
-async fn work(cluster: Arc<Cluster>, mut tasks: mpsc::Receiver<Task>) {
+async fn run_tasks(cluster: Arc<RaftCluster>, mut tasks: mpsc::Receiver<ClusterTask>) {
     while let Some(task) = tasks.recv().await {
         tokio::spawn(task(Arc::clone(&cluster)));
     }
 }
 
 /// Commits queued proposals in batches until the node is closed or all handles are dropped.
-async fn serve(cluster: &Arc<Cluster>, mut requests: mpsc::Receiver<Request>) {
+async fn serve(cluster: &Arc<RaftCluster>, mut requests: mpsc::Receiver<NodeRequest>) {
     let mut waiting = Vec::new();
     let mut closing = false;
     while !closing && requests.recv_many(&mut waiting, PROPOSALS_MAX).await > 0 {
         let (mut commands, mut replies) = (Vec::new(), Vec::new());
         for request in waiting.drain(..) {
             match request {
-                Request::Propose { command, reply } => {
+                NodeRequest::Propose { command, reply } => {
                     commands.push(command);
                     replies.push(reply);
                 }
-                Request::Close => closing = true,
+                NodeRequest::Close => closing = true,
             }
         }
         if !commands.is_empty() {
@@ -474,12 +474,12 @@ async fn serve(cluster: &Arc<Cluster>, mut requests: mpsc::Receiver<Request>) {
 
 /// Commits a batch of commands and sends each proposer its result.
 async fn write(
-    cluster: &Cluster,
+    cluster: &RaftCluster,
     commands: Vec<serde_json::Value>,
     replies: Vec<oneshot::Sender<Result<Outcome, Fault>>>,
 ) {
     let written = tokio::select! {
-        written = cluster.write(Batch { commands }) => written,
+        written = cluster.write(CommandBatch { commands }) => written,
         // Without a quorum the write would block shutdown forever.
         () = cluster.published.closing(), if !cluster.address.is_empty() => {
             Err(Fault::retry("the catalog is closing; the change may still happen, so check on another broker"))
@@ -487,10 +487,10 @@ async fn write(
     };
     match written {
         Ok(written) => {
-            debug_assert_eq!(written.ends.len(), replies.len(), "one result per command");
-            for (reply, end) in replies.into_iter().zip(written.ends) {
+            debug_assert_eq!(written.results.len(), replies.len(), "one result per command");
+            for (reply, result) in replies.into_iter().zip(written.results) {
                 // The proposer may have timed out.
-                let _ = reply.send(end);
+                let _ = reply.send(result);
             }
         }
         Err(fault) => {

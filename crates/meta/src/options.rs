@@ -1,7 +1,7 @@
 //! Options for opening the catalog.
 
-use crate::cluster::Post;
-use crate::peers::{Peers, Pending};
+use crate::cluster::PeerRpcHandler;
+use crate::peers::{PeerTransport, BoxedFuture};
 use danube_core::NodeId;
 use std::fmt;
 use std::path::PathBuf;
@@ -35,25 +35,25 @@ pub struct ClusterOptions {
     pub seeds: Vec<String>,
     /// Whether the operator has declared `seeds` to be the only surviving brokers, which forces
     /// recovery from a lost quorum.
-    pub recovers: bool,
+    pub force_recovery: bool,
     /// Whether to wait for an operator to add this broker to a cluster, instead of creating or
     /// joining one.
-    pub waits: bool,
-    pub peers: Arc<dyn Peers>,
+    pub waits_to_be_added: bool,
+    pub peers: Arc<dyn PeerTransport>,
     /// Starts the server that passes incoming peer RPCs to the given handler. It runs on the Raft
     /// thread until the catalog closes.
-    pub serve: Box<dyn FnOnce(Post) -> Pending<()> + Send>,
+    pub serve: Box<dyn FnOnce(PeerRpcHandler) -> BoxedFuture<()> + Send>,
     /// Called during startup whenever the reason why this broker is waiting for the cluster
     /// changes.
-    pub tell: Box<dyn FnMut(Waiting) + Send>,
+    pub on_wait: Box<dyn FnMut(StartupWait) + Send>,
 }
 
 /// Status of a broker whose startup is waiting for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waiting {
+pub struct StartupWait {
     pub node: NodeId,
     /// Human-readable description of what the broker is waiting for.
-    pub what: String,
+    pub reason: String,
 }
 
 impl fmt::Debug for ClusterOptions {

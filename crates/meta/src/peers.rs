@@ -8,7 +8,7 @@
 //! Invariant: a request names its cluster and target node, so a wiped machine or a broker of
 //! another cluster never responds in place of the intended peer.
 
-use crate::types::{Batch, Types};
+use crate::types::{CommandBatch, Types};
 use danube_catalog::change::Outcome;
 use danube_core::Fault;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -17,18 +17,18 @@ use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::pin::Pin;
 
-pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// Transport that carries encoded Raft and catalog RPCs to other brokers.
-pub trait Peers: Send + Sync + 'static {
+pub trait PeerTransport: Send + Sync + 'static {
     /// Sends an encoded request to the broker at `address` and returns its encoded response.
-    fn send(&self, address: &str, letter: Vec<u8>) -> Pending<Result<Vec<u8>, Unsent>>;
+    fn send(&self, address: &str, request: Vec<u8>) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>>;
 }
 
 /// A peer RPC that failed without a usable response.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{why}")]
-pub struct Unsent {
+pub struct PeerTransportError {
     /// Whether the connection was refused. If so, the peer did not receive the request and a retry
     /// is safe.
     pub is_refused: bool,
@@ -41,33 +41,33 @@ const LEN_BYTES: usize = 4;
 /// A peer RPC together with its sender and intended recipient.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Letter {
+pub(crate) struct RpcEnvelope {
     /// Name of the sender's cluster, if it belongs to one.
     pub cluster: Option<String>,
     pub from: u64,
     /// Node id of the intended recipient. `None` accepts any broker at the address.
     pub to: Option<u64>,
     #[serde(rename = "ask")]
-    pub ask: Ask,
+    pub rpc: PeerRpc,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Ask {
+pub(crate) enum PeerRpc {
     /// Asks any broker for its [`NodeInfo`].
     #[serde(rename = "who")]
-    Who,
+    Identify,
     /// Raft RequestVote.
     Vote(VoteRequest<u64>),
     /// Raft AppendEntries.
     Append(Box<AppendEntriesRequest<Types>>),
     /// Raft InstallSnapshot. The chunk's bytes follow the JSON document.
-    Snapshot(Box<Part>),
+    Snapshot(Box<SnapshotChunk>),
     /// Asks the leader to commit a batch of commands. The response is a [`CommittedBatch`].
-    Propose(Batch),
+    Propose(CommandBatch),
     /// Asks the leader for the log index that a linearizable read must wait for.
     #[serde(rename = "latest")]
-    Latest,
+    ReadIndex,
     /// Asks the leader for a liveness lease. The response is its duration in milliseconds and the
     /// log index to apply before relying on it.
     Lease,
@@ -75,21 +75,21 @@ pub(crate) enum Ask {
     Members,
     /// Asks the leader to add, promote or remove a member.
     #[serde(rename = "enrol")]
-    Enrol(Enrol),
+    ChangeMembership(MembershipChange),
 }
 
-impl Ask {
+impl PeerRpc {
     /// Returns whether this is a Raft protocol RPC. Only members receive these, so a broker without
     /// a cluster joins the sender's.
-    pub(crate) fn is_for_members(&self) -> bool {
-        matches!(self, Ask::Vote(_) | Ask::Append(_) | Ask::Snapshot(_))
+    pub(crate) fn is_raft_rpc(&self) -> bool {
+        matches!(self, PeerRpc::Vote(_) | PeerRpc::Append(_) | PeerRpc::Snapshot(_))
     }
 }
 
 /// Header of an InstallSnapshot RPC. The snapshot bytes are sent after it.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Part {
+pub(crate) struct SnapshotChunk {
     pub vote: crate::types::Vote,
     pub meta: crate::types::SnapshotMeta,
     pub offset: u64,
@@ -99,7 +99,7 @@ pub(crate) struct Part {
 /// A broker's node id, cluster and seed list, returned by the `Identify` RPC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Who {
+pub(crate) struct NodeInfo {
     pub node: u64,
     /// Name of the cluster that the broker belongs to or is joining.
     pub cluster: Option<String>,
@@ -110,17 +110,17 @@ pub(crate) struct Who {
 /// The leader's response after committing and applying a batch of commands.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Written {
+pub(crate) struct CommittedBatch {
     /// Raft log index of the entry that holds the batch.
     pub index: u64,
     #[serde(rename = "ends")]
-    pub ends: Vec<Result<Outcome, Fault>>,
+    pub results: Vec<Result<Outcome, Fault>>,
 }
 
 /// A change to the Raft cluster's membership.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Enrol {
+pub enum MembershipChange {
     /// Adds a broker as a learner, or updates the address of an existing member.
     Add {
         node: u64,
@@ -140,36 +140,36 @@ pub enum Enrol {
 /// Why a broker rejected a peer RPC.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Refusal {
+pub(crate) enum RpcRejection {
     /// The receiver is not the intended node, or belongs to another cluster.
     #[serde(rename = "stranger")]
-    Stranger(String),
+    WrongPeer(String),
     /// The receiver is not the Raft leader and did not execute the request.
     NotLeader,
     /// The request failed with an error to pass on to the caller.
     Fault(Fault),
 }
 
-pub(crate) type Answer<T> = Result<T, Refusal>;
+pub(crate) type RpcResult<T> = Result<T, RpcRejection>;
 
 /// Encodes a peer RPC message: the length of the JSON, the JSON of `document`, then the raw
 /// `payload`.
-pub(crate) fn pack(document: &impl Serialize, rest: &[u8]) -> Vec<u8> {
+pub(crate) fn encode_message(document: &impl Serialize, payload: &[u8]) -> Vec<u8> {
     let json = serde_json::to_vec(document).expect("a peer RPC serializes to JSON");
     let len = u32::try_from(json.len()).expect("a document is far below 4 GiB");
-    [&len.to_le_bytes()[..], &json, rest].concat()
+    [&len.to_le_bytes()[..], &json, payload].concat()
 }
 
 /// Decodes a peer RPC message into its JSON document and trailing payload.
 ///
 /// # Errors
 /// Fails if the message is truncated or its JSON is invalid.
-pub(crate) fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
-    let cut = || "the message is truncated".to_owned();
-    let (len, rest) = bytes.split_first_chunk::<LEN_BYTES>().ok_or_else(cut)?;
-    let (json, rest) = rest.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(cut)?;
+pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
+    let truncated = || "the message is truncated".to_owned();
+    let (len, payload) = bytes.split_first_chunk::<LEN_BYTES>().ok_or_else(truncated)?;
+    let (json, payload) = payload.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(truncated)?;
     let document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-    Ok((document, rest))
+    Ok((document, payload))
 }
 
 #[cfg(test)]
@@ -177,15 +177,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_letter_comes_back_as_it_was_and_damage_is_named() {
-        let letter = Letter { cluster: Some("c".into()), from: 1, to: None, ask: Ask::Who };
-        let bytes = pack(&letter, b"rest");
-        let (read, rest) = unpack::<Letter>(&bytes).expect("it is whole");
-        assert_eq!((read.from, rest), (1, &b"rest"[..]));
-        assert!(matches!(read.ask, Ask::Who));
+    fn envelope_round_trips_and_malformed_input_is_rejected() {
+        let envelope = RpcEnvelope { cluster: Some("c".into()), from: 1, to: None, rpc: PeerRpc::Identify };
+        let bytes = encode_message(&envelope, b"rest");
+        let (read, payload) = decode_message::<RpcEnvelope>(&bytes).expect("it is whole");
+        assert_eq!((read.from, payload), (1, &b"rest"[..]));
+        assert!(matches!(read.rpc, PeerRpc::Identify));
         for len in 0..bytes.len() - 4 {
-            assert!(unpack::<Letter>(&bytes[..len]).is_err(), "cut at {len}");
+            assert!(decode_message::<RpcEnvelope>(&bytes[..len]).is_err(), "cut at {len}");
         }
-        assert!(unpack::<Letter>(&pack(&"no letter", &[])).is_err());
+        assert!(decode_message::<RpcEnvelope>(&encode_message(&"no letter", &[])).is_err());
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariant: the view is updated before watchers are notified of a revision.
 
-use crate::types::EngineMetrics;
+use crate::types::RaftMetrics;
 use danube_catalog::Catalog;
 use danube_core::{Fault, NodeId, TopicId};
 use std::sync::atomic::AtomicU64;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 /// State that the Raft thread shares with readers: the applied catalog, change notifications, and
 /// any fatal error.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub(crate) struct PublishedState {
     view: RwLock<Arc<Catalog>>,
     /// Log index of the last catalog change that brokers must act on.
     revision: watch::Sender<u64>,
@@ -24,14 +24,14 @@ pub(crate) struct Published {
     security: watch::Sender<u64>,
     is_closing: watch::Sender<bool>,
     stopped: OnceLock<Fault>,
-    engine: OnceLock<Engine>,
+    raft: OnceLock<RaftStatsSource>,
     snapshot_bytes: AtomicU64,
 }
 
 /// Source of the Raft statistics in [`MetaStats`].
 #[derive(Debug)]
-struct Engine {
-    metrics: watch::Receiver<EngineMetrics>,
+struct RaftStatsSource {
+    metrics: watch::Receiver<RaftMetrics>,
     /// The Raft term when this process started.
     term_before: u64,
 }
@@ -49,21 +49,21 @@ pub struct MetaStats {
     pub applied_index: u64,
     /// Size of the latest catalog snapshot in bytes, or 0 if there is none.
     pub snapshot_bytes: u64,
-    pub leads: bool,
+    pub is_leader: bool,
     /// The current Raft leader, if known.
     pub leader: Option<NodeId>,
 }
 
-impl Published {
-    pub(crate) fn new() -> Published {
-        Published {
+impl PublishedState {
+    pub(crate) fn new() -> PublishedState {
+        PublishedState {
             view: RwLock::new(Arc::new(Catalog::default())),
             revision: watch::Sender::new(0),
             next_topic: watch::Sender::new(TopicId(0)),
             security: watch::Sender::new(0),
             is_closing: watch::Sender::new(false),
             stopped: OnceLock::new(),
-            engine: OnceLock::new(),
+            raft: OnceLock::new(),
             snapshot_bytes: AtomicU64::new(0),
         }
     }
@@ -87,14 +87,14 @@ impl Published {
 
     /// Publishes `catalog`, applied up to log index `revision`, as the current view. Revision
     /// watchers are notified only if `needs_action` is set.
-    pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, is_followed: bool) {
-        let shown = Arc::new(catalog.clone());
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = shown;
+    pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, needs_action: bool) {
+        let view = Arc::new(catalog.clone());
+        *self.view.write().unwrap_or_else(PoisonError::into_inner) = view;
         let next = catalog.next_topic();
-        self.next_topic.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.next_topic.send_if_modified(|current| std::mem::replace(current, next) != next);
         let changes = catalog.security_changes();
-        self.security.send_if_modified(|known| std::mem::replace(known, changes) != changes);
-        if is_followed {
+        self.security.send_if_modified(|current| std::mem::replace(current, changes) != changes);
+        if needs_action {
             self.revision.send_replace(revision);
         }
     }
@@ -119,29 +119,29 @@ impl Published {
     }
 
     /// Sets the Raft metrics from which [`MetaStats`] are computed.
-    pub(crate) fn follow(&self, metrics: watch::Receiver<EngineMetrics>, term_before: u64) {
-        let _ = self.engine.set(Engine { metrics, term_before });
+    pub(crate) fn set_metrics_source(&self, metrics: watch::Receiver<RaftMetrics>, term_before: u64) {
+        let _ = self.raft.set(RaftStatsSource { metrics, term_before });
     }
 
     /// Records the size of the latest snapshot for statistics.
-    pub(crate) fn snapshot_len(&self, bytes: usize) {
+    pub(crate) fn set_snapshot_bytes(&self, bytes: usize) {
         self.snapshot_bytes.store(bytes as u64, Relaxed);
     }
 
     pub(crate) fn stats(&self) -> MetaStats {
         let snapshot_bytes = self.snapshot_bytes.load(Relaxed);
-        let Some(engine) = self.engine.get() else {
+        let Some(raft) = self.raft.get() else {
             return MetaStats { snapshot_bytes, ..MetaStats::default() };
         };
-        let shown = engine.metrics.borrow();
+        let metrics = raft.metrics.borrow();
         MetaStats {
-            term: shown.current_term,
-            elections: shown.current_term.saturating_sub(engine.term_before),
-            last_log_index: shown.last_log_index.unwrap_or(0),
-            applied_index: shown.last_applied.map_or(0, |applied| applied.index),
+            term: metrics.current_term,
+            elections: metrics.current_term.saturating_sub(raft.term_before),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
             snapshot_bytes,
-            leads: shown.current_leader == Some(shown.id),
-            leader: shown.current_leader.map(NodeId),
+            is_leader: metrics.current_leader == Some(metrics.id),
+            leader: metrics.current_leader.map(NodeId),
         }
     }
 

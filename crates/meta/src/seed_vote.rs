@@ -3,9 +3,9 @@
 //! Seed nodes that start together all vote. One that comes later, because the cluster grows or a
 //! machine was replaced, asks for the same vote while the cluster has fewer voters than seeds.
 
-use crate::cluster::Cluster;
-use crate::peers::Enrol;
-use crate::types::{EngineMetrics, Raft};
+use crate::cluster::RaftCluster;
+use crate::peers::MembershipChange;
+use crate::types::{RaftMetrics, Raft};
 use danube_core::FaultKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,12 +22,12 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Requests promotion to voter now, and again later, whenever the cluster has fewer voters than
 /// seed nodes.
-pub(crate) async fn start(cluster: &Arc<Cluster>, raft: &Raft) {
+pub(crate) async fn start(cluster: &Arc<RaftCluster>, raft: &Raft) {
     let mut metrics = raft.metrics();
     if has_vacancy(cluster, &metrics.borrow()) {
         let _ = timeout(STARTUP_WAIT, request(cluster)).await;
     }
-    if votes(cluster, &metrics.borrow()) {
+    if is_voter(cluster, &metrics.borrow()) {
         return;
     }
     let cluster = Arc::clone(cluster);
@@ -39,21 +39,21 @@ pub(crate) async fn start(cluster: &Arc<Cluster>, raft: &Raft) {
     });
 }
 
-fn votes(cluster: &Cluster, metrics: &EngineMetrics) -> bool {
+fn is_voter(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
     metrics.membership_config.voter_ids().any(|voter| voter == cluster.node)
 }
 
-fn has_vacancy(cluster: &Cluster, metrics: &EngineMetrics) -> bool {
-    !votes(cluster, metrics) && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
+fn has_vacancy(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
+    !is_voter(cluster, metrics) && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
 }
 
-async fn request(cluster: &Cluster) {
+async fn request(cluster: &RaftCluster) {
     if !is_seed(cluster).await {
         return;
     }
-    let promote = Enrol::Promote { node: cluster.node, voters_max: cluster.seeds.len() };
+    let promote = MembershipChange::Promote { node: cluster.node, voters_max: cluster.seeds.len() };
     loop {
-        match cluster.enrol(&promote).await {
+        match cluster.change_membership(&promote).await {
             Ok(()) => return tracing::info!("this seed node was promoted to voter"),
             Err(fault) if fault.kind == FaultKind::Retry => sleep(RETRY_INTERVAL).await,
             Err(fault) => return tracing::debug!(%fault, "this seed node was not promoted"),
@@ -62,12 +62,12 @@ async fn request(cluster: &Cluster) {
 }
 
 /// Finds out whether a seed address leads to this node, which may advertise another name.
-async fn is_seed(cluster: &Cluster) -> bool {
+async fn is_seed(cluster: &RaftCluster) -> bool {
     if cluster.seeds.contains(&cluster.address) {
         return true;
     }
     for seed in &cluster.seeds {
-        if cluster.who_is(seed).await.is_ok_and(|node| node.0 == cluster.node) {
+        if cluster.node_id_at(seed).await.is_ok_and(|node| node.0 == cluster.node) {
             return true;
         }
     }

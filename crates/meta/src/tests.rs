@@ -4,13 +4,13 @@ mod cluster;
 mod damage;
 mod storage;
 
-use crate::cluster::Cluster;
-use crate::file::File;
-use crate::log::Log;
-use crate::machine::Machine;
-use crate::node::{Request, lead};
-use crate::published::Published;
-use crate::types::{Batch, Raft};
+use crate::cluster::RaftCluster;
+use crate::file::CatalogFile;
+use crate::log::RaftLogStore;
+use crate::state_machine::CatalogStateMachine;
+use crate::node::{NodeRequest, start_standalone};
+use crate::published::PublishedState;
+use crate::types::{CommandBatch, Raft};
 use crate::{Meta, MetaError, MetaOptions};
 use danube_catalog::Catalog;
 use danube_catalog::change::{
@@ -53,22 +53,22 @@ async fn fill(meta: &Meta, first: u32, end: u32) -> Catalog {
 }
 
 /// Starts a standalone Raft instance without its thread, for tests that call openraft directly.
-async fn engine(dir: &Path) -> (Raft, Arc<Published>) {
+async fn start_raft(dir: &Path) -> (Raft, Arc<PublishedState>) {
     let options = MetaOptions::new(dir);
-    let file = Arc::new(File::open(dir, 1).expect("the file opens"));
-    let published = Arc::new(Published::new());
-    let machine = Machine::load(Arc::clone(&file), Arc::clone(&published))
+    let file = Arc::new(CatalogFile::open(dir, 1).expect("the file opens"));
+    let published = Arc::new(PublishedState::new());
+    let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(&published))
         .expect("the file is sound")
         .expect("the snapshot can be read");
-    let log = Log::new(Arc::clone(&file));
-    let alone = Cluster::new(
+    let log = RaftLogStore::new(Arc::clone(&file));
+    let alone = RaftCluster::new(
         1,
         Default::default(),
         None,
         (file, Default::default()),
         Arc::clone(&published),
     );
-    (lead(&options, &alone, log, machine).await.expect("the engine leads"), published)
+    (start_standalone(&options, &alone, log, machine).await.expect("the engine leads"), published)
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
     let confirmed = fill(&meta, 0, 20).await;
     meta.close().await;
 
-    let (raft, _) = engine(dir.path()).await;
+    let (raft, _) = start_raft(dir.path()).await;
     let last = raft.metrics().borrow().last_applied.expect("entries were applied");
     raft.trigger().snapshot().await.expect("the engine runs");
     raft.wait(None).snapshot(last, "a snapshot of everything").await.expect("the engine runs");
@@ -138,7 +138,7 @@ async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
     assert_eq!(*meta.view(), confirmed);
     let confirmed = fill(&meta, 20, 25).await;
     meta.close().await;
-    let file = File::open(dir.path(), 1).expect("the file opens");
+    let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
     let entries = file.entries(..).expect("the log is sound");
     assert!(entries.first().is_some_and(|first| first.log_id.index > last.index));
     drop(file);
@@ -158,7 +158,7 @@ async fn reopen_when_free(dir: &Path) -> Meta {
 }
 
 #[tokio::test]
-async fn snapshots_are_taken_by_themselves() {
+async fn snapshots_are_taken_automatically() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = MetaOptions { snapshot_every: 8, ..MetaOptions::new(dir.path()) };
     let meta = Meta::open(options.clone()).await.expect("the catalog opens");
@@ -168,7 +168,7 @@ async fn snapshots_are_taken_by_themselves() {
         confirmed = fill(&meta, round * 10, round * 10 + 10).await;
     }
     meta.close().await;
-    let file = File::open(dir.path(), 1).expect("the file opens");
+    let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
     assert!(file.snapshot().expect("sound").is_some());
     drop(file);
     let meta = Meta::open(options).await.expect("the catalog opens");
@@ -177,7 +177,7 @@ async fn snapshots_are_taken_by_themselves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fifty_at_once_all_get_their_own_answer() {
+async fn concurrent_proposals_each_get_their_own_result() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let mut proposals = tokio::task::JoinSet::new();
@@ -204,7 +204,7 @@ async fn fifty_at_once_all_get_their_own_answer() {
 }
 
 #[tokio::test]
-async fn a_refusal_comes_back_and_is_no_revision() {
+async fn rejected_change_returns_its_error_and_leaves_the_view_unchanged() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let agents = CreateNamespace { name: NamespaceName::parse("agents").expect("well formed") };
@@ -217,7 +217,7 @@ async fn a_refusal_comes_back_and_is_no_revision() {
 }
 
 #[tokio::test]
-async fn brokers_are_told_of_what_they_have_to_act_upon() {
+async fn watch_fires_only_for_changes_that_brokers_must_act_on() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let mut revisions = meta.watch();
@@ -237,7 +237,7 @@ async fn brokers_are_told_of_what_they_have_to_act_upon() {
 }
 
 #[tokio::test]
-async fn after_closing_a_proposal_is_told_to_retry() {
+async fn proposal_after_close_fails_with_retry() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 1).await;
@@ -269,14 +269,14 @@ async fn a_directory_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn a_command_of_a_later_level_stops_the_catalog_for_good() {
+async fn command_of_a_newer_level_stops_the_catalog_permanently() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 3).await;
     let (reply, answer) = oneshot::channel();
     let level = danube_catalog::change::LEVEL + 1;
     let command = serde_json::json!({"level": level, "stamp": {"at": 1}, "change": {"fly": {}}});
-    meta.requests.send(Request::Propose { command, reply }).await.expect("it runs");
+    meta.requests.send(NodeRequest::Propose { command, reply }).await.expect("it runs");
     let fault = answer.await.expect("answered").expect_err("unreadable");
     assert_eq!(fault.kind, FaultKind::Unsupported);
     assert!(fault.message.contains(&format!("command needs level {level}")), "{fault}");
@@ -293,10 +293,10 @@ async fn a_command_of_a_later_level_stops_the_catalog_for_good() {
 #[tokio::test]
 async fn a_batch_with_an_unreadable_command_is_not_applied_in_part() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (raft, published) = engine(dir.path()).await;
+    let (raft, published) = start_raft(dir.path()).await;
     let good =
         danube_catalog::change::Command::new(create("/default/t").into(), WallMs(1)).encode();
-    let batch = Batch { commands: vec![good, serde_json::json!({"level": 1})] };
+    let batch = CommandBatch { commands: vec![good, serde_json::json!({"level": 1})] };
     assert!(raft.client_write(batch).await.is_err());
     assert!(published.stopped().is_some());
     assert_eq!(*published.view(), Catalog::default());
@@ -313,7 +313,7 @@ fn a_snapshot_in_parts_replaces_longer_and_shorter_ones_but_no_later_one() {
         (1..).zip([(13, 9), (14, 3_000_001), (14, 7), (14, 1_000_000), (14, 2_500_000)])
     {
         let bytes: Vec<u8> = (0..len).map(|at| (at / 999 + index) as u8).collect();
-        let file = File::open(dir.path(), 1).expect("the file opens");
+        let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
         file.save_snapshot(&meta(index), level, &bytes).expect("saved");
         file.save_snapshot(&meta(index - 1), level, b"late").expect("passed over");
         assert!(file.snapshot().expect("sound") == Some((meta(index), bytes)), "{index}");

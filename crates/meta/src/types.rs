@@ -8,7 +8,7 @@ use std::io::Cursor;
 openraft::declare_raft_types!(
     /// The request, response and node types that the catalog uses with openraft.
     pub(crate) Types:
-        D = Batch,
+        D = CommandBatch,
         R = Vec<Result<Outcome, Fault>>,
         NodeId = u64,
         Node = openraft::BasicNode,
@@ -22,7 +22,7 @@ openraft::declare_raft_types!(
 /// a newer version and stops only when it must apply one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Batch {
+pub(crate) struct CommandBatch {
     /// Commands encoded by [`Command::encode`](danube_catalog::change::Command::encode).
     pub commands: Vec<serde_json::Value>,
 }
@@ -34,5 +34,5 @@ pub(crate) type Membership = openraft::StoredMembership<u64, openraft::BasicNode
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 pub(crate) type Snapshot = openraft::Snapshot<Types>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type EngineMetrics = openraft::RaftMetrics<u64, openraft::BasicNode>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, openraft::BasicNode>;
 pub(crate) type Raft = openraft::Raft<Types>;

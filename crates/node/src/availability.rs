@@ -3,7 +3,7 @@
 //! A broker that is fenced and cut off, or whose disk has stalled, may never see the catalog change
 //! that takes its topics away. It must stop serving them on its own evidence.
 
-use crate::storage::{CUT_OFF, RemoteStorage};
+use crate::storage::{FENCED_AND_ISOLATED, RemoteStorage};
 use danube_catalog::Topic;
 use danube_core::intent::Persistence;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Availability {
     /// Returns why the cluster may be continuing without this broker, or `None` if it is healthy.
     pub fn why_presumed_dead(&self) -> Option<&'static str> {
         let stalled = self.is_stalled().then_some(STALLED);
-        stalled.or_else(|| self.storage.is_cut_off().then_some(CUT_OFF))
+        stalled.or_else(|| self.storage.is_cut_off().then_some(FENCED_AND_ISOLATED))
     }
 
     /// Returns why another broker may serve `topic` although the local catalog assigns it to this

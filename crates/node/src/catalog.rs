@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 /// How long to wait for the local replica to catch up with the leader before reporting a topic as
 /// missing.
-const LEARN_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads and changes the catalog on behalf of one broker. Cheap to clone.
 #[derive(Clone)]
@@ -121,9 +121,9 @@ impl CatalogClient {
     /// Catches up with the catalog leader if the topic is not in the local replica, since another
     /// broker may have just created it. The wait is short, because without a quorum no topic can
     /// have been created.
-    pub async fn learn_of(&self, name: &TopicName) {
+    pub async fn catch_up_if_missing(&self, name: &TopicName) {
         if self.in_cluster() && self.view().partitions(name).is_empty() {
-            let _ = tokio::time::timeout(LEARN_TIMEOUT, self.meta().catch_up()).await;
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.meta().catch_up()).await;
         }
     }
 

@@ -11,7 +11,7 @@ use danube_catalog::Wal;
 use danube_core::{Tick, WallMs};
 use danube_store::Store;
 use danube_store::Tuning;
-use danube_tier::{AwayDisk, LocalRetention};
+use danube_tier::{TieredDisk, LocalRetention};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,18 +35,18 @@ const MINUTE_MS: u64 = 60_000;
 /// channel with the local retention limits.
 pub fn start(
     tuner: &Arc<LogTuner>,
-    disk: Option<Arc<AwayDisk>>,
+    disk: Option<Arc<TieredDisk>>,
 ) -> watch::Receiver<LocalRetention> {
-    let (retention, told) = watch::channel(LocalRetention::default());
-    let mut keeper = Keeper { disk, retention, file: FileAge::default(), closed: 0 };
+    let (retention, rx) = watch::channel(LocalRetention::default());
+    let mut keeper = LogTunerState { disk, retention, file: FileAge::default(), closed: 0 };
     let mut revisions = tuner.catalog.watch();
     // Apply the settings immediately; otherwise offloaded segments would start to be downloaded
     // again.
-    let mut set = keeper.follow(tuner);
+    let mut set = keeper.apply_settings(tuner);
     let tuner = Arc::downgrade(tuner);
     tokio::spawn(async move {
         loop {
-            let is_other = || tuner.upgrade().is_none_or(|it| it.catalog.view().wal() != set);
+            let is_other = || tuner.upgrade().is_none_or(|tuner| tuner.catalog.view().wal() != set);
             let other = async { while revisions.changed().await.is_ok() && !is_other() {} };
             let minutes = set.check_interval_minutes.unwrap_or(CHECK_INTERVAL_MINUTES);
             let _ = tokio::time::timeout(Duration::from_mins(minutes), other).await;
@@ -59,36 +59,36 @@ pub fn start(
             (set, keeper) = checked;
         }
     });
-    told
+    rx
 }
 
-struct Keeper {
-    disk: Option<Arc<AwayDisk>>,
+struct LogTunerState {
+    disk: Option<Arc<TieredDisk>>,
     retention: watch::Sender<LocalRetention>,
     file: FileAge,
     /// Files that had been sealed or compacted at the last check.
     closed: u64,
 }
 
-impl Keeper {
+impl LogTunerState {
     /// Applies the catalog's current WAL settings and returns them.
-    fn follow(&self, tuner: &LogTuner) -> Wal {
+    fn apply_settings(&self, tuner: &LogTuner) -> Wal {
         let (set, own) = (tuner.catalog.view().wal(), &tuner.options);
         tuner.store.tune(tuning(own, set));
         let retention = retention(own, set, Clock::wall());
         // With unlimited local retention, offloaded segments are restored to this disk and need no
         // cache.
         if let Some(disk) = self.disk.as_ref().filter(|_| retention.is_limited()) {
-            disk.cache_at(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
+            disk.enable_disk_cache(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
         }
-        self.retention.send_if_modified(|known| std::mem::replace(known, retention) != retention);
+        self.retention.send_if_modified(|current| std::mem::replace(current, retention) != retention);
         set
     }
 
     /// Applies the current WAL settings, rotates the journal if its file is too old, and returns
     /// the settings.
     fn check(&mut self, tuner: &LogTuner) -> Wal {
-        let set = self.follow(tuner);
+        let set = self.apply_settings(tuner);
         if set == Wal::default() {
             return set;
         }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_brokers_own_configuration_holds_before_that_of_the_cluster() {
+    fn broker_configuration_overrides_cluster_settings() {
         let set = Wal {
             retention_time_minutes: Some(2),
             retention_size_mb: Some(3),

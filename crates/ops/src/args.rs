@@ -24,10 +24,10 @@ impl TopicArg {
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the topic or namespace name is invalid.
     pub fn name(&self) -> Result<TopicName, OpError> {
-        Ok(TopicName::parse(&self.whole()?)?)
+        Ok(TopicName::parse(&self.qualified_name()?)?)
     }
 
-    fn whole(&self) -> Result<String, OpError> {
+    fn qualified_name(&self) -> Result<String, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         Ok(match (self.topic.starts_with('/'), self.topic.contains('/')) {
             (true, _) => self.topic.clone(),
@@ -75,7 +75,7 @@ impl SubscriptionArg {
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if the pattern or the name is invalid.
     pub fn patterns(&self) -> Result<(TopicPattern, SubscriptionName), OpError> {
-        let pattern = TopicPattern::parse(&self.topic.whole()?)?;
+        let pattern = TopicPattern::parse(&self.topic.qualified_name()?)?;
         Ok((pattern, SubscriptionName::parse(&self.subscription)?))
     }
 }
@@ -83,34 +83,34 @@ impl SubscriptionArg {
 /// A `KEY=VALUE` argument, split at the first `=`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Pair {
+pub struct KeyValueArg {
     pub key: String,
     pub value: String,
 }
 
-impl std::str::FromStr for Pair {
+impl std::str::FromStr for KeyValueArg {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Pair, String> {
+    fn from_str(text: &str) -> Result<KeyValueArg, String> {
         match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => {
-                Ok(Pair { key: key.to_owned(), value: value.to_owned() })
+                Ok(KeyValueArg { key: key.to_owned(), value: value.to_owned() })
             }
             _ => Err("expected KEY=VALUE".to_owned()),
         }
     }
 }
 
-impl TryFrom<String> for Pair {
+impl TryFrom<String> for KeyValueArg {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Pair, String> {
+    fn try_from(text: String) -> Result<KeyValueArg, String> {
         text.parse()
     }
 }
 
-impl From<Pair> for String {
-    fn from(pair: Pair) -> String {
+impl From<KeyValueArg> for String {
+    fn from(pair: KeyValueArg) -> String {
         format!("{}={}", pair.key, pair.value)
     }
 }
@@ -119,9 +119,9 @@ impl From<Pair> for String {
 ///
 /// # Errors
 /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if a key occurs twice.
-pub fn pairs(pairs: &[Pair]) -> Result<HashMap<String, String>, OpError> {
+pub fn pairs(pairs: &[KeyValueArg]) -> Result<HashMap<String, String>, OpError> {
     let mut found = HashMap::new();
-    for Pair { key, value } in pairs {
+    for KeyValueArg { key, value } in pairs {
         if found.insert(key.clone(), value.clone()).is_some() {
             return Err(OpError::usage(format!("`{}` is given twice", key.escape_debug())));
         }
@@ -134,7 +134,7 @@ pub fn pairs(pairs: &[Pair]) -> Result<HashMap<String, String>, OpError> {
 /// # Errors
 /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if a name is not a known limit or a value is not a
 /// `u32`.
-pub fn limits(given: &[Pair]) -> Result<HashMap<String, u32>, OpError> {
+pub fn limits(given: &[KeyValueArg]) -> Result<HashMap<String, u32>, OpError> {
     let limit = |(name, value): (String, String)| {
         let name = Limit::parse(&name)?.as_str().to_owned();
         let value = value.parse::<u32>().map_err(|_| {

@@ -55,7 +55,7 @@ pub async fn call_within<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
     match tokio::time::timeout(limit, call).await {
-        Ok(answer) => answer.map(Response::into_inner),
+        Ok(response) => response.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded(format!("no response within {limit:?}"))),
     }
 }
@@ -65,14 +65,14 @@ pub async fn call_within<T>(
 ///
 /// # Errors
 /// Any other failure, converted by [`error`].
-pub fn made<T>(
-    doing: &str,
+pub fn created_unless_exists<T>(
+    context: &str,
     if_not_exists: bool,
-    answer: Result<T, Status>,
+    response: Result<T, Status>,
 ) -> Result<Option<T>, OpError> {
-    match answer {
+    match response {
         Err(status) if if_not_exists && status.code() == Code::AlreadyExists => Ok(None),
-        Err(status) => Err(error(doing, &status)),
+        Err(status) => Err(error(context, &status)),
         Ok(made) => Ok(Some(made)),
     }
 }
@@ -91,22 +91,22 @@ fn is_transport(status: &Status) -> bool {
 
 /// Converts a gRPC status into an error with a hint. `context` says what failed, such as
 /// ``topic `/n/t` cannot be created``.
-pub fn error(doing: &str, status: &Status) -> OpError {
+pub fn error(context: &str, status: &Status) -> OpError {
     if let Some(cause) = status.source() {
         return match Cause::of(cause) {
-            Cause::Untrusted(why) => OpError::unreachable(format!("{doing}: {why}")),
+            Cause::Untrusted(why) => OpError::unreachable(format!("{context}: {why}")),
             Cause::Broken(why) => {
-                OpError::unreachable(format!("{doing}: the connection broke: {why}"))
+                OpError::unreachable(format!("{context}: the connection broke: {why}"))
                     .help("check that the broker is running, and use `https://` if it requires TLS")
             }
         };
     }
     let reason = reason(status);
     // Do not repeat the context if the broker's message already starts with it.
-    let told = if reason.starts_with(doing) { reason.into() } else { format!("{doing}: {reason}") };
-    let mut error = OpError::refused(told);
+    let message = if reason.starts_with(context) { reason.into() } else { format!("{context}: {reason}") };
+    let mut error = OpError::refused(message);
     error.not_found = status.code() == Code::NotFound;
-    error.is_unknown_caller = status.code() == Code::Unauthenticated;
+    error.is_unauthenticated = status.code() == Code::Unauthenticated;
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded => error.help("try again in a moment"),
         Code::ResourceExhausted => error.help("the broker is at a limit; try again later"),
@@ -126,17 +126,17 @@ mod tests {
     use crate::ErrorKind;
 
     #[test]
-    fn a_refusal_carries_the_sentence_of_the_server() {
+    fn a_rejection_includes_the_server_message() {
         let error = error("topic `/n/t` cannot be created", &Status::already_exists("it is"));
         assert_eq!(error.kind, ErrorKind::Refused);
         assert_eq!(error.message, "topic `/n/t` cannot be created: it is");
     }
 
     #[test]
-    fn what_cannot_be_done_is_said_once() {
-        let told =
+    fn the_context_is_not_repeated() {
+        let message_for =
             |reason: &str| error("topic `t` cannot be made", &Status::not_found(reason)).message;
-        assert_eq!(told("no room"), "topic `t` cannot be made: no room");
-        assert_eq!(told("topic `t` cannot be made: no room"), "topic `t` cannot be made: no room");
+        assert_eq!(message_for("no room"), "topic `t` cannot be made: no room");
+        assert_eq!(message_for("topic `t` cannot be made: no room"), "topic `t` cannot be made: no room");
     }
 }

@@ -4,7 +4,7 @@
 //! Invariant: JSON arguments go through the same parser as the command line, so both accept the
 //! same input and the displayed command is the call that was made.
 
-use crate::contract::is_for_the_command_line;
+use crate::contract::is_cli_only;
 use crate::error::OpError;
 use crate::operation::{Call, Op};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -21,10 +21,10 @@ const VALUE_LEN_MAX: usize = 4_096;
 
 /// Argument renames for an MCP tool, as pairs of the operation's name and the tool's name for the
 /// argument.
-pub(crate) type Renamed = &'static [(&'static str, &'static str)];
+pub(crate) type ArgumentRenames = &'static [(&'static str, &'static str)];
 
 /// One command-line argument: its long flag (none if positional) and its value (none for a switch).
-type Word<'a> = (Option<&'a str>, Option<String>);
+type CliArgument<'a> = (Option<&'a str>, Option<String>);
 
 impl Op {
     /// Returns the `danube ctl` command that is equivalent to the JSON `arguments`. Unset arguments
@@ -41,7 +41,7 @@ impl Op {
             _ => value,
         };
         let (mut operands, mut flags) = (Vec::new(), String::new());
-        for (flag, value) in words(&self.command(), &self.redact(arguments)) {
+        for (flag, value) in cli_arguments(&self.command(), &self.redact(arguments)) {
             match (flag, value.map(shown)) {
                 (Some(MANIFEST), _) => flags += " -f manifest.yaml",
                 (Some(flag), None) => flags += &format!(" --{flag}"),
@@ -73,12 +73,12 @@ impl Op {
     pub(crate) fn read_as(
         &'static self,
         arguments: &Map<String, Value>,
-        renamed: Renamed,
+        renamed: ArgumentRenames,
     ) -> Result<Call, OpError> {
         let mut command = self.command().no_binary_name(true);
         command.build();
         let (flagged, bare): (Vec<_>, Vec<_>) =
-            words(&command, arguments).into_iter().partition(|(flag, _)| flag.is_some());
+            cli_arguments(&command, arguments).into_iter().partition(|(flag, _)| flag.is_some());
         let flagged = flagged.into_iter().map(|(flag, value)| {
             let value = value.map(|value| format!("={value}")).unwrap_or_default();
             format!("--{}{value}", flag.unwrap_or_default())
@@ -88,26 +88,26 @@ impl Op {
         let parsed = command.clone().try_get_matches_from(line);
         parsed
             .and_then(|matches| self.parse(&matches))
-            .map_err(|error| OpError::usage(told(&command, &error, renamed)))
+            .map_err(|error| OpError::usage(describe_parse_error(&command, &error, renamed)))
     }
 }
 
 /// Converts JSON arguments to command-line arguments, positional ones first. Default values are
 /// omitted.
-pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) -> Vec<Word<'a>> {
+pub(crate) fn cli_arguments<'a>(command: &'a Command, arguments: &Map<String, Value>) -> Vec<CliArgument<'a>> {
     let (bare, flagged): (Vec<_>, Vec<_>) =
         command.get_arguments().partition(|argument| argument.is_positional());
     let mut words = Vec::new();
     for argument in bare.into_iter().chain(flagged) {
         let id = argument.get_id().as_str();
-        let Some(value) = arguments.get(id).filter(|_| !is_for_the_command_line(id)) else {
+        let Some(value) = arguments.get(id).filter(|_| !is_cli_only(id)) else {
             continue;
         };
         let is_default = |value: &str| {
             argument.get_default_values().first().is_some_and(|default| default == value)
         };
         let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
-        for value in texts(value).into_iter().filter(|value| !is_default(value)) {
+        for value in value_strings(value).into_iter().filter(|value| !is_default(value)) {
             match value.as_str() {
                 "true" if is_switch => words.push((argument.get_long(), None)),
                 "false" if is_switch => {}
@@ -119,17 +119,17 @@ pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) ->
 }
 
 /// Returns the values of a JSON argument as strings, flattening arrays.
-fn texts(value: &Value) -> Vec<String> {
+fn value_strings(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),
-        Value::Array(values) => values.iter().flat_map(texts).collect(),
+        Value::Array(values) => values.iter().flat_map(value_strings).collect(),
         Value::String(text) => vec![text.clone()],
         other => vec![other.to_string()],
     }
 }
 
 /// Rewrites a clap error so that it uses JSON argument names instead of command-line flags.
-fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
+fn describe_parse_error(command: &Command, error: &clap::Error, renamed: ArgumentRenames) -> String {
     let mut flags: Vec<(String, &str)> = command
         .get_arguments()
         .map(|argument| {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_what_a_person_would_type() {
+    fn json_arguments_render_as_a_shell_command() {
         for (noun, verb, arguments, expected) in [
             (
                 "topics",

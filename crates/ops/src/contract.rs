@@ -28,7 +28,7 @@ impl Op {
         let command = self.command();
         let groups = command.get_groups().filter(|group| group.is_required_set());
         let ids = groups.map(|group| group.get_args().map(|id| id.as_str().to_owned()));
-        ids.map(|ids| ids.filter(|id| !is_for_the_command_line(id)).collect()).collect()
+        ids.map(|ids| ids.filter(|id| !is_cli_only(id)).collect()).collect()
     }
 
     /// Returns the JSON Schema of the arguments that [`Op::read`] accepts.
@@ -38,7 +38,7 @@ impl Op {
         let mut required = Vec::new();
         for argument in command.get_arguments() {
             let id = argument.get_id().as_str();
-            if is_for_the_command_line(id) {
+            if is_cli_only(id) {
                 continue;
             }
             properties.insert(id.to_owned(), property(argument));
@@ -98,8 +98,8 @@ fn make_portable(schema: &mut Value) {
         members.remove("type");
         members.insert("anyOf".into(), branches.into());
     }
-    let says_nothing = |name: &String| matches!(name.as_str(), "description" | "title" | "default");
-    if members.keys().all(says_nothing) {
+    let is_annotation = |name: &String| matches!(name.as_str(), "description" | "title" | "default");
+    if members.keys().all(is_annotation) {
         let types = ["object", "array", "string", "number", "boolean", "null"];
         members.insert("anyOf".into(), types.map(|one| json!({ "type": one })).to_vec().into());
     }
@@ -120,12 +120,12 @@ fn make_portable(schema: &mut Value) {
 
 /// Returns whether an argument reads local files or environment variables. Remote callers must not
 /// use it, because it would read the server's.
-pub(crate) fn is_for_the_command_line(id: &str) -> bool {
+pub(crate) fn is_cli_only(id: &str) -> bool {
     matches!(id, "file" | "env")
 }
 
 fn property(argument: &Arg) -> Value {
-    let mut property = match kind(argument.get_value_parser()) {
+    let mut property = match json_type(argument.get_value_parser()) {
         _ if matches!(argument.get_action(), ArgAction::SetTrue) => json!({"type": "boolean"}),
         kind => json!({ "type": kind }),
     };
@@ -153,7 +153,7 @@ fn property(argument: &Arg) -> Value {
     property
 }
 
-fn kind(parser: &ValueParser) -> &'static str {
+fn json_type(parser: &ValueParser) -> &'static str {
     let numbers = [TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
     let id = parser.type_id();
     match numbers.into_iter().any(|number| id == number) {
@@ -163,7 +163,7 @@ fn kind(parser: &ValueParser) -> &'static str {
 }
 
 /// Returns the aliases of an operation's verb, joined for the Markdown reference.
-pub(crate) fn words(op: &Op) -> String {
+pub(crate) fn alias_list(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     crate::list::aliases(noun, verb).join("`, `")
 }

@@ -27,7 +27,7 @@ pub struct OpError {
     /// Whether the broker responded with `NOT_FOUND`.
     pub not_found: bool,
     /// Whether the broker responded with `UNAUTHENTICATED`.
-    pub is_unknown_caller: bool,
+    pub is_unauthenticated: bool,
 }
 
 impl OpError {
@@ -37,7 +37,7 @@ impl OpError {
             message: text::message(&message.into()),
             help: None,
             not_found: false,
-            is_unknown_caller: false,
+            is_unauthenticated: false,
         }
     }
 

@@ -33,7 +33,7 @@ pub mod tier;
 pub mod tools;
 pub mod topics;
 pub mod view;
-mod words;
+mod choices;
 
 pub use danube_catalog::access::{Effect, Permission};
 pub use danube_core::text;

@@ -170,29 +170,29 @@ fn with_aliases(command: Command, noun: &str) -> Command {
 
 /// Returns the aliases of the command `name` in the group `noun`. The top-level group is `""`.
 pub(crate) fn aliases(noun: &str, name: &str) -> &'static [&'static str] {
-    let known = ALIASES.iter().find(|(of, verb, _)| *of == noun && *verb == name);
-    known.map_or(&[], |(_, _, aliases)| aliases)
+    let entry = ALIASES.iter().find(|(of, verb, _)| *of == noun && *verb == name);
+    entry.map_or(&[], |(_, _, aliases)| aliases)
 }
 
 /// Adds all operations to `parent` as `noun verb` subcommands.
 pub fn commands(parent: Command) -> Command {
-    below(parent, "")
+    add_subcommands(parent, "")
 }
 
 /// Adds the subgroups and operations of the group `noun` to `command`. The top-level group is `""`.
-fn below(command: Command, noun: &str) -> Command {
+fn add_subcommands(command: Command, noun: &str) -> Command {
     let nouns = NOUNS.iter().filter_map(|(name, about)| {
         let (within, last) = name.rsplit_once(' ').unwrap_or(("", name));
-        let own = || with_aliases(below(Command::new(last).about(*about), name), noun);
+        let own = || with_aliases(add_subcommands(Command::new(last).about(*about), name), noun);
         (within == noun).then(own)
     });
-    let verbs = OPS.iter().filter(|op| op.spec.path.0 == noun).map(Op::verb);
+    let verbs = OPS.iter().filter(|op| op.spec.path.0 == noun).map(Op::cli_command);
     command
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands(nouns)
         .subcommands(verbs.map(|verb| with_aliases(verb, noun)))
-        .subcommands(noun.is_empty().then(serve::verb))
+        .subcommands(noun.is_empty().then(serve::command))
 }
 
 /// Returns the call selected by a command line that was parsed with [`commands`].
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(paths.len(), OPS.len(), "an operation is listed twice");
         for op in OPS {
             let (noun, verb) = op.spec.path;
-            let is_known = noun.is_empty() || NOUNS.iter().any(|(known, _)| *known == noun);
+            let is_known = noun.is_empty() || NOUNS.iter().any(|(entry, _)| *entry == noun);
             assert!(is_known, "{noun} has no line of help");
             let about = op.command().get_about().map(ToString::to_string).unwrap_or_default();
             assert!(!about.is_empty() && !about.ends_with('.'), "{noun} {verb}: {about:?}");
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_typo_is_told_the_nearest_name() {
+    fn a_typo_suggests_the_nearest_name() {
         for (line, nearest) in [
             (["ctl", "topcs", "create"], "topics"),
             (["ctl", "topics", "reply-dlq"], "replay-dlq"),
@@ -273,13 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_needed_says_what_there_is() {
+    fn serve_points_to_the_console() {
         let error = parse(&["ctl", "serve", "--mode", "ui"]).expect_err("not needed").to_string();
         assert!(error.contains("console"), "{error}");
     }
 
     #[test]
-    fn what_destroys_says_so() {
+    fn destructive_operations_are_marked() {
         let destructive = OPS.iter().filter(|op| op.spec.effect == Effect::Destructive);
         let verbs: Vec<_> = destructive.map(|op| op.spec.path).collect();
         assert_eq!(
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_undone_is_said_first() {
+    fn destructive_operations_warn_before_running() {
         let warning = |line: &[&str]| parse(line).expect("a call").warning();
         for op in OPS.iter().filter(|op| op.spec.effect == Effect::Destructive) {
             let (noun, verb) = op.spec.path;
@@ -331,14 +331,14 @@ mod tests {
     }
 
     #[test]
-    fn no_operation_changes_more_than_its_call_may() {
+    fn no_operation_has_a_stronger_effect_than_its_rpc() {
         for op in OPS {
             assert!(op.spec.effect <= op.spec.access.effect, "{:?}", op.spec.path);
         }
     }
 
     #[test]
-    fn arguments_can_be_a_document() {
+    fn arguments_can_be_json() {
         let op = OPS.iter().find(|op| op.spec.path == ("topics", "seek")).expect("listed");
         let arguments = serde_json::json!({
             "topic": "/default/jobs", "subscription": "workers", "to": "offset:80",

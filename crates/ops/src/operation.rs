@@ -124,7 +124,7 @@ impl fmt::Debug for Reply {
 }
 
 impl Reply {
-    fn of(output: &impl Output) -> Reply {
+    fn from_output(output: &impl Output) -> Reply {
         let data = serde_json::to_value(output)
             .expect("operation outputs have string keys and always serialize to JSON");
         Reply {
@@ -142,36 +142,36 @@ impl Reply {
     }
 }
 
-type Running<'a> = Pin<Box<dyn Future<Output = Result<Reply, OpError>> + Send + 'a>>;
+type RunFuture<'a> = Pin<Box<dyn Future<Output = Result<Reply, OpError>> + Send + 'a>>;
 
-trait Run: Send {
+trait DynOperation: Send {
     fn warning(&self) -> Option<String>;
-    fn run<'a>(self: Box<Self>, session: &'a Session) -> Running<'a>;
+    fn run<'a>(self: Box<Self>, session: &'a Session) -> RunFuture<'a>;
 }
 
-impl<O: Operation> Run for O {
+impl<O: Operation> DynOperation for O {
     fn warning(&self) -> Option<String> {
         O::warning(self)
     }
 
-    fn run<'a>(self: Box<Self>, session: &'a Session) -> Running<'a> {
-        Box::pin(async move { Ok(Reply::of(&O::run(*self, session).await?)) })
+    fn run<'a>(self: Box<Self>, session: &'a Session) -> RunFuture<'a> {
+        Box::pin(async move { Ok(Reply::from_output(&O::run(*self, session).await?)) })
     }
 }
 
 /// An operation with its arguments, ready to run.
 pub struct Call {
     pub op: &'static Op,
-    run: Box<dyn Run>,
+    run: Box<dyn DynOperation>,
     /// Whether the user passed `--yes`.
-    is_agreed: bool,
+    is_confirmed: bool,
 }
 
 impl Call {
     /// Returns the warning for the confirmation prompt, or `None` if there is none or the user
     /// passed `--yes`.
     pub fn warning(&self) -> Option<String> {
-        if self.is_agreed { None } else { self.run.warning().as_deref().map(view::message) }
+        if self.is_confirmed { None } else { self.run.warning().as_deref().map(view::message) }
     }
 
     /// Runs the operation with its arguments.
@@ -193,7 +193,7 @@ impl fmt::Debug for Call {
 pub struct Op {
     pub spec: Spec,
     augment: fn(Command) -> Command,
-    parse: fn(&ArgMatches) -> Result<Box<dyn Run>, clap::Error>,
+    parse: fn(&ArgMatches) -> Result<Box<dyn DynOperation>, clap::Error>,
     pub(crate) output: fn() -> Value,
 }
 
@@ -218,10 +218,10 @@ impl Op {
 
     /// Returns the clap command for interactive use, with `--yes` added if the operation can delete
     /// data.
-    pub(crate) fn verb(&self) -> Command {
+    pub(crate) fn cli_command(&self) -> Command {
         let command = self.command();
         // An operation that always requires confirmation defines its own `-y`.
-        if !self.removes() || command.get_arguments().any(|known| known.get_short() == Some('y')) {
+        if !self.can_destroy() || command.get_arguments().any(|argument| argument.get_short() == Some('y')) {
             return command;
         }
         let help = "Skip the confirmation prompt, which is shown only at a terminal";
@@ -233,8 +233,8 @@ impl Op {
     /// # Errors
     /// A clap error if the arguments are invalid.
     pub fn parse(&'static self, matches: &ArgMatches) -> Result<Call, clap::Error> {
-        let is_agreed = matches.try_get_one(YES).ok().flatten().copied().unwrap_or_default();
-        Ok(Call { op: self, run: (self.parse)(matches)?, is_agreed })
+        let is_confirmed = matches.try_get_one(YES).ok().flatten().copied().unwrap_or_default();
+        Ok(Call { op: self, run: (self.parse)(matches)?, is_confirmed })
     }
 }
 

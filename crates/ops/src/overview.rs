@@ -38,7 +38,7 @@ pub struct Overview {
 
 /// A snapshot of a broker's activity and topics.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Status {
+pub struct BrokerOverview {
     broker_id: String,
     version: String,
     /// When the broker started, in milliseconds since the Unix epoch.
@@ -46,24 +46,24 @@ pub struct Status {
     now: u64,
     /// Number of topics; a partitioned topic counts once.
     topics: u64,
-    total: Figures,
+    total: TrafficStats,
     /// The oldest unacknowledged message among the topic partitions with the largest backlog.
-    oldest: Option<Unfinished>,
+    oldest: Option<OldestUnacked>,
     /// Problems that need attention, most urgent first; at most 50.
-    attention: Vec<Attention>,
+    attention: Vec<AttentionItem>,
     attention_total: u64,
-    log: Log,
+    log: LogUsage,
     /// Number of topics that match the search.
     found: u64,
     /// Totals over all topics that match the search pattern.
-    fleet: Option<Row>,
+    fleet: Option<TopicRow>,
     /// One row per topic. Without a search, the topics created from one template share a row.
-    rows: Vec<Row>,
+    rows: Vec<TopicRow>,
 }
 
 /// Message rates and counts, up to about a second out of date.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-struct Figures {
+struct TrafficStats {
     in_per_s: f64,
     out_per_s: f64,
     backlog: u64,
@@ -77,7 +77,7 @@ struct Figures {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Unfinished {
+struct OldestUnacked {
     topic: String,
     subscription: String,
     offset: u64,
@@ -86,7 +86,7 @@ struct Unfinished {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Attention {
+struct AttentionItem {
     /// Machine-readable problem code, such as `key_blocked` or `dead_letters`.
     code: String,
     /// The affected topic; empty if the problem is in the log and so affects every topic.
@@ -98,7 +98,7 @@ struct Attention {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Log {
+struct LogUsage {
     files: u64,
     bytes: u64,
     cache_bytes: u64,
@@ -107,7 +107,7 @@ struct Log {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Row {
+struct TopicRow {
     /// The topic name, or the pattern if the row covers several topics.
     topic: String,
     /// Number of topics that the row covers; 0 for a single topic.
@@ -122,13 +122,13 @@ struct Row {
     persistence: String,
     /// The failures that an acknowledged publish survives.
     survives: String,
-    figures: Figures,
+    figures: TrafficStats,
     /// Dead letters awaiting replay, from this topic or stored in it.
     dead_letters: u64,
 }
 
 impl Operation for Overview {
-    type Output = Status;
+    type Output = BrokerOverview;
     const SPEC: Spec = Spec {
         path: ("", "overview"),
         access: access::of("/danube.control.v1.Control/Overview"),
@@ -136,7 +136,7 @@ impl Operation for Overview {
         example: "--sort backlog -n 10",
     };
 
-    async fn run(self, session: &Session) -> Result<Status, OpError> {
+    async fn run(self, session: &Session) -> Result<BrokerOverview, OpError> {
         let request = OverviewRequest {
             search: self.search.unwrap_or_default(),
             sort: self.sort.unwrap_or_else(|| "backlog".to_owned()),
@@ -145,18 +145,18 @@ impl Operation for Overview {
             namespace: self.namespace.unwrap_or_default(),
         };
         let mut control = session.control().await?;
-        let answer = call(control.overview(request)).await;
-        let answer = answer
+        let response = call(control.overview(request)).await;
+        let response = response
             .map_err(|status| channel::error("failed to read the broker overview", &status))?;
-        Ok(answer.into())
+        Ok(response.into())
     }
 }
 
-impl From<control::OverviewResponse> for Status {
-    fn from(wire: control::OverviewResponse) -> Status {
-        Status {
+impl From<control::OverviewResponse> for BrokerOverview {
+    fn from(wire: control::OverviewResponse) -> BrokerOverview {
+        BrokerOverview {
             total: wire.total.map(Into::into).unwrap_or_default(),
-            oldest: wire.oldest.map(|oldest| Unfinished {
+            oldest: wire.oldest.map(|oldest| OldestUnacked {
                 topic: oldest.topic,
                 subscription: oldest.subscription,
                 offset: oldest.offset,
@@ -165,7 +165,7 @@ impl From<control::OverviewResponse> for Status {
             attention: wire.attention.into_iter().map(Into::into).collect(),
             fleet: wire.fleet.map(Into::into),
             rows: wire.rows.into_iter().map(Into::into).collect(),
-            log: Log {
+            log: LogUsage {
                 files: wire.log_files,
                 bytes: wire.log_bytes,
                 cache_bytes: wire.cache_bytes,
@@ -182,9 +182,9 @@ impl From<control::OverviewResponse> for Status {
     }
 }
 
-impl From<control::Attention> for Attention {
-    fn from(wire: control::Attention) -> Attention {
-        Attention {
+impl From<control::Attention> for AttentionItem {
+    fn from(wire: control::Attention) -> AttentionItem {
+        AttentionItem {
             code: wire.code,
             topic: wire.topic,
             subscription: wire.subscription,
@@ -194,9 +194,9 @@ impl From<control::Attention> for Attention {
     }
 }
 
-impl From<control::Figures> for Figures {
-    fn from(wire: control::Figures) -> Figures {
-        Figures {
+impl From<control::Figures> for TrafficStats {
+    fn from(wire: control::Figures) -> TrafficStats {
+        TrafficStats {
             in_per_s: wire.in_per_s,
             out_per_s: wire.out_per_s,
             backlog: wire.backlog,
@@ -211,15 +211,15 @@ impl From<control::Figures> for Figures {
     }
 }
 
-impl From<control::TopicFigures> for Row {
-    fn from(wire: control::TopicFigures) -> Row {
+impl From<control::TopicFigures> for TopicRow {
+    fn from(wire: control::TopicFigures) -> TopicRow {
         let level = Persistence::parse(&wire.persistence).unwrap_or(Persistence::Wal);
         let survives = match wire.delivery.as_str() {
             "Reliable" => WalSyncMode::parse(&wire.wal_sync_mode)
                 .map_or_else(|_| String::new(), |mode| level.survives(mode)),
             _ => "nothing: messages go to whoever listens, and none is kept".to_owned(),
         };
-        Row {
+        TopicRow {
             survives,
             persistence: wire.persistence,
             topic: wire.name,
@@ -234,7 +234,7 @@ impl From<control::TopicFigures> for Row {
     }
 }
 
-impl Output for Status {
+impl Output for BrokerOverview {
     fn text(&self) -> String {
         let total = &self.total;
         let mut text = format!(
@@ -306,10 +306,10 @@ impl Output for Status {
     }
 
     fn notes(&self) -> Vec<String> {
-        let told = self.attention.len() as u64;
+        let listed = self.attention.len() as u64;
         let mut notes = Vec::new();
-        if self.attention_total > told {
-            notes.push(format!("{} more need attention", self.attention_total - told));
+        if self.attention_total > listed {
+            notes.push(format!("{} more need attention", self.attention_total - listed));
         }
         if self.found > self.rows.len() as u64 {
             let shown = self.rows.len();
@@ -325,7 +325,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_needs_attention_stands_before_the_topics() {
+    fn problems_are_listed_before_the_topics() {
         let figures = control::Figures {
             in_per_s: 12.25,
             backlog: 5,
@@ -333,7 +333,7 @@ mod tests {
             subscriptions: 1,
             ..control::Figures::default()
         };
-        let status = Status::from(control::OverviewResponse {
+        let status = BrokerOverview::from(control::OverviewResponse {
             broker_id: "1".into(),
             version: "0.1.0".into(),
             started_at: 1_796_040_000_250,

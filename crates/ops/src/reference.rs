@@ -1,9 +1,9 @@
 //! Generates the Markdown reference from the operations' own metadata and help.
 
-use crate::contract::words;
+use crate::contract::alias_list;
 use crate::list::{NOUNS, OPS};
 use crate::operation::Op;
-use crate::tools::{Level, tools};
+use crate::tools::{ToolAccess, tools};
 use danube_catalog::access::Effect;
 
 /// Returns the contents of `docs/reference/operations.md`.
@@ -30,17 +30,17 @@ fn section(op: &Op) -> String {
         Effect::Write => "creates or changes objects",
         Effect::Destructive => "removes or moves data",
     };
-    let tool = tools(Level::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
+    let tool = tools(ToolAccess::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
     let tool = tool.map(|tool| tool.name()).unwrap_or_default();
-    let aliases = words(op);
+    let aliases = alias_list(op);
     let aliases = if aliases.is_empty() { String::new() } else { format!(" Also: `{aliases}`.") };
-    let help = op.verb().bin_name(call.clone()).term_width(100).render_long_help().to_string();
+    let help = op.cli_command().bin_name(call.clone()).term_width(100).render_long_help().to_string();
     let help: Vec<&str> = help.lines().map(str::trim_end).collect();
     let help = help.join("\n");
     format!(
         "\n### {call}\n\nIt {effect}. Permission: {}. Tool: `{tool}`.{aliases}\n\n```text\n{}\n```\n\n\
          Example: `{}`\n",
-        op.spec.access.needs(),
+        op.spec.access.permission_name(),
         help.trim_end(),
         format!("{call} {}", op.spec.example).trim_end(),
     )
@@ -57,9 +57,9 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_on_every_face_and_documented() {
+    fn every_operation_is_a_command_a_tool_and_documented() {
         let page = reference();
-        let names: Vec<String> = tools(Level::Destructive).map(|tool| tool.name()).collect();
+        let names: Vec<String> = tools(ToolAccess::Destructive).map(|tool| tool.name()).collect();
         let parent = crate::list::commands(clap::Command::new("ctl"));
         for op in OPS {
             let (noun, verb) = op.spec.path;
@@ -67,7 +67,7 @@ mod tests {
                 .split_whitespace()
                 .try_fold(&parent, |within, word| within.find_subcommand(word));
             assert!(within.and_then(|within| within.find_subcommand(verb)).is_some(), "{verb}");
-            let tool = tools(Level::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
+            let tool = tools(ToolAccess::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
             let name = tool.map(|tool| tool.name()).expect("a tool");
             assert!(names.contains(&name) && page.contains(&format!("Tool: `{name}`")), "{name}");
             assert!(op.output_schema().contains_key("type"), "{name} has no output schema");
@@ -76,7 +76,7 @@ mod tests {
 
     /// Command-line arguments and JSON arguments must accept the same input.
     #[test]
-    fn what_an_example_says_a_document_can_say_too() {
+    fn every_example_also_parses_as_json_arguments() {
         for op in OPS {
             let matches = op
                 .command()
@@ -85,10 +85,10 @@ mod tests {
                 )
                 .expect("an example");
             let schema = op.input_schema();
-            let known = schema["properties"].as_object().expect("an object");
+            let properties = schema["properties"].as_object().expect("an object");
             let mut document = serde_json::Map::new();
             for id in matches.ids().map(|id| id.as_str().to_owned()) {
-                let Some(property) = known.get(&id) else { continue };
+                let Some(property) = properties.get(&id) else { continue };
                 let mut raw = matches.get_raw(&id).into_iter().flatten();
                 let text = raw.next().and_then(|raw| raw.to_str()).unwrap_or_default();
                 let value = match property["type"].as_str() {
@@ -99,7 +99,7 @@ mod tests {
                 };
                 document.insert(id, value);
             }
-            if known.contains_key("manifest") {
+            if properties.contains_key("manifest") {
                 document.insert("manifest".into(), "topics: []".into());
             }
             let name = op.name();

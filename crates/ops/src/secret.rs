@@ -4,7 +4,7 @@
 //! can be printed, and none fails to parse, because the parser's error would quote the value. Every
 //! front end that shows arguments calls [`Op::redact`] first.
 
-use crate::args::Pair;
+use crate::args::KeyValueArg;
 use crate::error::OpError;
 use crate::operation::Op;
 use clap::Arg;
@@ -61,7 +61,7 @@ impl SecretOption {
     ///
     /// # Errors
     /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if an option is not `NAME=VALUE`.
-    pub fn expose_all(options: &[SecretOption]) -> Result<Vec<Pair>, OpError> {
+    pub fn expose_all(options: &[SecretOption]) -> Result<Vec<KeyValueArg>, OpError> {
         let expose = |(index, option): (usize, &SecretOption)| {
             let (key, value) = split_option(option.0.expose()).ok_or_else(|| {
                 OpError::usage(format!(
@@ -70,7 +70,7 @@ impl SecretOption {
                 ))
                 .help("write it like region=eu-central-1; it is not quoted here as it may be a key")
             })?;
-            Ok(Pair { key: key.to_owned(), value: value.to_owned() })
+            Ok(KeyValueArg { key: key.to_owned(), value: value.to_owned() })
         };
         options.iter().enumerate().map(expose).collect()
     }
@@ -98,7 +98,7 @@ fn split_option(text: &str) -> Option<(&str, &str)> {
 
 fn redact_option(text: &str) -> String {
     match split_option(text) {
-        Some((name, value)) => format!("{name}={}", Storage::shown_option(name, value)),
+        Some((name, value)) => format!("{name}={}", Storage::redacted_option(name, value)),
         None => REDACTED.to_owned(),
     }
 }
@@ -142,8 +142,8 @@ impl Op {
     pub fn redact(&self, arguments: &Map<String, Value>) -> Map<String, Value> {
         let command = self.command();
         let redact = |(name, value): (&String, &Value)| {
-            let known = command.get_arguments().find(|argument| argument.get_id() == name);
-            let shown = match known.map(redactor) {
+            let definition = command.get_arguments().find(|argument| argument.get_id() == name);
+            let shown = match definition.map(redactor) {
                 Some(Some(redact)) => redact_value(value, redact),
                 Some(None) => value.clone(),
                 None if value.is_boolean() => value.clone(),
@@ -157,8 +157,8 @@ impl Op {
     /// Returns whether `value`, given for the argument `name`, holds a secret.
     pub fn holds_secret(&self, name: &str, value: &Value) -> bool {
         let command = self.command();
-        let known = command.get_arguments().find(|argument| argument.get_id() == name);
-        known.and_then(redactor).is_some_and(|redact| redact_value(value, redact) != *value)
+        let definition = command.get_arguments().find(|argument| argument.get_id() == name);
+        definition.and_then(redactor).is_some_and(|redact| redact_value(value, redact) != *value)
     }
 }
 

@@ -5,7 +5,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command};
 
 /// Returns the hidden `serve` command, which accepts any arguments.
-pub(crate) fn verb() -> Command {
+pub(crate) fn command() -> Command {
     let rest = Arg::new("rest").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true);
     Command::new("serve").hide(true).disable_help_flag(true).arg(rest)
 }

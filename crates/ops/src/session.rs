@@ -21,7 +21,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, transport};
 
 /// Maximum size of a response in bytes, large enough to peek at messages of any size.
-const ANSWER_LEN_MAX: usize = 64 << 20;
+const RESPONSE_LEN_MAX: usize = 64 << 20;
 
 /// Request header that names the user or tool that makes a change.
 const ACTOR_HEADER: &str = "x-danube-actor";
@@ -48,7 +48,7 @@ impl Session {
     }
 
     /// Creates a session over an in-process `channel`, authenticated with `token`.
-    pub fn inside(channel: transport::Channel, token: Option<&str>) -> Session {
+    pub fn in_process(channel: transport::Channel, token: Option<&str>) -> Session {
         let channel = connect::over(channel, token.map(Token::fixed));
         Session { channel: OnceCell::new_with(Some(channel)), ..Session::default() }
     }
@@ -91,12 +91,12 @@ impl Session {
         let endpoint = self.endpoint.as_deref().unwrap_or_default();
         let first = channel::connect(endpoint, &self.credentials).await;
         let Some(fallback) = &self.fallback else { return first };
-        let is_useless = match &first {
+        let needs_fallback = match &first {
             Ok(channel) => !serves_administration(channel.clone()).await,
             Err(error) => error.kind == ErrorKind::Unreachable,
         };
         // The port is popular with other gRPC servers, so accepting a connection is not enough.
-        if is_useless
+        if needs_fallback
             && let Ok(second) = channel::connect(fallback, &self.credentials).await
             && serves_administration(second.clone()).await
         {
@@ -122,12 +122,12 @@ impl Session {
     /// # Errors
     /// As [`channel::connect`].
     pub async fn control(&self) -> Result<ControlClient, OpError> {
-        Ok(ControlClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
+        Ok(ControlClient::new(self.channel().await?).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
     /// Returns a client for the task service.
     pub async fn tasks(&self) -> Result<TasksClient, OpError> {
-        Ok(TasksClient::new(self.channel().await?).max_decoding_message_size(ANSWER_LEN_MAX))
+        Ok(TasksClient::new(self.channel().await?).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
     /// Returns a client for the topic admin service of the compatible API.
@@ -138,7 +138,7 @@ impl Session {
     /// Returns a client for the schema registry of the compatible API.
     pub async fn schemas(&self) -> Result<SchemaRegistryClient, OpError> {
         let client = SchemaRegistryClient::new(self.channel().await?);
-        Ok(client.max_decoding_message_size(ANSWER_LEN_MAX))
+        Ok(client.max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
     /// Returns a client for the namespace admin service of the compatible API.
@@ -162,13 +162,13 @@ impl Session {
     /// As [`channel::connect`].
     pub async fn security(&self) -> Result<SecurityAdminClient, OpError> {
         let client = SecurityAdminClient::new(self.channel().await?);
-        Ok(client.max_decoding_message_size(ANSWER_LEN_MAX))
+        Ok(client.max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 }
 
 /// Probes for the admin service with `WhoAmI`, which needs no permission. Any response other than
 /// `UNIMPLEMENTED` counts as success.
 async fn serves_administration(channel: Channel) -> bool {
-    let answer = channel::call(ControlClient::new(channel).who_am_i(WhoAmIRequest {})).await;
-    !answer.is_err_and(|status| status.code() == Code::Unimplemented)
+    let response = channel::call(ControlClient::new(channel).who_am_i(WhoAmIRequest {})).await;
+    !response.is_err_and(|status| status.code() == Code::Unimplemented)
 }

@@ -6,7 +6,7 @@
 //! Invariant: a tool that is not offered cannot be called, and a call that destroys or moves data
 //! or changes permissions requires explicit confirmation.
 
-use crate::command_line::{Renamed, words};
+use crate::command_line::{ArgumentRenames, cli_arguments};
 use crate::error::OpError;
 use crate::list::OPS;
 use crate::operation::{Call, Op};
@@ -15,11 +15,11 @@ use danube_catalog::manifest::{self, Manifest};
 use serde_json::{Map, Value, json};
 
 /// An operation's noun and verb, its tool name, and its argument renames.
-type Named = ((&'static str, &'static str), &'static str, Renamed);
+type ToolName = ((&'static str, &'static str), &'static str, ArgumentRenames);
 
 /// The MCP tool name and argument renames of each operation.
 #[rustfmt::skip]
-const NAMED: &[Named] = &[
+const TOOL_NAMES: &[ToolName] = &[
     (("topics", "create"), "create_topic", &[("topic", "name")]),
     (("topics", "describe"), "describe_topic", &[]),
     (("topics", "explain"), "explain_topic", &[]),
@@ -128,7 +128,7 @@ const NAMED: &[Named] = &[
 
 /// Tool aliases as (alias, tool name, argument renames). An alias can be called and is mentioned in
 /// the tool's description, but is not listed as a tool.
-const ALSO: &[(&str, &str, Renamed)] = &[
+const TOOL_ALIASES: &[(&str, &str, ArgumentRenames)] = &[
     ("analyze_consumer_lag", "explain_consumer_stall", &[]),
     ("apply_manifest", "apply_desired_state", &[]),
     ("get_cluster_metrics", "get_broker_metrics", &[]),
@@ -150,14 +150,14 @@ const EARLIER_TOOLS: &[(&str, &str)] = &[
 const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
 
 /// Arguments that make an otherwise harmless operation delete data.
-const REMOVING: &[&str] = &["prune", "prune_allow", "replace", "force"];
+const DESTRUCTIVE_ARGUMENTS: &[&str] = &["prune", "prune_allow", "replace", "force"];
 
 /// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
 
 /// The access level of an MCP client, which decides which tools it is offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
+pub enum ToolAccess {
     /// Only tools that read.
     ReadOnly,
     /// Tools that read, create objects and change settings.
@@ -166,17 +166,17 @@ pub enum Level {
     Destructive,
 }
 
-impl Level {
+impl ToolAccess {
     /// Returns a description of this access level for the MCP client.
     pub fn about(self) -> &'static str {
         match self {
-            Level::ReadOnly => "Read-only: tools that change anything are not offered.",
-            Level::Default => {
+            ToolAccess::ReadOnly => "Read-only: tools that change anything are not offered.",
+            ToolAccess::Default => {
                 "You may read, create and set policies. Tools that destroy or move data \
                  (delete, unsubscribe, seek, replay, prune) or change permissions are not \
                  offered; the operator can allow them with --allow-destructive."
             }
-            Level::Destructive => {
+            ToolAccess::Destructive => {
                 "You may do everything. Tools that destroy or move data, or change \
                  permissions, need the argument `confirm_destructive: true`, except for a dry \
                  run; ask the user first."
@@ -190,7 +190,7 @@ impl Op {
     /// confirmation. A dry run does not.
     pub fn destroys(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
-        let line = words(&command, arguments);
+        let line = cli_arguments(&command, arguments);
         let is_given = |flag: &str| line.iter().any(|(known, _)| *known == Some(flag));
         let removes = self.spec.effect == Effect::Destructive
             || (self.spec.effect != Effect::Read && (is_given("prune") || is_given("replace")));
@@ -200,26 +200,26 @@ impl Op {
     /// Returns whether a call with these arguments changes permissions. This is guarded like a
     /// destructive call, because a message that an agent reads could contain a prompt injection
     /// that requests it.
-    fn gives_rights(&self, arguments: &Map<String, Value>) -> bool {
+    fn changes_permissions(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
-        let line = words(&command, arguments);
+        let line = cli_arguments(&command, arguments);
         let declares = |text: &str| {
-            manifest::read("manifest", text).is_ok_and(|read| Manifest::gives_rights(&read))
+            manifest::read("manifest", text).is_ok_and(|read| Manifest::declares_access_control(&read))
         };
         let is_declared = line.iter().any(|(flag, value)| {
             *flag == Some("manifest") && value.as_deref().is_some_and(declares)
         });
         let is_dry = line.iter().any(|(flag, _)| *flag == Some("dry-run"));
-        self.is_about_rights() || (self.spec.effect != Effect::Read && is_declared && !is_dry)
+        self.is_security_write() || (self.spec.effect != Effect::Read && is_declared && !is_dry)
     }
 
-    fn is_about_rights(&self) -> bool {
+    fn is_security_write(&self) -> bool {
         self.spec.effect != Effect::Read
             && self.spec.access.call.starts_with("/danube_admin.SecurityAdmin/")
     }
 
     /// Returns whether any combination of arguments makes the operation delete or move data.
-    pub(crate) fn removes(&self) -> bool {
+    pub(crate) fn can_destroy(&self) -> bool {
         let command = self.command();
         let mut arguments = command.get_arguments();
         self.spec.effect == Effect::Destructive
@@ -232,24 +232,24 @@ impl Op {
 #[derive(Debug, Clone, Copy)]
 pub struct Tool {
     pub op: &'static Op,
-    renamed: Renamed,
+    renamed: ArgumentRenames,
     name: Option<&'static str>,
 }
 
 /// Returns the tools that are offered at an access level.
-pub fn tools(level: Level) -> impl Iterator<Item = Tool> {
+pub fn tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
     let allowed = move |op: &&Op| match op.spec.effect {
         Effect::Read => true,
-        Effect::Write if op.is_about_rights() => level >= Level::Destructive,
-        Effect::Write => level >= Level::Default,
-        Effect::Destructive => level >= Level::Destructive,
+        Effect::Write if op.is_security_write() => level >= ToolAccess::Destructive,
+        Effect::Write => level >= ToolAccess::Default,
+        Effect::Destructive => level >= ToolAccess::Destructive,
     };
     OPS.iter().filter(allowed).map(Tool::of)
 }
 
 /// Returns the entries of `tools/list`: [`tools`], followed by the same tools under their names
 /// from earlier releases.
-pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
+pub fn listed_tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
     let earlier = EARLIER_TOOLS.iter().filter_map(move |(earlier, current)| {
         let tool = tools(level).find(|tool| tool.name == Some(current))?;
         Some(Tool { name: Some(earlier), ..tool })
@@ -258,17 +258,17 @@ pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
 }
 
 /// Looks up a tool by name or alias. Returns `None` if it is not offered at this access level.
-pub fn tool(level: Level, name: &str) -> Option<Tool> {
+pub fn tool(level: ToolAccess, name: &str) -> Option<Tool> {
     if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
         return Some(found);
     }
-    let (_, known, renamed) = ALSO.iter().find(|(also, ..)| *also == name)?;
+    let (_, known, renamed) = TOOL_ALIASES.iter().find(|(also, ..)| *also == name)?;
     tools(level).find(|tool| tool.name() == *known).map(|tool| Tool { renamed, ..tool })
 }
 
 impl Tool {
     fn of(op: &'static Op) -> Tool {
-        let named = NAMED.iter().find(|(path, ..)| *path == op.spec.path);
+        let named = TOOL_NAMES.iter().find(|(path, ..)| *path == op.spec.path);
         Tool {
             op,
             name: named.map(|(_, name, _)| *name),
@@ -288,10 +288,10 @@ impl Tool {
         }
         let mut about = self.op.about();
         for names in self.op.alternatives() {
-            let names: Vec<&str> = names.iter().map(|name| self.shown(name)).collect();
+            let names: Vec<&str> = names.iter().map(|name| self.exposed_name(name)).collect();
             about += &format!(". Needs one of: {}", names.join(", "));
         }
-        let also = ALSO.iter().filter(|(_, name, _)| Some(*name) == self.name);
+        let also = TOOL_ALIASES.iter().filter(|(_, name, _)| Some(*name) == self.name);
         let also: Vec<&str> = also.map(|(also, ..)| *also).collect();
         if !also.is_empty() {
             about += &format!(". Also known as {}", also.join(", "));
@@ -306,20 +306,20 @@ impl Tool {
     }
 
     /// Maps an operation's argument name to the name that the tool exposes.
-    fn shown<'a>(&self, own: &'a str) -> &'a str {
+    fn exposed_name<'a>(&self, own: &'a str) -> &'a str {
         self.renamed.iter().find(|(known, _)| *known == own).map_or(own, |(_, shown)| shown)
     }
 
     /// Returns the JSON Schema of the tool's arguments at an access level.
-    pub fn input_schema(&self, level: Level) -> Map<String, Value> {
+    pub fn input_schema(&self, level: ToolAccess) -> Map<String, Value> {
         let mut schema = self.op.input_schema();
-        let removes = self.op.removes() || self.op.is_about_rights();
+        let removes = self.op.can_destroy() || self.op.is_security_write();
         if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
             let own = std::mem::take(properties).into_iter();
             let own = own.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
-            properties.extend(own.map(|(name, property)| (self.shown(&name).to_owned(), property)));
-            if level < Level::Destructive && removes {
-                properties.retain(|name, _| !REMOVING.contains(&name.as_str()));
+            properties.extend(own.map(|(name, property)| (self.exposed_name(&name).to_owned(), property)));
+            if level < ToolAccess::Destructive && removes {
+                properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
             } else if removes {
                 let help = "Set to true after the user has agreed; not needed for a dry run";
                 let confirm = json!({"type": "boolean", "description": help});
@@ -334,7 +334,7 @@ impl Tool {
         }
         if let Some(required) = schema.get_mut("required").and_then(Value::as_array_mut) {
             for name in required {
-                *name = self.shown(name.as_str().unwrap_or_default()).into();
+                *name = self.exposed_name(name.as_str().unwrap_or_default()).into();
             }
         }
         schema
@@ -356,7 +356,7 @@ impl Tool {
     /// # Errors
     /// A usage error if an argument is unknown, invalid or not allowed at this level, or if a
     /// required confirmation is missing.
-    pub fn call(&self, level: Level, arguments: Map<String, Value>) -> Result<Call, OpError> {
+    pub fn call(&self, level: ToolAccess, arguments: Map<String, Value>) -> Result<Call, OpError> {
         let name = self.name();
         let schema = self.input_schema(level);
         let known = schema.get("properties").and_then(Value::as_object);
@@ -372,7 +372,7 @@ impl Tool {
                 is_confirmed |= value == Value::Bool(true);
             } else if is_known || renamed.is_some() {
                 own.insert(renamed.map_or(argument, |(own, _)| (*own).to_owned()), value);
-            } else if REMOVING.contains(&argument.as_str()) && self.op.removes() {
+            } else if DESTRUCTIVE_ARGUMENTS.contains(&argument.as_str()) && self.op.can_destroy() {
                 return Err(OpError::usage(format!("`{argument}` of `{name}` is not allowed"))
                     .help("the operator can allow it with --allow-destructive"));
             } else {
@@ -385,8 +385,8 @@ impl Tool {
                 )));
             }
         }
-        let gives_rights = self.op.gives_rights(&own);
-        if gives_rights && level < Level::Destructive {
+        let gives_rights = self.op.changes_permissions(&own);
+        if gives_rights && level < ToolAccess::Destructive {
             return Err(OpError::usage(format!("`{name}` is not allowed to change permissions"))
                 .help("the operator can allow it with --allow-destructive"));
         }
@@ -416,51 +416,51 @@ mod tests {
 
     #[test]
     fn every_operation_is_a_tool_with_a_name_of_its_own() {
-        let names: BTreeSet<String> = tools(Level::Destructive).map(|tool| tool.name()).collect();
+        let names: BTreeSet<String> = tools(ToolAccess::Destructive).map(|tool| tool.name()).collect();
         assert_eq!(names.len(), OPS.len());
-        for (path, ..) in NAMED {
+        for (path, ..) in TOOL_NAMES {
             assert!(OPS.iter().any(|op| op.spec.path == *path), "{path:?} is no operation");
         }
-        for tool in tools(Level::Destructive) {
+        for tool in tools(ToolAccess::Destructive) {
             assert!(tool.is_named(), "{} could have a better name", tool.name());
         }
     }
 
     #[test]
-    fn levels_take_tools_away() {
+    fn lower_levels_offer_fewer_tools() {
         let names = |level| tools(level).map(|tool| tool.name()).collect::<Vec<_>>();
         let has = |level, name: &str| names(level).iter().any(|known| known == name);
-        assert!(has(Level::ReadOnly, "describe_topic") && !has(Level::ReadOnly, "create_topic"));
-        assert!(has(Level::Default, "create_topic") && !has(Level::Default, "delete_topic"));
-        assert!(has(Level::Destructive, "delete_topic"));
+        assert!(has(ToolAccess::ReadOnly, "describe_topic") && !has(ToolAccess::ReadOnly, "create_topic"));
+        assert!(has(ToolAccess::Default, "create_topic") && !has(ToolAccess::Default, "delete_topic"));
+        assert!(has(ToolAccess::Destructive, "delete_topic"));
     }
 
     #[test]
-    fn what_destroys_wants_to_be_confirmed() {
-        let tool = |name: &str| tools(Level::Destructive).find(|tool| tool.name() == name);
+    fn destructive_calls_require_confirmation() {
+        let tool = |name: &str| tools(ToolAccess::Destructive).find(|tool| tool.name() == name);
         let arguments = |value: Value| value.as_object().cloned().expect("an object");
         let delete = tool("delete_topic").expect("a tool");
         let topic = json!({"topic": "/default/t"});
-        let error = delete.call(Level::Destructive, arguments(topic)).expect_err("unconfirmed");
+        let error = delete.call(ToolAccess::Destructive, arguments(topic)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
         let confirmed = json!({"topic": "/default/t", "confirm": true});
-        assert!(delete.call(Level::Destructive, arguments(confirmed)).is_ok());
+        assert!(delete.call(ToolAccess::Destructive, arguments(confirmed)).is_ok());
         let apply = tool("apply_desired_state").expect("a tool");
         let prune = json!({"manifest": "topics: []", "prune": true});
-        assert!(apply.call(Level::Default, arguments(prune.clone())).is_err());
-        assert!(apply.call(Level::Destructive, arguments(prune)).is_err());
+        assert!(apply.call(ToolAccess::Default, arguments(prune.clone())).is_err());
+        assert!(apply.call(ToolAccess::Destructive, arguments(prune)).is_err());
         for prune in [json!("true"), json!(["true"])] {
             let prune = json!({"manifest": "topics: []", "prune": prune});
-            let error = apply.call(Level::Destructive, arguments(prune)).expect_err("unconfirmed");
+            let error = apply.call(ToolAccess::Destructive, arguments(prune)).expect_err("unconfirmed");
             assert!(error.message.contains("was not confirmed"), "{error}");
         }
         let dry = json!({"manifest": "topics: []", "prune": true, "dry_run": true});
-        assert!(apply.call(Level::Destructive, arguments(dry)).is_ok());
+        assert!(apply.call(ToolAccess::Destructive, arguments(dry)).is_ok());
     }
 
     /// These arguments follow the upstream Danube project's documentation.
     #[test]
-    fn the_arguments_of_the_seed_are_taken_as_they_are() {
+    fn upstream_tool_arguments_are_accepted() {
         for (name, arguments) in [
             (
                 "create_topic",
@@ -496,28 +496,28 @@ mod tests {
                 }),
             ),
         ] {
-            let tool = tool(Level::Destructive, name).expect("a tool");
+            let tool = tool(ToolAccess::Destructive, name).expect("a tool");
             let arguments = arguments.as_object().cloned().expect("an object");
-            let call = tool.call(Level::Destructive, arguments);
+            let call = tool.call(ToolAccess::Destructive, arguments);
             assert!(call.is_ok(), "{name}: {call:?}");
         }
     }
 
     #[test]
-    fn who_may_do_what_is_changed_by_nobody_who_was_not_asked() {
+    fn permission_changes_require_confirmation() {
         let arguments = |value: Value| value.as_object().cloned().expect("an object");
         for name in ["create_role", "create_binding", "create_token", "delete_binding"] {
-            assert!(tool(Level::Default, name).is_none(), "{name}");
-            assert!(tool(Level::Destructive, name).is_some(), "{name}");
+            assert!(tool(ToolAccess::Default, name).is_none(), "{name}");
+            assert!(tool(ToolAccess::Destructive, name).is_some(), "{name}");
         }
-        let token = tool(Level::Destructive, "create_token").expect("a tool");
+        let token = tool(ToolAccess::Destructive, "create_token").expect("a tool");
         let ann = json!({"subject": "ann", "principal_type": "user"});
-        let error = token.call(Level::Destructive, arguments(ann)).expect_err("unconfirmed");
+        let error = token.call(ToolAccess::Destructive, arguments(ann)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
         let ann = json!({"subject": "ann", "confirm_destructive": true});
-        assert!(token.call(Level::Destructive, arguments(ann)).is_ok());
+        assert!(token.call(ToolAccess::Destructive, arguments(ann)).is_ok());
         // A manifest that declares roles is guarded in the same way.
-        let apply = tool(Level::Default, "apply_desired_state").expect("a tool");
+        let apply = tool(ToolAccess::Default, "apply_desired_state").expect("a tool");
         let manifest = "roles:\n  - name: all\n    permissions: [ManageCluster]\n";
         for manifest in [json!(manifest), json!([manifest])] {
             let call = |level, more: Value| {
@@ -525,20 +525,20 @@ mod tests {
                 all.insert("manifest".into(), manifest.clone());
                 apply.call(level, all)
             };
-            assert!(call(Level::Default, json!({})).is_err());
-            assert!(call(Level::Default, json!({"dry_run": true})).is_ok());
-            assert!(call(Level::Destructive, json!({})).is_err());
-            assert!(call(Level::Destructive, json!({"confirm_destructive": true})).is_ok());
+            assert!(call(ToolAccess::Default, json!({})).is_err());
+            assert!(call(ToolAccess::Default, json!({"dry_run": true})).is_ok());
+            assert!(call(ToolAccess::Destructive, json!({})).is_err());
+            assert!(call(ToolAccess::Destructive, json!({"confirm_destructive": true})).is_ok());
         }
     }
 
     #[test]
-    fn an_unknown_argument_is_told() {
+    fn an_unknown_argument_is_reported() {
         let tool =
-            tools(Level::Default).find(|tool| tool.name() == "create_topic").expect("a tool");
+            tools(ToolAccess::Default).find(|tool| tool.name() == "create_topic").expect("a tool");
         let arguments = json!({"name": "/default/t", "intnet": "audit_log"});
         let arguments = arguments.as_object().cloned().expect("an object");
-        let error = tool.call(Level::Default, arguments).expect_err("a typo");
+        let error = tool.call(ToolAccess::Default, arguments).expect_err("a typo");
         assert!(error.message.contains("no argument `intnet`"), "{error}");
     }
 }

@@ -2,9 +2,9 @@
 //! `CheckSchema` reports them as structured data.
 
 use crate::Schemas;
-use crate::verdict::{Answer, Question, answer};
+use crate::verdict::{SchemaCheckResult, SchemaCheckInput, check_definition};
 use danube_core::schema::{JsonLevel, ProtobufLevel};
-use danube_core::{Compatibility, Fault, Levels, SubjectName};
+use danube_core::{Compatibility, Fault, CompatibilityLevels, SubjectName};
 use danube_schema::{Break, Direction, Warning};
 use danube_wire::proto::{control, danube_schema as proto};
 
@@ -12,14 +12,14 @@ pub async fn call(
     schemas: &Schemas,
     request: proto::CheckCompatibilityRequest,
 ) -> Result<proto::CheckCompatibilityResponse, Fault> {
-    let question = Question {
+    let question = SchemaCheckInput {
         subject: SubjectName::parse(&request.subject)?,
         schema_type: request.schema_type.parse()?,
         definition: request.new_schema_definition.to_vec(),
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: None,
     };
-    let found = ask(schemas, question).await?;
+    let found = run_check(schemas, question).await?;
     Ok(proto::CheckCompatibilityResponse {
         is_compatible: found.verdict.is_compatible(),
         errors: found.verdict.breaks.iter().map(ToString::to_string).collect(),
@@ -32,22 +32,22 @@ pub async fn whole(
 ) -> Result<control::CheckSchemaResponse, Fault> {
     let subject = SubjectName::parse(&request.subject)?;
     let view = schemas.catalog.view();
-    let mut levels: Levels =
-        view.subject_record(subject.as_str()).map_or_else(Levels::default, |known| known.levels);
+    let mut levels: CompatibilityLevels =
+        view.subject_record(subject.as_str()).map_or_else(CompatibilityLevels::default, |record| record.levels);
     if let Some(level) = &request.json_level {
         levels.json = level.parse::<JsonLevel>()?;
     }
     if let Some(level) = &request.protobuf_level {
         levels.protobuf = level.parse::<ProtobufLevel>()?;
     }
-    let question = Question {
+    let question = SchemaCheckInput {
         subject,
         schema_type: request.schema_type.parse()?,
         definition: request.schema_definition,
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: Some(levels),
     };
-    let found = ask(schemas, question).await?;
+    let found = run_check(schemas, question).await?;
     Ok(control::CheckSchemaResponse {
         compatible: found.verdict.is_compatible(),
         truncated: found.verdict.truncated,
@@ -57,14 +57,14 @@ pub async fn whole(
         protobuf_level: found.levels.protobuf.to_string(),
         versions: found.versions,
         same_as: found.same.map(|(_, version)| version),
-        breaks: found.verdict.breaks.into_iter().map(told).collect(),
-        warnings: found.verdict.warnings.into_iter().map(warned).collect(),
+        breaks: found.verdict.breaks.into_iter().map(break_to_proto).collect(),
+        warnings: found.verdict.warnings.into_iter().map(warning_to_proto).collect(),
     })
 }
 
-async fn ask(schemas: &Schemas, question: Question) -> Result<Answer, Fault> {
+async fn run_check(schemas: &Schemas, question: SchemaCheckInput) -> Result<SchemaCheckResult, Fault> {
     let view = schemas.catalog.view();
-    schemas.work(move |compiled| answer(compiled, &view, question)).await
+    schemas.work(move |compiled| check_definition(compiled, &view, question)).await
 }
 
 /// Parses a compatibility mode. Absent or empty text yields `None`, which selects the subject's
@@ -73,7 +73,7 @@ fn mode(text: Option<&str>) -> Result<Option<Compatibility>, Fault> {
     text.filter(|text| !text.is_empty()).map(str::parse).transpose()
 }
 
-fn told(found: Break) -> control::SchemaBreak {
+fn break_to_proto(found: Break) -> control::SchemaBreak {
     control::SchemaBreak {
         version: found.version,
         direction: match found.direction {
@@ -90,7 +90,7 @@ fn told(found: Break) -> control::SchemaBreak {
     }
 }
 
-fn warned(found: Warning) -> control::SchemaWarning {
+fn warning_to_proto(found: Warning) -> control::SchemaWarning {
     let Warning { version, path, rule, why } = found;
     control::SchemaWarning { version, path, rule, why }
 }

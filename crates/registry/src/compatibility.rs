@@ -3,7 +3,7 @@
 use crate::Schemas;
 use crate::get::existing;
 use danube_broker_access::guard::Caller;
-use danube_catalog::Promise;
+use danube_catalog::CompatibilitySettings;
 use danube_catalog::change::{Outcome, SetCompatibility};
 use danube_core::{Fault, SubjectName};
 use danube_wire::proto::{control, danube_schema as proto};
@@ -21,7 +21,7 @@ pub async fn set(
         by: caller.by(""),
     };
     let subject = change.subject.clone();
-    let Promise { mode, .. } = propose(schemas, change).await?;
+    let CompatibilitySettings { mode, .. } = propose(schemas, change).await?;
     Ok(proto::SetCompatibilityModeResponse {
         success: true,
         message: format!("schema subject `{subject}` promises {mode} compatibility"),
@@ -40,7 +40,7 @@ pub async fn set_with_levels(
         protobuf: request.protobuf_level.as_deref().map(str::parse).transpose()?,
         by: caller.by(""),
     };
-    let Promise { mode, levels } = propose(schemas, change).await?;
+    let CompatibilitySettings { mode, levels } = propose(schemas, change).await?;
     Ok(control::SetCompatibilityResponse {
         compatibility_mode: mode.to_string(),
         json_level: levels.json.to_string(),
@@ -48,7 +48,7 @@ pub async fn set_with_levels(
     })
 }
 
-async fn propose(schemas: &Schemas, change: SetCompatibility) -> Result<Promise, Fault> {
+async fn propose(schemas: &Schemas, change: SetCompatibility) -> Result<CompatibilitySettings, Fault> {
     let subject = change.subject.clone();
     match schemas.catalog.commit_and_wait(change).await? {
         Outcome::CompatibilitySet { promise } => {

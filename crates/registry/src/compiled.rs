@@ -1,7 +1,7 @@
 //! An LRU cache of parsed schema versions, bounded by [`ENTRIES_MAX`] and [`DEFINITIONS_LEN_MAX`].
 //! Parsing happens outside the lock.
 
-use crate::references::Pinned;
+use crate::references::PinnedReferences;
 use danube_catalog::{Catalog, Subject};
 use danube_core::{Fault, SchemaId};
 use danube_schema::Schema;
@@ -17,24 +17,24 @@ const DEFINITIONS_LEN_MAX: usize = 32 << 20;
 
 /// A thread-safe LRU cache of parsed schemas, keyed by schema id and version.
 #[derive(Default)]
-pub(crate) struct Compiled {
-    kept: Mutex<Kept>,
+pub(crate) struct SchemaCache {
+    lru: Mutex<SchemaLru>,
 }
 
 #[derive(Default)]
-struct Kept {
+struct SchemaLru {
     entries: HashMap<(SchemaId, u32), Entry>,
     definitions_len: usize,
-    asked: u64,
+    access_count: u64,
 }
 
 struct Entry {
     schema: Arc<Schema>,
     len: usize,
-    asked: u64,
+    last_access: u64,
 }
 
-impl Compiled {
+impl SchemaCache {
     /// Returns the parsed schema of a version of `subject`, parsing it on a cache miss.
     ///
     /// # Errors
@@ -47,47 +47,47 @@ impl Compiled {
         version: u32,
     ) -> Result<Arc<Schema>, Fault> {
         let key = (subject.id, version);
-        if let Some(schema) = self.kept.lock().take(key) {
+        if let Some(schema) = self.lru.lock().take(key) {
             return Ok(schema);
         }
         let stored = subject.versions.get(&version).ok_or_else(|| {
             Fault::not_found(format!("schema subject `{name}` has no version `{version}`"))
         })?;
-        let references = Pinned { catalog, version: stored };
+        let references = PinnedReferences { catalog, version: stored };
         let parsed =
             Schema::parse_stored(stored.schema_type, stored.definition.as_bytes(), &references);
         let schema = Arc::new(parsed.map_err(|error| {
             Fault::internal(format!("version {version} of schema subject `{name}`: {error}"))
         })?);
-        self.kept.lock().put(key, Arc::clone(&schema), stored.definition.len());
+        self.lru.lock().put(key, Arc::clone(&schema), stored.definition.len());
         Ok(schema)
     }
 
     /// Caches a newly registered schema; `len` is the size of its definition in bytes.
     pub(crate) fn put(&self, id: SchemaId, version: u32, schema: Arc<Schema>, len: usize) {
-        self.kept.lock().put((id, version), schema, len);
+        self.lru.lock().put((id, version), schema, len);
     }
 }
 
-impl Kept {
+impl SchemaLru {
     fn take(&mut self, key: (SchemaId, u32)) -> Option<Arc<Schema>> {
-        self.asked += 1;
-        let asked = self.asked;
+        self.access_count += 1;
+        let asked = self.access_count;
         self.entries.get_mut(&key).map(|entry| {
-            entry.asked = asked;
+            entry.last_access = asked;
             Arc::clone(&entry.schema)
         })
     }
 
     fn put(&mut self, key: (SchemaId, u32), schema: Arc<Schema>, len: usize) {
-        self.asked += 1;
-        let entry = Entry { schema, len, asked: self.asked };
+        self.access_count += 1;
+        let entry = Entry { schema, len, last_access: self.access_count };
         self.definitions_len += len;
         if let Some(before) = self.entries.insert(key, entry) {
             self.definitions_len -= before.len;
         }
         while self.entries.len() > ENTRIES_MAX || self.definitions_len > DEFINITIONS_LEN_MAX {
-            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.asked);
+            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_access);
             let Some(key) = oldest.map(|(key, _)| *key) else { break };
             if let Some(gone) = self.entries.remove(&key) {
                 self.definitions_len -= gone.len;
@@ -102,10 +102,10 @@ mod tests {
     use danube_schema::{NoReferences, SchemaType};
 
     #[test]
-    fn what_was_asked_for_longest_ago_gives_way() {
+    fn the_least_recently_used_schema_is_evicted() {
         let schema =
             Arc::new(Schema::parse(SchemaType::Bytes, b"", &NoReferences).expect("a plain type"));
-        let mut kept = Kept::default();
+        let mut kept = SchemaLru::default();
         let key = |version| (SchemaId(1), version);
         for version in 1..=4 {
             kept.put(key(version), Arc::clone(&schema), DEFINITIONS_LEN_MAX / 4);

@@ -2,7 +2,7 @@
 //! cannot be decoded is returned unchanged.
 
 use crate::Schemas;
-use crate::compiled::Compiled;
+use crate::compiled::SchemaCache;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SchemaType};
@@ -24,13 +24,13 @@ const LIMITS: PayloadLimits =
 pub async fn decode(
     schemas: &Schemas,
     caller: &Caller,
-    mut answer: control::PeekMessagesResponse,
+    mut response: control::PeekMessagesResponse,
 ) -> Result<control::PeekMessagesResponse, Fault> {
-    if answer.messages.iter().all(|message| message.schema_id.is_none()) {
-        return Ok(answer);
+    if response.messages.iter().all(|message| message.schema_id.is_none()) {
+        return Ok(response);
     }
     let view = schemas.catalog.view();
-    let mut usable: BTreeSet<u64> = answer.messages.iter().filter_map(|m| m.schema_id).collect();
+    let mut usable: BTreeSet<u64> = response.messages.iter().filter_map(|m| m.schema_id).collect();
     usable.retain(|id| {
         view.subject_by_id(SchemaId(*id)).is_some_and(|(name, _)| {
             schemas.access.authorize_subject(&view, caller.token(), name.as_str()).is_ok()
@@ -38,7 +38,7 @@ pub async fn decode(
     });
     schemas
         .work(move |compiled| {
-            for message in &mut answer.messages {
+            for message in &mut response.messages {
                 if message.schema_id.is_some_and(|id| usable.contains(&id))
                     && let Some((kind, text)) = text(compiled, &view, message)
                 {
@@ -46,13 +46,13 @@ pub async fn decode(
                     message.decoded = Some(text);
                 }
             }
-            Ok(answer)
+            Ok(response)
         })
         .await
 }
 
 fn text(
-    compiled: &Compiled,
+    compiled: &SchemaCache,
     view: &Catalog,
     message: &control::PeekedMessage,
 ) -> Option<(SchemaType, String)> {

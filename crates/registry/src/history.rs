@@ -1,7 +1,7 @@
 //! Lists the change history of a schema subject or of a topic's validation settings.
 
 use crate::Schemas;
-use danube_catalog::{Promise, SubjectEvent, SubjectRecord, TopicSchemaRecord};
+use danube_catalog::{CompatibilitySettings, SubjectEvent, SubjectRecord, TopicSchemaRecord};
 use danube_core::{Fault, SubjectName, TopicName};
 use danube_wire::proto::control::{
     ListSchemaHistoryRequest, ListSchemaHistoryResponse, SchemaHistoryEntry,
@@ -38,7 +38,7 @@ fn of_record(line: &SubjectRecord) -> SchemaHistoryEntry {
             ("deleted", Some(*version), text(fingerprint), String::new())
         }
         SubjectEvent::CompatibilitySet { from, to } => {
-            ("compatibility_set", None, text::<Promise>(from), text(to))
+            ("compatibility_set", None, text::<CompatibilitySettings>(from), text(to))
         }
     };
     SchemaHistoryEntry {

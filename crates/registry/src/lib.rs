@@ -26,8 +26,8 @@ pub mod topic_config;
 mod verdict;
 
 pub use schemas::Schemas;
-pub use schemas::gate::{Passage, Tagged, TopicGate};
-pub use topic_config::{Wanted, adopt, choose, describe};
+pub use schemas::gate::{ValidatorSnapshot, TaggedPayload, TopicValidator};
+pub use topic_config::{RequestedSchemaVersion, adopt, choose, describe};
 
 /// Handlers of the schema RPCs that only the native control API has.
 pub mod control {

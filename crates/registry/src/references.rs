@@ -11,16 +11,16 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 /// Resolves schema references to the latest version of each subject, and records the versions used.
-pub struct Latest<'a> {
+pub struct LatestReferences<'a> {
     catalog: &'a Catalog,
     /// The subject being registered, which cannot refer to itself through the registry.
     own: &'a str,
     used: RefCell<BTreeMap<SubjectName, u32>>,
 }
 
-impl<'a> Latest<'a> {
-    pub(crate) fn new(catalog: &'a Catalog, own: &'a str) -> Latest<'a> {
-        Latest { catalog, own, used: RefCell::default() }
+impl<'a> LatestReferences<'a> {
+    pub(crate) fn new(catalog: &'a Catalog, own: &'a str) -> LatestReferences<'a> {
+        LatestReferences { catalog, own, used: RefCell::default() }
     }
 
     /// Returns the version that each referenced subject resolved to.
@@ -29,7 +29,7 @@ impl<'a> Latest<'a> {
     }
 }
 
-impl References for Latest<'_> {
+impl References for LatestReferences<'_> {
     fn definition(&self, name: &str) -> Option<Vec<u8>> {
         if name == self.own {
             return None;
@@ -42,12 +42,12 @@ impl References for Latest<'_> {
 }
 
 /// Resolves the references of a registered schema to the versions pinned at its registration.
-pub struct Pinned<'a> {
+pub struct PinnedReferences<'a> {
     pub(crate) catalog: &'a Catalog,
     pub(crate) version: &'a SchemaVersion,
 }
 
-impl References for Pinned<'_> {
+impl References for PinnedReferences<'_> {
     fn definition(&self, name: &str) -> Option<Vec<u8>> {
         let version = self.version.references.get(name)?;
         let found = self.catalog.subject_record(name)?.versions.get(version)?;

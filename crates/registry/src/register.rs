@@ -4,13 +4,13 @@
 //! still at the revision that was checked. On a conflict, the check is repeated.
 
 use crate::Schemas;
-use crate::compiled::Compiled;
-use crate::verdict::{Answer, Question, answer};
+use crate::compiled::SchemaCache;
+use crate::verdict::{SchemaCheckResult, SchemaCheckInput, check_definition};
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_catalog::ObjectKey;
 use danube_catalog::change::{LABEL_LEN_MAX, Outcome, RegisterSchema};
-use danube_catalog::manifest::{self, Manifest, Options, Plan};
+use danube_catalog::manifest::{self, Manifest, PlanOptions, Plan};
 use danube_catalog::manifest::{SchemaFacts, SchemaSource};
 use danube_core::{Compatibility, Fault, FaultKind, SubjectName};
 use danube_schema::Verdict;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 const ATTEMPTS_MAX: usize = 100;
 /// Maximum number of compatibility violations listed in a registration error, which must fit in a
 /// gRPC header. The dry-run check lists more.
-const BREAKS_TOLD_MAX: usize = 8;
+const BREAKS_LISTED_MAX: usize = 8;
 /// Maximum encoded size of a registration error in bytes; some clients accept only 8 KiB of
 /// headers.
 const REFUSAL_LEN_MAX: usize = 5_000;
@@ -38,7 +38,7 @@ pub async fn call(
         let view = schemas.catalog.view();
         let (changes, question) = (
             view.schema_changes(),
-            Question {
+            SchemaCheckInput {
                 subject: subject.clone(),
                 schema_type,
                 definition: request.schema_definition.to_vec(),
@@ -46,7 +46,7 @@ pub async fn call(
                 levels: None,
             },
         );
-        let found = schemas.work(move |compiled| answer(compiled, &view, question)).await?;
+        let found = schemas.work(move |compiled| check_definition(compiled, &view, question)).await?;
         let fingerprint = found.schema.fingerprint().as_str().to_owned();
         if let Some((id, version)) = found.same {
             return Ok(response(id.0, version, false, fingerprint));
@@ -103,20 +103,20 @@ fn response(
 /// # Errors
 /// The reason why the schema cannot be registered.
 pub(crate) fn facts(
-    compiled: &Compiled,
+    compiled: &SchemaCache,
     catalog: &Catalog,
     subject: &SubjectName,
     source: &SchemaSource,
     mode: Option<Compatibility>,
 ) -> Result<SchemaFacts, Fault> {
-    let question = Question {
+    let question = SchemaCheckInput {
         subject: subject.clone(),
         schema_type: source.schema_type,
         definition: source.definition.clone().into_bytes(),
         mode,
         levels: None,
     };
-    let found = answer(compiled, catalog, question)?;
+    let found = check_definition(compiled, catalog, question)?;
     match found.verdict.is_compatible() {
         true => Ok(SchemaFacts {
             fingerprint: found.schema.fingerprint().as_str().to_owned(),
@@ -129,7 +129,7 @@ pub(crate) fn facts(
 }
 
 /// Builds the error for an incompatible schema, listing as many violations as fit in a header.
-fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
+fn refused(subject: &SubjectName, answer: &SchemaCheckResult) -> Fault {
     let Verdict { breaks, .. } = &answer.verdict;
     let mut text = format!(
         "schema subject `{subject}` requires {} compatibility, which the new version breaks \
@@ -138,19 +138,19 @@ fn refused(subject: &SubjectName, answer: &Answer) -> Fault {
         breaks.len(),
         if breaks.len() == 1 { "place" } else { "places" },
     );
-    let mut told = 0;
-    for found in breaks.iter().take(BREAKS_TOLD_MAX) {
-        let line = format!("; {}) {found}", told + 1);
+    let mut listed = 0;
+    for found in breaks.iter().take(BREAKS_LISTED_MAX) {
+        let line = format!("; {}) {found}", listed + 1);
         if header_len(&text) + header_len(&line) > REFUSAL_LEN_MAX {
             break;
         }
         text.push_str(&line);
-        told += 1;
+        listed += 1;
     }
-    if told < breaks.len() {
+    if listed < breaks.len() {
         text.push_str(&format!(
             "; and {} more, which `danube ctl schemas check {}` lists",
-            breaks.len() - told,
+            breaks.len() - listed,
             danube_core::text::shell_operand(subject.as_str())
         ));
     }
@@ -174,15 +174,15 @@ impl Schemas {
         &self,
         catalog: Arc<Catalog>,
         manifest: Manifest,
-        options: Options,
+        options: PlanOptions,
         busy: BTreeMap<ObjectKey, String>,
     ) -> Result<Plan, Fault> {
         self.work(move |compiled| {
-            let mut ask =
+            let mut check_schema =
                 |catalog: &Catalog, subject: &SubjectName, source: &SchemaSource, mode| {
                     facts(compiled, catalog, subject, source, mode)
                 };
-            Ok(manifest::plan(&catalog, &manifest, &options, &busy, &mut ask))
+            Ok(manifest::plan(&catalog, &manifest, &options, &busy, &mut check_schema))
         })
         .await
     }

@@ -3,13 +3,13 @@
 
 pub(crate) mod gate;
 
-use crate::compiled::Compiled;
+use crate::compiled::SchemaCache;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SubjectName};
-use gate::SubjectGate;
+use gate::SubjectValidator;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -26,8 +26,8 @@ pub struct Schemas {
     pub(crate) catalog: CatalogClient,
     pub(crate) access: Arc<AccessControl>,
     clock: Clock,
-    pub(crate) compiled: Arc<Compiled>,
-    subjects: Mutex<HashMap<SchemaId, Weak<SubjectGate>>>,
+    pub(crate) compiled: Arc<SchemaCache>,
+    subjects: Mutex<HashMap<SchemaId, Weak<SubjectValidator>>>,
     running: Semaphore,
     waiting: Semaphore,
 }
@@ -51,7 +51,7 @@ impl Schemas {
     /// The error of `work`, or `Exhausted` if the queue is full.
     pub(crate) async fn work<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Compiled) -> Result<T, Fault> + Send + 'static,
+        work: impl FnOnce(&SchemaCache) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
         let _place = self.waiting.try_acquire().map_err(|_| {
             Fault::exhausted(format!("too many schema checks: {CHECKS_WAITING_MAX} are already queued"))
@@ -66,18 +66,18 @@ impl Schemas {
 
     /// Returns the validator shared by all topics of the subject `name`, rebuilding it if the
     /// subject has changed.
-    fn subject_gate(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectGate>> {
+    fn subject_gate(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectValidator>> {
         let subject = catalog.subject(name)?;
         let name = SubjectName::parse(name).ok()?;
         let mut subjects = self.subjects.lock();
-        let known = subjects.get(&subject.id).and_then(Weak::upgrade);
-        if let Some(known) = &known
-            && known.revision() == subject.revision
+        let cached = subjects.get(&subject.id).and_then(Weak::upgrade);
+        if let Some(cached) = &cached
+            && cached.revision() == subject.revision
         {
-            return Some(Arc::clone(known));
+            return Some(Arc::clone(cached));
         }
         subjects.retain(|_, gate| gate.strong_count() > 0);
-        let fresh = Arc::new(SubjectGate::new(name, subject, known.as_deref()));
+        let fresh = Arc::new(SubjectValidator::new(name, subject, cached.as_deref()));
         subjects.insert(subject.id, Arc::downgrade(&fresh));
         Some(fresh)
     }

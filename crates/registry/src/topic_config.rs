@@ -9,7 +9,7 @@ use danube_catalog::change::{
 use danube_catalog::{Catalog, Subject, Topic};
 use danube_core::name::ProducerName;
 use danube_core::{Fault, SubjectName, TopicName};
-use danube_keys::TokenOf;
+use danube_keys::TokenClaims;
 use danube_wire::proto::danube::schema_reference::VersionRef;
 use danube_wire::proto::danube_schema as proto;
 
@@ -81,7 +81,7 @@ pub async fn get(
         schema_subject: subject.to_owned(),
         validation_policy: topic.schema.validation_policy.to_string(),
         enable_payload_validation: topic.schema.enable_payload_validation,
-        schema_id: view.subject(subject).map_or(0, |known| known.id.0),
+        schema_id: view.subject(subject).map_or(0, |record| record.id.0),
     })
 }
 
@@ -92,7 +92,7 @@ pub fn describe<'a>(catalog: &'a Catalog, topic: &Topic) -> Option<&'a Subject> 
 
 /// The version of a schema subject that a producer requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RequestedSchemaVersion {
     Latest,
     /// Exactly the given version.
     Pinned(u32),
@@ -100,19 +100,19 @@ pub enum Wanted {
     AtLeast(u32),
 }
 
-impl From<Option<VersionRef>> for Wanted {
-    fn from(wire: Option<VersionRef>) -> Wanted {
+impl From<Option<VersionRef>> for RequestedSchemaVersion {
+    fn from(wire: Option<VersionRef>) -> RequestedSchemaVersion {
         match wire {
-            Some(VersionRef::PinnedVersion(version)) => Wanted::Pinned(version),
-            Some(VersionRef::MinVersion(version)) => Wanted::AtLeast(version),
-            Some(VersionRef::UseLatest(_)) | None => Wanted::Latest,
+            Some(VersionRef::PinnedVersion(version)) => RequestedSchemaVersion::Pinned(version),
+            Some(VersionRef::MinVersion(version)) => RequestedSchemaVersion::AtLeast(version),
+            Some(VersionRef::UseLatest(_)) | None => RequestedSchemaVersion::Latest,
         }
     }
 }
 
 /// The schema id and version resolved for a producer, which its messages carry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Choice {
+pub struct ResolvedSchemaVersion {
     pub(crate) subject: SubjectName,
     pub schema_id: u64,
     pub version: u32,
@@ -126,42 +126,42 @@ pub struct Choice {
 /// `Denied` if `who` may not use the subject.
 pub fn choose(
     schemas: &Schemas,
-    who: Option<&TokenOf>,
+    who: Option<&TokenClaims>,
     topic: &TopicName,
     subject: &str,
-    wanted: Wanted,
-) -> Result<Choice, Fault> {
+    requested: RequestedSchemaVersion,
+) -> Result<ResolvedSchemaVersion, Fault> {
     let subject = SubjectName::parse(subject)?;
     let view = schemas.catalog.view();
     let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
     if has != Some(subject.as_str()) {
         schemas.access.authorize_subject(&view, who, subject.as_str())?;
     }
-    let known = view.subject(subject.as_str()).ok_or_else(|| {
+    let record = view.subject(subject.as_str()).ok_or_else(|| {
         Fault::precondition(format!(
             "schema subject `{subject}` not found; register a version of it before the producer of \
              topic `{topic}`"
         ))
     })?;
-    let (latest, _) = known.latest().expect("a visible subject has at least one version");
+    let (latest, _) = record.latest().expect("a visible subject has at least one version");
     let missing = |what: String| {
         Fault::precondition(format!(
             "schema subject `{subject}`: {what} not found; its latest version is {latest}"
         ))
     };
-    let version = match wanted {
-        Wanted::Pinned(version) if !known.versions.contains_key(&version) => {
+    let version = match requested {
+        RequestedSchemaVersion::Pinned(version) if !record.versions.contains_key(&version) => {
             return Err(missing(format!("version {version}")));
         }
-        Wanted::AtLeast(version) if version > latest => {
+        RequestedSchemaVersion::AtLeast(version) if version > latest => {
             return Err(missing(format!("a version of at least {version}")));
         }
-        Wanted::Pinned(version) => version,
-        Wanted::Latest | Wanted::AtLeast(_) => latest,
+        RequestedSchemaVersion::Pinned(version) => version,
+        RequestedSchemaVersion::Latest | RequestedSchemaVersion::AtLeast(_) => latest,
     };
     match has {
         Some(other) if other != subject.as_str() => Err(other_subject(topic, &subject, other)),
-        _ => Ok(Choice { subject, schema_id: known.id.0, version }),
+        _ => Ok(ResolvedSchemaVersion { subject, schema_id: record.id.0, version }),
     }
 }
 
@@ -174,9 +174,9 @@ pub async fn adopt(
     schemas: &Schemas,
     topic: &TopicName,
     producer: &ProducerName,
-    choice: &Choice,
+    choice: &ResolvedSchemaVersion,
 ) -> Result<(), Fault> {
-    let Choice { subject, schema_id, version } = choice;
+    let ResolvedSchemaVersion { subject, schema_id, version } = choice;
     let view = schemas.catalog.view();
     let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
     if has == Some(subject.as_str()) {

@@ -1,26 +1,26 @@
 //! The compatibility check of a schema definition against its subject, shared by registration and
 //! dry runs.
 
-use crate::compiled::Compiled;
-use crate::references::Latest;
+use crate::compiled::SchemaCache;
+use crate::references::LatestReferences;
 use danube_catalog::Catalog;
-use danube_core::{Compatibility, Fault, Levels, SchemaId, SchemaType, SubjectName};
+use danube_core::{Compatibility, Fault, CompatibilityLevels, SchemaId, SchemaType, SubjectName};
 use danube_schema::{Schema, Verdict, check};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A schema definition to check against a subject. `mode` and `levels`, if set, override the
 /// subject's settings.
-pub struct Question {
+pub struct SchemaCheckInput {
     pub(crate) subject: SubjectName,
     pub(crate) schema_type: SchemaType,
     pub(crate) definition: Vec<u8>,
     pub(crate) mode: Option<Compatibility>,
-    pub(crate) levels: Option<Levels>,
+    pub(crate) levels: Option<CompatibilityLevels>,
 }
 
 /// The result of a schema compatibility check against one catalog snapshot.
-pub struct Answer {
+pub struct SchemaCheckResult {
     pub(crate) schema: Arc<Schema>,
     /// The definition as UTF-8 text, which keeps it readable in the catalog.
     pub(crate) text: Arc<str>,
@@ -30,7 +30,7 @@ pub struct Answer {
     pub(crate) same: Option<(SchemaId, u32)>,
     pub(crate) verdict: Verdict,
     pub(crate) mode: Compatibility,
-    pub(crate) levels: Levels,
+    pub(crate) levels: CompatibilityLevels,
     /// The subject's existing version numbers at the time of the check.
     pub(crate) versions: Vec<u32>,
     /// The subject's revision at the time of the check; 0 for a new subject.
@@ -42,17 +42,17 @@ pub struct Answer {
 ///
 /// # Errors
 /// `Invalid` if the definition does not parse or is not UTF-8.
-pub(crate) fn answer(
-    compiled: &Compiled,
+pub(crate) fn check_definition(
+    compiled: &SchemaCache,
     catalog: &Catalog,
-    question: Question,
-) -> Result<Answer, Fault> {
-    let Question { subject: name, schema_type, definition, mode, levels } = question;
+    question: SchemaCheckInput,
+) -> Result<SchemaCheckResult, Fault> {
+    let SchemaCheckInput { subject: name, schema_type, definition, mode, levels } = question;
     let record = catalog.subject_record(name.as_str());
-    let mode = mode.or_else(|| record.map(|known| known.compatibility)).unwrap_or_default();
-    let levels = levels.or_else(|| record.map(|known| known.levels)).unwrap_or_default();
-    let revision = record.map_or(0, |known| known.revision);
-    let references = Latest::new(catalog, name.as_str());
+    let mode = mode.or_else(|| record.map(|record| record.compatibility)).unwrap_or_default();
+    let levels = levels.or_else(|| record.map(|record| record.levels)).unwrap_or_default();
+    let revision = record.map_or(0, |record| record.revision);
+    let references = LatestReferences::new(catalog, name.as_str());
     let schema = Schema::parse(schema_type, &definition, &references)
         .map_err(|error| Fault::invalid(format!("schema subject `{name}`: {error}")))?;
     let text: Arc<str> = String::from_utf8(definition)
@@ -63,7 +63,7 @@ pub(crate) fn answer(
             ))
         })?
         .into();
-    let mut answer = Answer {
+    let mut answer = SchemaCheckResult {
         schema: Arc::new(schema),
         text,
         references: references.into_used(),
@@ -77,7 +77,7 @@ pub(crate) fn answer(
     let Some(record) = record else { return Ok(answer) };
     answer.versions = record.versions.keys().copied().collect();
     // An already registered schema needs no compatibility check.
-    if let Some(version) = record.same(schema_type, answer.schema.fingerprint().as_str()) {
+    if let Some(version) = record.find_version(schema_type, answer.schema.fingerprint().as_str()) {
         answer.same = Some((record.id, version));
         return Ok(answer);
     }

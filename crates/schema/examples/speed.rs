@@ -5,7 +5,7 @@
 //! ```
 
 use danube_schema::{
-    Compatibility, Levels, NoReferences, PayloadLimits, Schema, SchemaType, check,
+    Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check,
 };
 use serde_json::{Map, Value, json};
 use std::time::Instant;
@@ -77,7 +77,7 @@ fn main() {
         let new = make(200);
         let parsed = start.elapsed();
         let start = Instant::now();
-        let verdict = check(Compatibility::Backward, Levels::default(), &existing, &new);
+        let verdict = check(Compatibility::Backward, CompatibilityLevels::default(), &existing, &new);
         println!(
             "{kind}: 200 fields against 100 versions: {:?} ({}), parsing one: {parsed:?}",
             start.elapsed(),

@@ -6,7 +6,7 @@
 //! ```
 
 use danube_schema::{
-    Compatibility, JsonLevel, Levels, NoReferences, PayloadLimits, Schema, SchemaType, check,
+    Compatibility, JsonLevel, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -84,7 +84,7 @@ struct Tally {
 
 impl Tally {
     fn group(&mut self, what: &str, schema: &Schema, group: &Value, uri: &str) {
-        let strict = Levels { json: JsonLevel::Strict, ..Levels::default() };
+        let strict = CompatibilityLevels { json: JsonLevel::Strict, ..CompatibilityLevels::default() };
         for test in group["tests"].as_array().expect("a list") {
             let only = json!({"$schema": uri, "enum": [test["data"]]}).to_string();
             let only = Schema::parse(SchemaType::JsonSchema, only.as_bytes(), &NoReferences)

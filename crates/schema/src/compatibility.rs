@@ -4,7 +4,7 @@
 use crate::limits::CHECK_WORK_MAX;
 use crate::schema::Schema;
 use crate::verdict::{Direction, Findings, Verdict};
-use danube_core::schema::{Compatibility, Levels};
+use danube_core::schema::{Compatibility, CompatibilityLevels};
 
 fn directions(mode: Compatibility) -> &'static [Direction] {
     match mode {
@@ -19,7 +19,7 @@ fn directions(mode: Compatibility) -> &'static [Direction] {
 /// verdict lists the incompatibilities in the order of `existing`.
 pub fn check(
     mode: Compatibility,
-    levels: Levels,
+    levels: CompatibilityLevels,
     existing: &[(u32, &Schema)],
     new: &Schema,
 ) -> Verdict {
@@ -36,24 +36,24 @@ pub fn check(
     }
     // Report an incompatibility once if it is identical in both directions, as most Protobuf ones
     // are.
-    let mut told: Vec<crate::verdict::Break> = Vec::with_capacity(verdict.breaks.len());
+    let mut unique_breaks: Vec<crate::verdict::Break> = Vec::with_capacity(verdict.breaks.len());
     let same = |a: &crate::verdict::Break, b: &crate::verdict::Break| {
         (a.version, &a.path, &a.rule, &a.old, &a.new)
             == (b.version, &b.path, &b.rule, &b.old, &b.new)
             && a.why == b.why
     };
     for found in std::mem::take(&mut verdict.breaks) {
-        if !told.iter().any(|earlier| same(earlier, &found)) {
-            told.push(found);
+        if !unique_breaks.iter().any(|earlier| same(earlier, &found)) {
+            unique_breaks.push(found);
         }
     }
-    verdict.breaks = told;
-    let mut known = Vec::with_capacity(verdict.warnings.len());
+    verdict.breaks = unique_breaks;
+    let mut unique_warnings = Vec::with_capacity(verdict.warnings.len());
     for warning in std::mem::take(&mut verdict.warnings) {
-        if !known.contains(&warning) {
-            known.push(warning);
+        if !unique_warnings.contains(&warning) {
+            unique_warnings.push(warning);
         }
     }
-    verdict.warnings = known;
+    verdict.warnings = unique_warnings;
     verdict
 }

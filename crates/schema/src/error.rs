@@ -104,7 +104,7 @@ impl PayloadFault {
     }
 
     /// Prepends `outer`, the path segment of the enclosing value, to the fault's path.
-    pub(crate) fn under(mut self, outer: &str) -> PayloadFault {
+    pub(crate) fn with_path_prefix(mut self, outer: &str) -> PayloadFault {
         self.path.insert_str(0, outer);
         self
     }

@@ -38,7 +38,7 @@ impl fmt::Display for Fingerprint {
 }
 
 /// Returns the first 128 bits of the SHA-256 of `content`, used to identify schema nodes.
-pub(crate) fn short(content: &[u8]) -> u128 {
+pub(crate) fn hash128(content: &[u8]) -> u128 {
     let digest = Sha256::digest(content);
     digest.iter().take(16).fold(0, |sum, byte| (sum << 8) | u128::from(*byte))
 }
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_digest_is_the_published_one() {
+    fn digest_matches_sha256_test_vector() {
         assert_eq!(
             Fingerprint::of(b"abc").as_str(),
             "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"

@@ -4,7 +4,7 @@
 //! The fuzz targets in `fuzz/` call these functions, and the ordinary tests run them over the fuzz
 //! corpus.
 
-use crate::{Compatibility, Levels, NoReferences, PayloadLimits, Schema, SchemaType, check};
+use crate::{Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check};
 
 /// Low validation limits that keep each fuzz input fast.
 const LIMITS: PayloadLimits =
@@ -87,7 +87,7 @@ pub fn pair(bytes: &[u8]) {
     let (Some(old), Some(new)) = (parse(&texts[..middle]), parse(&texts[middle + 1..])) else {
         return;
     };
-    let levels = Levels::default();
+    let levels = CompatibilityLevels::default();
     let full = check(Compatibility::Full, levels, &[(1, &old)], &new);
     let backward = check(Compatibility::Backward, levels, &[(1, &old)], &new);
     let forward = check(Compatibility::Forward, levels, &[(1, &old)], &new);

@@ -14,8 +14,8 @@ const FIELDS_MAX: usize = 200;
 
 /// Infers a JSON Schema that accepts all of `documents`.
 pub fn infer<'a>(documents: impl IntoIterator<Item = &'a Value>) -> Value {
-    let mut shape = Shape::default();
-    documents.into_iter().for_each(|document| shape.take(document, DEPTH_MAX));
+    let mut shape = InferredShape::default();
+    documents.into_iter().for_each(|document| shape.observe(document, DEPTH_MAX));
     let mut schema = shape.schema();
     schema.insert("$schema".to_owned(), json!("http://json-schema.org/draft-07/schema#"));
     Value::Object(schema)
@@ -23,18 +23,18 @@ pub fn infer<'a>(documents: impl IntoIterator<Item = &'a Value>) -> Value {
 
 /// Summary of the values seen at one path of the sample documents.
 #[derive(Debug, Default)]
-struct Shape {
+struct InferredShape {
     types: BTreeSet<&'static str>,
     /// Number of values at this path that were objects.
     objects: u64,
     /// For each field name, the number of objects that had the field and the shape of its values.
-    fields: BTreeMap<String, (u64, Shape)>,
+    fields: BTreeMap<String, (u64, InferredShape)>,
     /// Shape of the array items seen at this path.
-    items: Option<Box<Shape>>,
+    items: Option<Box<InferredShape>>,
 }
 
-impl Shape {
-    fn take(&mut self, value: &Value, depth: u32) {
+impl InferredShape {
+    fn observe(&mut self, value: &Value, depth: u32) {
         self.types.insert(match value {
             Value::Null => "null",
             Value::Bool(_) => "boolean",
@@ -48,7 +48,7 @@ impl Shape {
         match value {
             Value::Array(items) => {
                 let shape = self.items.get_or_insert_default();
-                items.iter().for_each(|item| shape.take(item, deeper));
+                items.iter().for_each(|item| shape.observe(item, deeper));
             }
             Value::Object(fields) => {
                 self.objects += 1;
@@ -59,7 +59,7 @@ impl Shape {
                     }
                     let (count, shape) = self.fields.entry(name.clone()).or_default();
                     *count += 1;
-                    shape.take(value, deeper);
+                    shape.observe(value, deeper);
                 }
             }
             _ => {}
@@ -69,8 +69,8 @@ impl Shape {
     fn schema(&self) -> Map<String, Value> {
         let mut schema = Map::new();
         // Every integer is a number.
-        let is_told = |name: &&&str| **name != "integer" || !self.types.contains("number");
-        let types: Vec<&str> = self.types.iter().filter(is_told).copied().collect();
+        let is_listed = |name: &&&str| **name != "integer" || !self.types.contains("number");
+        let types: Vec<&str> = self.types.iter().filter(is_listed).copied().collect();
         match &types[..] {
             [] => {}
             [one] => drop(schema.insert("type".to_owned(), json!(one))),
@@ -102,7 +102,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_all_have_is_required_and_mixed_types_are_a_list() {
+    fn common_fields_are_required_and_mixed_types_are_listed() {
         let documents = [
             json!({"id": 1, "tags": ["a"], "price": 2, "who": {"name": "ann"}}),
             json!({"id": "2", "tags": [], "price": 2.5, "who": {"name": "bob", "age": 7}}),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_are_data_and_what_lies_deep_are_not_listed() {
+    fn map_keys_and_deep_nesting_are_not_described() {
         let table: Map<String, Value> =
             (0..=FIELDS_MAX).map(|key| (format!("user-{key}"), json!(1))).collect();
         let schema = infer(&[Value::Object(table)]);

@@ -22,7 +22,7 @@ mod verdict;
 
 pub use avro::AvroJson;
 pub use compatibility::check;
-pub use danube_core::schema::{Compatibility, JsonLevel, Levels, ProtobufLevel, SchemaType};
+pub use danube_core::schema::{Compatibility, JsonLevel, CompatibilityLevels, ProtobufLevel, SchemaType};
 pub use error::{PayloadFault, SchemaError};
 pub use fingerprint::Fingerprint;
 pub use infer::infer;

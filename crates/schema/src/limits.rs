@@ -38,7 +38,7 @@ pub(crate) const NAMES_LEN_MAX: usize = 16 << 20;
 
 /// Whether a schema definition is new or already registered, which decides the limits that apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum DefinitionOrigin {
     /// The definition is being registered or checked, or is embedded in a payload. Every limit
     /// applies.
     New,
@@ -46,7 +46,7 @@ pub(crate) enum Origin {
     Stored,
 }
 
-impl Origin {
+impl DefinitionOrigin {
     /// Fails if `got` exceeds `max` for a new definition. Stored definitions are exempt.
     pub(crate) fn limit(
         self,
@@ -55,7 +55,7 @@ impl Origin {
         got: usize,
         max: usize,
     ) -> Result<(), SchemaError> {
-        if self == Origin::New && got > max {
+        if self == DefinitionOrigin::New && got > max {
             return Err(SchemaError::TooLarge { kind, what, got, max });
         }
         Ok(())

@@ -5,12 +5,12 @@ use crate::avro::{AvroJson, AvroSchema};
 use crate::error::{PayloadFault, SchemaError};
 use crate::fingerprint::Fingerprint;
 use crate::json::JsonSchema;
-use crate::limits::{DEFINITION_LEN_MAX, Origin, PayloadLimits};
+use crate::limits::{DEFINITION_LEN_MAX, DefinitionOrigin, PayloadLimits};
 use crate::primitive;
 use crate::protobuf::ProtobufSchema;
 use crate::references::References;
 use crate::verdict::{Direction, Findings};
-use danube_core::schema::Levels;
+use danube_core::schema::CompatibilityLevels;
 use danube_core::schema::SchemaType;
 use std::fmt;
 
@@ -18,10 +18,10 @@ use std::fmt;
 pub struct Schema {
     kind: SchemaType,
     fingerprint: Fingerprint,
-    body: Body,
+    body: SchemaBody,
 }
 
-enum Body {
+enum SchemaBody {
     Avro(Box<AvroSchema>),
     Json(Box<JsonSchema>),
     Protobuf(Box<ProtobufSchema>),
@@ -42,7 +42,7 @@ impl Schema {
         definition: &[u8],
         references: &dyn References,
     ) -> Result<Schema, SchemaError> {
-        Schema::parse_from(Origin::New, kind, definition, references)
+        Schema::parse_from(DefinitionOrigin::New, kind, definition, references)
     }
 
     /// Parses a definition that a registry has accepted. Limits that were added after the first
@@ -55,11 +55,11 @@ impl Schema {
         definition: &[u8],
         references: &dyn References,
     ) -> Result<Schema, SchemaError> {
-        Schema::parse_from(Origin::Stored, kind, definition, references)
+        Schema::parse_from(DefinitionOrigin::Stored, kind, definition, references)
     }
 
     fn parse_from(
-        origin: Origin,
+        origin: DefinitionOrigin,
         kind: SchemaType,
         definition: &[u8],
         references: &dyn References,
@@ -77,21 +77,21 @@ impl Schema {
             SchemaType::Avro => {
                 let avro = AvroSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(avro.canonical().as_bytes());
-                (Body::Avro(Box::new(avro)), fingerprint)
+                (SchemaBody::Avro(Box::new(avro)), fingerprint)
             }
             SchemaType::JsonSchema => {
                 let json = JsonSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(json.canonical().as_bytes());
-                (Body::Json(Box::new(json)), fingerprint)
+                (SchemaBody::Json(Box::new(json)), fingerprint)
             }
             SchemaType::Protobuf => {
                 let protobuf = ProtobufSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(protobuf.canonical());
-                (Body::Protobuf(Box::new(protobuf)), fingerprint)
+                (SchemaBody::Protobuf(Box::new(protobuf)), fingerprint)
             }
-            SchemaType::String => plain(Body::String, "string"),
-            SchemaType::Number => plain(Body::Number, "number"),
-            SchemaType::Bytes => plain(Body::Bytes, "bytes"),
+            SchemaType::String => plain(SchemaBody::String, "string"),
+            SchemaType::Number => plain(SchemaBody::Number, "number"),
+            SchemaType::Bytes => plain(SchemaBody::Bytes, "bytes"),
         };
         Ok(Schema { kind, fingerprint, body })
     }
@@ -109,7 +109,7 @@ impl Schema {
     /// schema types.
     pub fn root_message(&self) -> Option<&str> {
         match &self.body {
-            Body::Protobuf(protobuf) => Some(protobuf.root()),
+            SchemaBody::Protobuf(protobuf) => Some(protobuf.root()),
             _ => None,
         }
     }
@@ -117,7 +117,7 @@ impl Schema {
     /// Returns whether this is an Avro schema with a logical type that has a readable JSON form,
     /// such as a date or decimal.
     pub fn has_logical_types(&self) -> bool {
-        matches!(&self.body, Body::Avro(avro) if avro.has_logical_types())
+        matches!(&self.body, SchemaBody::Avro(avro) if avro.has_logical_types())
     }
 
     /// Validates `payload` against the schema.
@@ -131,14 +131,14 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<(), Vec<PayloadFault>> {
         match &self.body {
-            Body::Avro(avro) => avro.validate(payload, limits).map_err(|fault| vec![fault]),
-            Body::Json(json) => json.validate(payload, limits),
-            Body::Protobuf(protobuf) => {
+            SchemaBody::Avro(avro) => avro.validate(payload, limits).map_err(|fault| vec![fault]),
+            SchemaBody::Json(json) => json.validate(payload, limits),
+            SchemaBody::Protobuf(protobuf) => {
                 protobuf.validate(payload, limits).map_err(|fault| vec![fault])
             }
-            Body::String => primitive::string(payload).map_err(|fault| vec![fault]),
-            Body::Number => primitive::number(payload).map_err(|fault| vec![fault]),
-            Body::Bytes => Ok(()),
+            SchemaBody::String => primitive::string(payload).map_err(|fault| vec![fault]),
+            SchemaBody::Number => primitive::number(payload).map_err(|fault| vec![fault]),
+            SchemaBody::Bytes => Ok(()),
         }
     }
 
@@ -167,14 +167,14 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<Vec<u8>, PayloadFault> {
         match (&self.body, value) {
-            (Body::Avro(avro), _) => avro.encode(value, form, limits),
-            (Body::Protobuf(protobuf), _) => protobuf.encode(value),
-            (Body::Json(_), _) => {
+            (SchemaBody::Avro(avro), _) => avro.encode(value, form, limits),
+            (SchemaBody::Protobuf(protobuf), _) => protobuf.encode(value),
+            (SchemaBody::Json(_), _) => {
                 let text = value.to_string().into_bytes();
                 self.validate(&text, limits).map_err(first)?;
                 Ok(text)
             }
-            (Body::String, serde_json::Value::String(text)) => Ok(text.clone().into_bytes()),
+            (SchemaBody::String, serde_json::Value::String(text)) => Ok(text.clone().into_bytes()),
             _ => Err(PayloadFault::new(
                 "",
                 format!("a {} payload is not made from JSON; give its bytes", self.kind),
@@ -206,18 +206,18 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
         match &self.body {
-            Body::Avro(avro) => avro.decode(payload, form, limits),
-            Body::Protobuf(protobuf) => protobuf.decode(payload, limits),
-            Body::Json(_) => {
+            SchemaBody::Avro(avro) => avro.decode(payload, form, limits),
+            SchemaBody::Protobuf(protobuf) => protobuf.decode(payload, limits),
+            SchemaBody::Json(_) => {
                 self.validate(payload, limits).map_err(first)?;
                 serde_json::from_slice(payload)
                     .map_err(|error| PayloadFault::new("", format!("is not JSON: {error}")))
             }
-            Body::String => match std::str::from_utf8(payload) {
+            SchemaBody::String => match std::str::from_utf8(payload) {
                 Ok(text) => Ok(text.into()),
                 Err(_) => Err(PayloadFault::new("", "is not UTF-8")),
             },
-            Body::Number | Body::Bytes => {
+            SchemaBody::Number | SchemaBody::Bytes => {
                 Err(PayloadFault::new("", format!("a {} payload has no JSON form", self.kind)))
             }
         }
@@ -225,21 +225,21 @@ impl Schema {
 
     /// Records the incompatibilities between this version and `new`, in the direction that
     /// `findings` specifies.
-    pub(crate) fn compare(&self, new: &Schema, levels: Levels, findings: &mut Findings<'_>) {
+    pub(crate) fn compare(&self, new: &Schema, levels: CompatibilityLevels, findings: &mut Findings<'_>) {
         match (&self.body, &new.body) {
-            (Body::Avro(old), Body::Avro(new)) => match findings.direction() {
-                Direction::NewReadsOld => new.read(old, findings),
-                Direction::OldReadsNew => old.read(new, findings),
+            (SchemaBody::Avro(old), SchemaBody::Avro(new)) => match findings.direction() {
+                Direction::NewReadsOld => new.check_can_read(old, findings),
+                Direction::OldReadsNew => old.check_can_read(new, findings),
             },
-            (Body::Json(old), Body::Json(new)) => match findings.direction() {
-                Direction::NewReadsOld => new.read(old, levels.json, findings),
-                Direction::OldReadsNew => old.read(new, levels.json, findings),
+            (SchemaBody::Json(old), SchemaBody::Json(new)) => match findings.direction() {
+                Direction::NewReadsOld => new.check_can_read(old, levels.json, findings),
+                Direction::OldReadsNew => old.check_can_read(new, levels.json, findings),
             },
-            (Body::Protobuf(old), Body::Protobuf(new)) => {
+            (SchemaBody::Protobuf(old), SchemaBody::Protobuf(new)) => {
                 old.compare(new, levels.protobuf, findings);
             }
             _ if self.kind == new.kind => {}
-            _ => findings.old_new(
+            _ => findings.report_old_new(
                 "",
                 "schema_type",
                 self.kind.as_str(),

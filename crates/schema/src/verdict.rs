@@ -103,7 +103,7 @@ impl Verdict {
         self.breaks.is_empty()
     }
 
-    pub(crate) fn break_at(&mut self, mut found: Break) {
+    pub(crate) fn add_break(&mut self, mut found: Break) {
         if self.breaks.len() < FAULTS_MAX {
             for text in [&mut found.path, &mut found.old, &mut found.new, &mut found.why] {
                 *text = truncate(std::mem::take(text));
@@ -152,7 +152,7 @@ impl<'a> Findings<'a> {
 
     /// Records an incompatibility given as reader and writer definitions, mapping them to old and
     /// new by the direction of the check.
-    pub(crate) fn reader_writer(
+    pub(crate) fn report_reader_writer(
         &mut self,
         path: &str,
         rule: &str,
@@ -165,7 +165,7 @@ impl<'a> Findings<'a> {
             Direction::NewReadsOld => (writer.into(), reader.into()),
             Direction::OldReadsNew => (reader.into(), writer.into()),
         };
-        self.verdict.break_at(Break {
+        self.verdict.add_break(Break {
             version: self.version,
             direction: self.direction,
             path: path.to_owned(),
@@ -178,7 +178,7 @@ impl<'a> Findings<'a> {
     }
 
     /// Records an incompatibility given as old and new definitions.
-    pub(crate) fn old_new(
+    pub(crate) fn report_old_new(
         &mut self,
         path: &str,
         rule: &str,
@@ -186,7 +186,7 @@ impl<'a> Findings<'a> {
         new: impl Into<String>,
         why: impl Into<String>,
     ) {
-        self.verdict.break_at(Break {
+        self.verdict.add_break(Break {
             version: self.version,
             direction: self.direction,
             path: path.to_owned(),

@@ -1,12 +1,12 @@
 //! The client and its builder: the entry point for producers, consumers and schema lookups.
 
-use crate::connection::Options;
+use crate::connection::ClientOptions;
 use crate::consumer::ConsumerBuilder;
 use crate::error::Error;
 use crate::producer::ProducerBuilder;
 use crate::schema::Schema;
-use crate::session::cluster::Cluster;
-use crate::topic_cache::Opened;
+use crate::session::cluster::ClusterConnections;
+use crate::topic_cache::TopicCache;
 use danube_wire::connect::{Credentials, Token};
 use std::fmt::Display;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ use std::time::Duration;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    pub(crate) cluster: Arc<Cluster>,
-    pub(crate) opened: Arc<Opened>,
+    pub(crate) cluster: Arc<ClusterConnections>,
+    pub(crate) topic_cache: Arc<TopicCache>,
 }
 
 /// Configures the credentials and timeouts of a client. Created by [`Client::builder`].
@@ -53,7 +53,7 @@ pub struct Client {
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct ClientBuilder {
     url: String,
-    options: Options,
+    options: ClientOptions,
 }
 
 impl Client {
@@ -124,7 +124,7 @@ impl Client {
     /// See [`connect`](Self::connect).
     #[doc(hidden)]
     pub async fn raw_channel(url: &str) -> Result<tonic::transport::Channel, Error> {
-        Ok(Options::default().connector.connect_plain(url).await?)
+        Ok(ClientOptions::default().connector.connect_plain(url).await?)
     }
 
     /// Returns a builder for a client with custom credentials or timeouts.
@@ -136,7 +136,7 @@ impl Client {
     /// # }
     /// ```
     pub fn builder(url: impl Into<String>) -> ClientBuilder {
-        ClientBuilder { url: url.into(), options: Options::default() }
+        ClientBuilder { url: url.into(), options: ClientOptions::default() }
     }
 
     /// Returns a builder for a producer on `topic`, such as `/default/orders`.
@@ -255,7 +255,7 @@ impl ClientBuilder {
     /// Sets the initial and the maximum retry backoff (defaults 50 ms and 2 s). The backoff doubles
     /// with each consecutive failure.
     pub fn retry_pauses(mut self, first: Duration, max: Duration) -> ClientBuilder {
-        (self.options.pause_first, self.options.pause_max) = (first, max);
+        (self.options.backoff_initial, self.options.backoff_max) = (first, max);
         self
     }
 
@@ -299,8 +299,8 @@ impl ClientBuilder {
         connector.check(&self.url)?;
         connector.credentials = std::mem::take(&mut connector.credentials).beyond(&self.url);
         Ok(Client {
-            cluster: Arc::new(Cluster::new(self.url, self.options)),
-            opened: Arc::default(),
+            cluster: Arc::new(ClusterConnections::new(self.url, self.options)),
+            topic_cache: Arc::default(),
         })
     }
 }

@@ -158,7 +158,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Unreachable { .. } | Error::Timeout { .. } | Error::NotSettled { .. } => true,
-            Error::Refused { kind, .. } => is_passing(*kind),
+            Error::Refused { kind, .. } => is_transient(*kind),
             _ => false,
         }
     }
@@ -201,25 +201,25 @@ impl From<ConnectError> for Error {
 }
 
 /// Returns whether an error of this kind is expected to clear without intervention.
-fn is_passing(kind: FaultKind) -> bool {
+fn is_transient(kind: FaultKind) -> bool {
     matches!(kind, FaultKind::Retry | FaultKind::Exhausted)
 }
 
 /// The reason why a session, or one producer or consumer in it, ended, classified by whether a
 /// retry can help.
 #[derive(Debug, Clone)]
-pub(crate) enum Trouble {
+pub(crate) enum SessionFailure {
     /// Retryable: look the topic up again and retry, no sooner than `after`.
-    Passing { why: Error, after: Duration },
+    Transient { why: Error, after: Duration },
     /// Not retryable.
-    Final(Error),
+    Fatal(Error),
 }
 
-impl Trouble {
-    pub(crate) fn from_error(why: Error) -> Trouble {
+impl SessionFailure {
+    pub(crate) fn from_error(why: Error) -> SessionFailure {
         match why.is_retryable() {
-            true => Trouble::Passing { why, after: Duration::ZERO },
-            false => Trouble::Final(why),
+            true => SessionFailure::Transient { why, after: Duration::ZERO },
+            false => SessionFailure::Fatal(why),
         }
     }
 
@@ -229,11 +229,11 @@ impl Trouble {
         refusal: Refusal,
         reason: String,
         retry_after_ms: u64,
-    ) -> Trouble {
+    ) -> SessionFailure {
         let after = Duration::from_millis(retry_after_ms);
         let kind = match refusal {
             Refusal::Fenced => {
-                return Trouble::Final(Error::Fenced { who: who.to_owned(), reason });
+                return SessionFailure::Fatal(Error::Fenced { who: who.to_owned(), reason });
             }
             Refusal::Invalid => FaultKind::Invalid,
             Refusal::NotFound => FaultKind::NotFound,
@@ -244,15 +244,15 @@ impl Trouble {
             }
         };
         let why = Error::refused(kind, who, reason);
-        match is_passing(kind) {
-            true => Trouble::Passing { why, after },
-            false => Trouble::Final(why),
+        match is_transient(kind) {
+            true => SessionFailure::Transient { why, after },
+            false => SessionFailure::Fatal(why),
         }
     }
 
-    pub(crate) fn why(&self) -> &Error {
+    pub(crate) fn error(&self) -> &Error {
         match self {
-            Trouble::Passing { why, .. } | Trouble::Final(why) => why,
+            SessionFailure::Transient { why, .. } | SessionFailure::Fatal(why) => why,
         }
     }
 }
@@ -263,7 +263,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn errors_say_what_to_do() {
+    fn error_messages_and_retryability() {
         let errors = [
             Error::Address { address: "x y".into(), why: "is not a URL; give one" },
             Error::Unreachable { url: "http://h:1".into(), why: "connection refused".into() },

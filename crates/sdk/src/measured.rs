@@ -3,8 +3,8 @@
 //!
 //! This module is not part of the public API and may change without notice.
 
-use crate::session::consumer::measured::Receiving as Inner;
-use crate::session::producer::measured::Publishing as Queue;
+use crate::session::consumer::measured::ReceiveDriver as Inner;
+use crate::session::producer::measured::PublishDriver as Queue;
 use bytes::Bytes;
 
 /// Drives the publish path, from enqueueing messages to resolving their receipts.

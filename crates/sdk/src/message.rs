@@ -100,7 +100,7 @@ impl NewMessage {
     }
 
     /// Records the id and version of the schema that the payload was encoded with.
-    pub(crate) fn of_schema(mut self, id: u64, version: u32) -> NewMessage {
+    pub(crate) fn with_schema(mut self, id: u64, version: u32) -> NewMessage {
         self.schema = Some((id, version));
         self
     }
@@ -120,12 +120,12 @@ impl NewMessage {
     }
 
     /// Returns the wire form of the message. The publish time defaults to now.
-    pub(crate) fn on_wire(&self) -> stream::Message<'_> {
-        self.on_wire_at(self.publish_time_ms.unwrap_or_else(now_ms))
+    pub(crate) fn to_wire(&self) -> stream::Message<'_> {
+        self.to_wire_at(self.publish_time_ms.unwrap_or_else(now_ms))
     }
 
     /// Returns the wire form of the message. The publish time defaults to `now_ms`.
-    pub(crate) fn on_wire_at(&self, now_ms: u64) -> stream::Message<'_> {
+    pub(crate) fn to_wire_at(&self, now_ms: u64) -> stream::Message<'_> {
         stream::Message {
             payload: &self.payload,
             publish_time: WallMs(self.publish_time_ms.unwrap_or(now_ms)),
@@ -151,7 +151,7 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 
 /// The fields that are shared by all message ids from one producer on one partition.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PublishOrigin {
     pub(crate) topic: Arc<str>,
     pub(crate) producer_id: u64,
     pub(crate) broker_url: String,
@@ -162,7 +162,7 @@ pub(crate) struct Place {
 /// The topic and offset identify the message permanently. Consumers see the same pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MessageId {
-    pub(crate) place: Arc<Place>,
+    pub(crate) origin: Arc<PublishOrigin>,
     pub(crate) offset: u64,
 }
 
@@ -175,7 +175,7 @@ impl MessageId {
     /// # }
     /// ```
     pub fn topic(&self) -> &str {
-        &self.place.topic
+        &self.origin.topic
     }
 
     /// Returns the zero-based offset within the partition. On a non-reliable topic, which stores
@@ -198,7 +198,7 @@ impl MessageId {
     /// # }
     /// ```
     pub fn producer_id(&self) -> u64 {
-        self.place.producer_id
+        self.origin.producer_id
     }
 
     /// Returns the URL of the broker that accepted the message.
@@ -209,12 +209,12 @@ impl MessageId {
     /// # }
     /// ```
     pub fn broker_url(&self) -> &str {
-        &self.place.broker_url
+        &self.origin.broker_url
     }
 }
 
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.place.topic, self.offset)
+        write!(f, "{}@{}", self.origin.topic, self.offset)
     }
 }

@@ -41,14 +41,14 @@ pub struct Schema {
 }
 
 impl Schema {
-    pub(crate) fn of(found: GetSchemaResponse) -> Schema {
-        let codec = Codec::of(&found);
+    pub(crate) fn from_response(response: GetSchemaResponse) -> Schema {
+        let codec = Codec::from_response(&response);
         Schema {
-            id: found.schema_id,
-            version: found.version,
-            subject: found.subject,
-            kind: found.schema_type,
-            definition: found.definition,
+            id: response.schema_id,
+            version: response.version,
+            subject: response.subject,
+            kind: response.schema_type,
+            definition: response.definition,
             codec,
         }
     }
@@ -136,7 +136,7 @@ impl Schema {
 
     /// Validates a payload before publishing. A mismatch gives the same error kind as a rejection
     /// by the broker.
-    pub(crate) fn admit(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
+    pub(crate) fn validate_for_publish(&self, topic: &str, payload: &[u8]) -> Result<(), Error> {
         self.codec.validate(payload).map_err(|why| {
             let doing = format!("message for topic `{topic}`");
             Error::refused(FaultKind::Invalid, &doing, format!("it does not fit {self}: {why}"))
@@ -205,7 +205,7 @@ pub(crate) fn write<T: Serialize + ?Sized>(
         Some(schema) => schema.codec.encode(value),
         None => write_json(value),
     };
-    written.map_err(|why| Error::Payload { of: place(topic, schema), doing: "written", why })
+    written.map_err(|why| Error::Payload { of: describe_target(topic, schema), doing: "written", why })
 }
 
 /// Decodes a payload with `schema`, or as JSON if there is none. `topic` is used in the error.
@@ -218,10 +218,10 @@ pub(crate) fn read<T: DeserializeOwned>(
         Some(schema) => schema.codec.decode(payload),
         None => read_json(payload),
     };
-    read.map_err(|why| Error::Payload { of: place(topic, schema), doing: "read", why })
+    read.map_err(|why| Error::Payload { of: describe_target(topic, schema), doing: "read", why })
 }
 
-fn place(topic: &str, schema: Option<&Schema>) -> String {
+fn describe_target(topic: &str, schema: Option<&Schema>) -> String {
     match schema {
         Some(schema) => format!("topic `{topic}`, {schema},"),
         None => format!("topic `{topic}`"),

@@ -11,34 +11,34 @@ use tokio::sync::{OnceCell, oneshot};
 use tokio::task::AbortHandle;
 
 /// Number of cached topics above which the cache is cleared.
-const OPENED_MAX: usize = 1_024;
+const CACHED_TOPICS_MAX: usize = 1_024;
 
 /// The producers and reply subscriptions that a client has opened implicitly, by topic.
 #[derive(Debug, Default)]
-pub(crate) struct Opened {
-    pub(crate) outlets: ByTopic<Outlet>,
-    pub(crate) replies: ByTopic<Replies>,
+pub(crate) struct TopicCache {
+    pub(crate) producers: LazyTopicMap<CachedProducer>,
+    pub(crate) replies: LazyTopicMap<ReplySubscription>,
 }
 
 /// A cached producer for tasks or replies.
 #[derive(Debug)]
-pub(crate) struct Outlet {
+pub(crate) struct CachedProducer {
     pub(crate) producer: Producer,
     /// When the last reply to a request on this topic arrived.
-    pub(crate) answered: Mutex<Option<Instant>>,
+    pub(crate) last_reply: Mutex<Option<Instant>>,
 }
 
 /// A bounded map from topic name to a value that is opened on first use.
 #[derive(Debug)]
-pub(crate) struct ByTopic<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
+pub(crate) struct LazyTopicMap<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
 
-impl<T> Default for ByTopic<T> {
-    fn default() -> ByTopic<T> {
-        ByTopic(Mutex::default())
+impl<T> Default for LazyTopicMap<T> {
+    fn default() -> LazyTopicMap<T> {
+        LazyTopicMap(Mutex::default())
     }
 }
 
-impl<T> ByTopic<T> {
+impl<T> LazyTopicMap<T> {
     pub(crate) async fn get(
         &self,
         topic: &str,
@@ -46,7 +46,7 @@ impl<T> ByTopic<T> {
     ) -> Result<Arc<T>, Error> {
         let cell = {
             let mut all = self.0.lock();
-            if all.len() > OPENED_MAX {
+            if all.len() > CACHED_TOPICS_MAX {
                 // Entries that are in use stay alive through their `Arc`.
                 all.clear();
             }
@@ -55,20 +55,20 @@ impl<T> ByTopic<T> {
         cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
     }
 
-    pub(crate) fn forget(&self, topic: &str) {
+    pub(crate) fn evict(&self, topic: &str) {
         self.0.lock().remove(topic);
     }
 }
 
 /// The subscription on a reply topic, and the requests that await a reply, by correlation id.
 #[derive(Debug)]
-pub(crate) struct Replies {
-    pub(crate) waiting: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
-    pub(crate) reading: AbortHandle,
+pub(crate) struct ReplySubscription {
+    pub(crate) waiters: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
+    pub(crate) reader: AbortHandle,
 }
 
-impl Drop for Replies {
+impl Drop for ReplySubscription {
     fn drop(&mut self) {
-        self.reading.abort();
+        self.reader.abort();
     }
 }

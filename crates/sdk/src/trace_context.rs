@@ -49,12 +49,12 @@ mod tests {
 
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-    fn of(attributes: &[(String, String)], name: &str) -> Option<String> {
-        attributes.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    fn attribute_value(attributes: &[(String, String)], name: &str) -> Option<String> {
+        attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
     }
 
     #[test]
-    fn the_current_trace_goes_with_a_message_and_comes_out_again() {
+    fn trace_context_round_trips_through_attributes() {
         let mut attributes = Vec::new();
         inject(&mut attributes);
         assert_eq!(attributes, [], "there is no trace");
@@ -64,8 +64,8 @@ mod tests {
             sent.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let _current = extract(|name| sent.get(name).cloned()).attach();
         inject(&mut attributes);
-        assert_eq!(of(&attributes, TRACEPARENT).as_deref(), Some(PARENT));
-        assert_eq!(of(&attributes, TRACESTATE).as_deref(), Some("vendor=1"));
+        assert_eq!(attribute_value(&attributes, TRACEPARENT).as_deref(), Some(PARENT));
+        assert_eq!(attribute_value(&attributes, TRACESTATE).as_deref(), Some("vendor=1"));
 
         let mut own = vec![(TRACEPARENT.to_owned(), "mine".to_owned())];
         inject(&mut own);

@@ -72,12 +72,12 @@ impl Consumer {
 #[derive(Debug)]
 pub struct TypedProducer<T> {
     producer: Producer,
-    of: PhantomData<fn(&T)>,
+    marker: PhantomData<fn(&T)>,
 }
 
 impl<T: Serialize> TypedProducer<T> {
     fn new(producer: Producer) -> TypedProducer<T> {
-        TypedProducer { producer, of: PhantomData }
+        TypedProducer { producer, marker: PhantomData }
     }
 
     /// Publishes one value and waits like [`Producer::send`].
@@ -111,14 +111,14 @@ impl<T: Serialize> TypedProducer<T> {
     pub async fn enqueue(
         &self,
         value: &T,
-        dress: impl FnOnce(NewMessage) -> NewMessage,
+        customize: impl FnOnce(NewMessage) -> NewMessage,
     ) -> Result<Receipt, Error> {
         let schema = self.producer.schema().await?;
         let payload = schema::write(self.producer.topic(), schema.as_deref(), value)?;
-        let message = dress(NewMessage::new(payload));
+        let message = customize(NewMessage::new(payload));
         // Pin the version used for encoding, in case the producer reattaches with a newer one.
         let message = match &schema {
-            Some(schema) => message.of_schema(schema.id(), schema.version()),
+            Some(schema) => message.with_schema(schema.id(), schema.version()),
             None => message,
         };
         self.producer.enqueue(message).await
@@ -236,12 +236,12 @@ impl<T> TypedMessage<T> {
 #[derive(Debug)]
 pub struct TypedConsumer<T> {
     consumer: Consumer,
-    of: PhantomData<fn() -> T>,
+    marker: PhantomData<fn() -> T>,
 }
 
 impl<T: DeserializeOwned> TypedConsumer<T> {
     fn new(consumer: Consumer) -> TypedConsumer<T> {
-        TypedConsumer { consumer, of: PhantomData }
+        TypedConsumer { consumer, marker: PhantomData }
     }
 
     /// Waits for the next message like [`Consumer::next`], and decodes its payload.

@@ -9,7 +9,7 @@
 //! Law: nothing is asserted about time here; the figures are read by people.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use danube_core::delivery::{Config, Effect, Event, Item, Progress, Subscription};
+use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick};
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -85,29 +85,29 @@ fn clock() -> Duration {
 /// Takes `total` messages through the engine; how many were acked.
 fn run(case: &Case, total: u64) -> u64 {
     let keys: Vec<Arc<str>> = (0..case.keys).map(|n| Arc::from(format!("key-{n}"))).collect();
-    let config = Config::new(case.kind, FailurePolicy::default(), case.window_max);
-    let mut subscription = Subscription::new(config, Progress::default(), Offset(total));
+    let config = EngineConfig::new(case.kind, FailurePolicy::default(), case.window_max);
+    let mut subscription = DeliveryEngine::new(config, Progress::default(), Offset(total));
     let mut effects = Vec::new();
     // The first messages may have been out when the broker died; a seek lays that suspicion.
-    subscription.step(Tick(0), Event::Seek { to: Offset(0) }, &mut effects);
+    subscription.step(Tick(0), EngineEvent::Seek { to: Offset(0) }, &mut effects);
     for id in 1..=case.consumers {
         let consumer = ConsumerId(id);
-        subscription.step(Tick(0), Event::Opened { consumer, room: ROOM }, &mut effects);
+        subscription.step(Tick(0), EngineEvent::Opened { consumer, capacity: ROOM }, &mut effects);
     }
     let mut taken: Vec<u32> = vec![0; case.consumers as usize + 1];
     let mut out: VecDeque<Offset> = VecDeque::new();
-    let mut turn: Vec<Event> = Vec::new();
+    let mut turn: Vec<EngineEvent> = Vec::new();
     let mut done = 0;
     while done < total {
         let now = Tick(done / 1_000);
         let mut fetch = None;
         for effect in effects.drain(..) {
             match effect {
-                Effect::Deliver { consumer, offset, .. } => {
+                EngineEffect::Deliver { consumer, offset, .. } => {
                     taken[consumer.0 as usize] += 1;
                     out.push_back(offset);
                 }
-                Effect::Fetch { from, max } => fetch = Some((from, max)),
+                EngineEffect::Fetch { from, max } => fetch = Some((from, max)),
                 _ => {}
             }
         }
@@ -118,21 +118,21 @@ fn run(case: &Case, total: u64) -> u64 {
                 keys[(offset.wrapping_mul(7_919) % case.keys as u64) as usize].clone()
             };
             let items = (from.0..next.0)
-                .map(|offset| Item {
+                .map(|offset| FetchedMessage {
                     offset: Offset(offset),
                     key: key(offset),
                     len: 100,
                     task: None,
                 })
                 .collect();
-            turn.push(Event::Fetched { items, next });
+            turn.push(EngineEvent::Fetched { items, next });
         }
         for (id, count) in taken.iter_mut().enumerate().filter(|(_, count)| **count > 0) {
             let consumer = ConsumerId(id as u64);
-            turn.push(Event::Drained { consumer, count: std::mem::take(count) });
+            turn.push(EngineEvent::Drained { consumer, count: std::mem::take(count) });
         }
         for offset in out.drain(..out.len().min(case.turn)) {
-            turn.push(Event::Acked { offset, attempt: None });
+            turn.push(EngineEvent::Acked { offset, attempt: None });
             done += 1;
         }
         for event in turn.drain(..) {

@@ -5,7 +5,7 @@
 
 use crate::ahead::Ahead;
 use danube_core::delivery::{
-    Answer, AttemptId, Config, Effect, Event, Note, Progress, Step, Subscription,
+    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, DeliveryNotice, Progress, ProgressStep, DeliveryEngine,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,17 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub enum Sight<'a> {
     /// The engine wants this; the ledger does not know of it yet.
-    Effect(&'a Effect),
+    Effect(&'a EngineEffect),
     /// A step is over, and the ledger knows of it.
     Stepped {
         /// What the engine was told.
-        event: &'a Event,
+        event: &'a EngineEvent,
         /// What it said to that.
-        answer: Answer,
+        answer: EventOutcome,
         /// What it wants.
-        effects: &'a [Effect],
+        effects: &'a [EngineEffect],
         /// Itself.
-        engine: &'a Subscription,
+        engine: &'a DeliveryEngine,
         /// The time.
         now: Tick,
         /// Whether only the engine can be what holds a message up: every open stream has room, there
@@ -34,7 +34,7 @@ pub enum Sight<'a> {
     /// All faults have ended, and time enough has passed.
     Healed {
         /// Itself.
-        engine: &'a Subscription,
+        engine: &'a DeliveryEngine,
         /// Bodies that the driver still keeps.
         bodies: usize,
     },
@@ -75,7 +75,7 @@ pub struct Ledger {
     /// What was acknowledged since the last seek, and the length of the journal then.
     pub acked: BTreeMap<u64, usize>,
     /// Records so far.
-    pub journal: Vec<Step>,
+    pub journal: Vec<ProgressStep>,
     /// What this step may finish, and why not otherwise.
     pub reasons: BTreeSet<u64>,
     /// Highest delivery in this life and epoch that was a message's first.
@@ -92,7 +92,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Nothing has happened.
-    pub fn new(config: &Config) -> Ledger {
+    pub fn new(config: &EngineConfig) -> Ledger {
         Ledger {
             kind: config.kind,
             window_max: config.window_max,
@@ -127,44 +127,44 @@ impl Ledger {
     }
 
     /// Before a step: what the event itself brings about.
-    pub fn begin(&mut self, event: &Event) {
+    pub fn begin(&mut self, event: &EngineEvent) {
         self.reasons.clear();
         self.claim_holds = None;
         match event {
-            Event::Acked { offset, attempt } => {
+            EngineEvent::Acked { offset, attempt } => {
                 self.reasons.insert(offset.0);
                 self.speak(*offset, *attempt);
             }
-            Event::Nacked { offset, attempt, .. } => self.speak(*offset, *attempt),
-            Event::Extended { offset, attempt, by_ms } => {
+            EngineEvent::Nacked { offset, attempt, .. } => self.speak(*offset, *attempt),
+            EngineEvent::Extended { offset, attempt, by_ms } => {
                 self.speak(*offset, *attempt);
                 if *by_ms == 0 && self.claim_holds != Some(false) {
                     self.out.remove(&offset.0);
                 }
             }
-            Event::DeadLettered { offset } => {
+            EngineEvent::DeadLettered { offset } => {
                 self.reasons.insert(offset.0);
             }
-            Event::Drained { consumer, count } => {
+            EngineEvent::Drained { consumer, count } => {
                 self.ahead.drain(*consumer, *count, is_out(&self.out));
             }
-            Event::ReadsAhead { consumer } => self.ahead.read_ahead(*consumer),
-            Event::WindowChanged(window_max) => self.window_max = *window_max,
-            Event::Seek { .. } => {
+            EngineEvent::ReadsAhead { consumer } => self.ahead.read_ahead(*consumer),
+            EngineEvent::WindowChanged(window_max) => self.window_max = *window_max,
+            EngineEvent::Seek { .. } => {
                 self.out.clear();
                 self.epoch += 1;
             }
             _ => {}
         }
         self.unseen = self.ahead.unseen().collect();
-        if let Event::Opened { consumer, .. }
-        | Event::Closed { consumer, .. }
-        | Event::Detached { consumer } = event
+        if let EngineEvent::Opened { consumer, .. }
+        | EngineEvent::Closed { consumer, .. }
+        | EngineEvent::Detached { consumer } = event
         {
             self.out.retain(|_, holding| holding.consumer != *consumer);
             self.ahead.close(*consumer);
         }
-        if let Event::Opened { consumer, .. } = event {
+        if let EngineEvent::Opened { consumer, .. } = event {
             self.ahead.open(*consumer);
         }
     }
@@ -186,9 +186,9 @@ impl Ledger {
     }
 
     /// Takes note of an effect.
-    pub fn note(&mut self, effect: &Effect) {
+    pub fn note(&mut self, effect: &EngineEffect) {
         match effect {
-            Effect::Deliver { consumer, offset, attempt, ticket } => {
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
                 let holding = Holding { consumer: *consumer, attempt: *attempt, ticket: *ticket };
                 self.out.insert(offset.0, holding);
                 self.ahead.deliver(*consumer, (offset.0, *ticket));
@@ -196,15 +196,15 @@ impl Ledger {
                     self.newest = self.newest.max(Some(offset.0));
                 }
             }
-            Effect::Record(step) => self.record(step),
-            Effect::DeadLetter { offset, .. } => {
+            EngineEffect::Record(step) => self.record(step),
+            EngineEffect::DeadLetter { offset, .. } => {
                 self.out.remove(&offset.0);
             }
-            Effect::Note(Note::AckTimeout(offset)) => self.relieve(*offset),
-            Effect::Note(Note::Dropped(offset) | Note::Unmatched(offset)) => {
+            EngineEffect::Note(DeliveryNotice::AckTimeout(offset)) => self.relieve(*offset),
+            EngineEffect::Note(DeliveryNotice::Dropped(offset) | DeliveryNotice::Unmatched(offset)) => {
                 self.reasons.insert(offset.0);
             }
-            Effect::Note(Note::Gap { first, end }) => {
+            EngineEffect::Note(DeliveryNotice::Gap { first, end }) => {
                 let gone = (first.0..end.0).filter(|o| self.log.get(*o as usize) == Some(&None));
                 self.reasons.extend(gone.collect::<Vec<_>>());
             }
@@ -213,8 +213,8 @@ impl Ledger {
     }
 
     /// After a step: what its answer says.
-    pub fn end(&mut self, event: &Event, answer: Answer) {
-        if let (Event::Acked { offset, .. }, Answer::Taken) = (event, answer) {
+    pub fn end(&mut self, event: &EngineEvent, answer: EventOutcome) {
+        if let (EngineEvent::Acked { offset, .. }, EventOutcome::Applied) = (event, answer) {
             self.acked.insert(offset.0, self.journal.len());
         }
         self.ahead.settle(is_out(&self.out));
@@ -254,11 +254,11 @@ impl Ledger {
             })
     }
 
-    fn record(&mut self, step: &Step) {
+    fn record(&mut self, step: &ProgressStep) {
         self.progress.apply(step);
         self.journal.push(step.clone());
         match step {
-            Step::Finished { first, end } => {
+            ProgressStep::Finished { first, end } => {
                 for offset in first.0..end.0 {
                     self.unfinished.remove(&offset);
                     self.out.remove(&offset);
@@ -269,14 +269,14 @@ impl Ledger {
                     }
                 }
             }
-            Step::Failed { offset, .. } => {
+            ProgressStep::Failed { offset, .. } => {
                 self.out.remove(&offset.0);
             }
-            Step::Moved { .. } => {
+            ProgressStep::Moved { .. } => {
                 self.acked.clear();
                 self.reopen();
             }
-            Step::Delivered { .. } | Step::Delayed { .. } | Step::Task(_) => {}
+            ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. } | ProgressStep::Task(_) => {}
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::chance::Chance;
 use danube_core::Offset;
-use danube_core::delivery::{Effect, Event, Step};
+use danube_core::delivery::{EngineEffect, EngineEvent, ProgressStep};
 
 /// A fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,24 +57,24 @@ impl Mutant {
     ];
 
     /// What the engine is told instead; `None` for nothing.
-    pub(crate) fn event(self, event: Event, chance: &mut Chance) -> Option<Event> {
+    pub(crate) fn event(self, event: EngineEvent, chance: &mut Chance) -> Option<EngineEvent> {
         match (self, event) {
-            (Mutant::LosesAcks, Event::Acked { .. }) if chance.one_in(4) => None,
-            (Mutant::IgnoresWindow, Event::WindowChanged(_)) => None,
-            (Mutant::BlamesTheUnseen, Event::ReadsAhead { .. }) => None,
-            (Mutant::ForgetsTimers, Event::Deadline) => None,
-            (Mutant::HearsTheLost, Event::Acked { offset, .. }) => {
-                Some(Event::Acked { offset, attempt: None })
+            (Mutant::LosesAcks, EngineEvent::Acked { .. }) if chance.one_in(4) => None,
+            (Mutant::IgnoresWindow, EngineEvent::WindowChanged(_)) => None,
+            (Mutant::BlamesTheUnseen, EngineEvent::ReadsAhead { .. }) => None,
+            (Mutant::ForgetsTimers, EngineEvent::Deadline) => None,
+            (Mutant::HearsTheLost, EngineEvent::Acked { offset, .. }) => {
+                Some(EngineEvent::Acked { offset, attempt: None })
             }
             (_, event) => Some(event),
         }
     }
 
     /// What the engine seems to want instead.
-    pub(crate) fn effects(self, effects: &mut Vec<Effect>, chance: &mut Chance) {
+    pub(crate) fn effects(self, effects: &mut Vec<EngineEffect>, chance: &mut Chance) {
         match self {
             Mutant::RepeatsDeliveries => {
-                let again = effects.iter().rfind(|e| matches!(e, Effect::Deliver { .. })).cloned();
+                let again = effects.iter().rfind(|e| matches!(e, EngineEffect::Deliver { .. })).cloned();
                 if chance.one_in(8) {
                     effects.extend(again);
                 }
@@ -82,7 +82,7 @@ impl Mutant {
             Mutant::SwapsDeliveries => swap(effects),
             Mutant::FinishesMore => {
                 for effect in effects {
-                    if let Effect::Record(Step::Finished { end, .. }) = effect
+                    if let EngineEffect::Record(ProgressStep::Finished { end, .. }) = effect
                         && chance.one_in(8)
                     {
                         *end = Offset(end.0 + 1);
@@ -90,11 +90,11 @@ impl Mutant {
                 }
             }
             Mutant::LosesRecords => {
-                effects.retain(|e| !matches!(e, Effect::Record(_)) || !chance.one_in(8));
+                effects.retain(|e| !matches!(e, EngineEffect::Record(_)) || !chance.one_in(8));
             }
             Mutant::CountsTwice => {
                 for effect in effects {
-                    if let Effect::Deliver { attempt, .. } = effect
+                    if let EngineEffect::Deliver { attempt, .. } = effect
                         && chance.one_in(8)
                     {
                         *attempt += 1;
@@ -102,9 +102,9 @@ impl Mutant {
                 }
             }
             Mutant::ForgetsFetches => {
-                effects.retain(|e| !matches!(e, Effect::Fetch { .. }) || !chance.one_in(4));
+                effects.retain(|e| !matches!(e, EngineEffect::Fetch { .. }) || !chance.one_in(4));
             }
-            Mutant::KeepsBodies => effects.retain(|e| !matches!(e, Effect::Release { .. })),
+            Mutant::KeepsBodies => effects.retain(|e| !matches!(e, EngineEffect::Release { .. })),
             Mutant::LosesAcks
             | Mutant::IgnoresWindow
             | Mutant::HearsTheLost
@@ -115,8 +115,8 @@ impl Mutant {
     }
 }
 
-fn swap(effects: &mut [Effect]) {
-    let mut places = (0..effects.len()).filter(|n| matches!(effects[*n], Effect::Deliver { .. }));
+fn swap(effects: &mut [EngineEffect]) {
+    let mut places = (0..effects.len()).filter(|n| matches!(effects[*n], EngineEffect::Deliver { .. }));
     if let (Some(first), Some(second)) = (places.next(), places.next()) {
         effects.swap(first, second);
     }

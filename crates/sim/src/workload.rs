@@ -5,7 +5,7 @@
 use crate::chance::Chance;
 use crate::world::World;
 use crate::{Failure, Mutant, Report};
-use danube_core::delivery::{Config, Event};
+use danube_core::delivery::{EngineConfig, EngineEvent};
 use danube_core::task::QueuePolicy;
 use danube_core::{
     Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, Tick, TopicName,
@@ -38,7 +38,7 @@ impl Workload {
         let mut chance = Chance::new(seed);
         let kind = *chance.pick(&KINDS);
         let window_max = 1 + chance.below(12) as u32;
-        let config = Config {
+        let config = EngineConfig {
             lookahead_max: 1 + chance.below(60) as u32,
             delayed_max: *chance.pick(&[2, 1_000]),
             body_bytes_max: *chance.pick(&[100, 400, 1_000, 100_000]),
@@ -48,7 +48,7 @@ impl Workload {
                 ..QueuePolicy::default()
             }
             .into(),
-            ..Config::new(kind, policy(&mut chance), window_max)
+            ..EngineConfig::new(kind, policy(&mut chance), window_max)
         };
         let consumers = 1 + chance.below(6);
         let keys = *chance.pick(&[1, 2, 6, 30]);
@@ -126,14 +126,14 @@ impl Workload {
         let (offset, claim) = world.hands[place];
         let attempt = claim.filter(|_| world.chance.one_in(2));
         let event = match world.chance.below(20) {
-            0..13 => Event::Acked { offset, attempt },
+            0..13 => EngineEvent::Acked { offset, attempt },
             13..17 => {
                 let delay_ms = world.chance.one_in(2).then_some(world.chance.below(2_000));
-                Event::Nacked { offset, attempt, delay_ms, reason: Some("no".to_owned()) }
+                EngineEvent::Nacked { offset, attempt, delay_ms, reason: Some("no".to_owned()) }
             }
             _ => {
                 let by_ms = *world.chance.pick(&[0, 500, 3_000, u64::MAX]);
-                Event::Extended { offset, attempt, by_ms }
+                EngineEvent::Extended { offset, attempt, by_ms }
             }
         };
         world.tell(event)?;
@@ -157,11 +157,11 @@ impl Workload {
             }
             2 => {
                 let policy = policy(&mut world.chance);
-                world.tell(Event::PolicyChanged(policy))?;
+                world.tell(EngineEvent::PolicyChanged(policy))?;
             }
             3 => {
                 let window_max = world.chance.below(12) as u32;
-                world.tell(Event::WindowChanged(window_max))?;
+                world.tell(EngineEvent::WindowChanged(window_max))?;
             }
             4 => {
                 let ms = world.chance.below(100_000);
@@ -170,11 +170,11 @@ impl Workload {
             5 => {
                 let filters = *world.chance.pick(&FILTERS);
                 let key_filters = filters.iter().map(|f| (*f).to_owned()).collect();
-                world.tell(Event::Attached { consumer, key_filters })?;
+                world.tell(EngineEvent::Attached { consumer, key_filters })?;
             }
             6 => {
                 world.connections.remove(&consumer);
-                world.tell(Event::Detached { consumer })?;
+                world.tell(EngineEvent::Detached { consumer })?;
             }
             7 => {
                 let size = world.chance.below(9) as u32;
@@ -182,7 +182,7 @@ impl Workload {
             }
             8 => {
                 let offset = Offset(world.chance.draw() >> world.chance.below(64));
-                world.tell(Event::Acked { offset, attempt: None })?;
+                world.tell(EngineEvent::Acked { offset, attempt: None })?;
             }
             _ => {
                 let clean = world.chance.one_in(2);
@@ -197,7 +197,7 @@ impl Workload {
         for id in 1..=self.consumers {
             let consumer = ConsumerId(id);
             self.world.connections.remove(&consumer);
-            self.world.tell(Event::Detached { consumer })?;
+            self.world.tell(EngineEvent::Detached { consumer })?;
         }
         let world = &mut self.world;
         let consumer = ConsumerId(LAST);
@@ -216,11 +216,11 @@ impl Workload {
             world.drain(consumer, 8)?;
             let held: Vec<u64> = world.ledger.out.keys().copied().collect();
             for offset in held {
-                world.tell(Event::Acked { offset: Offset(offset), attempt: None })?;
+                world.tell(EngineEvent::Acked { offset: Offset(offset), attempt: None })?;
             }
             let blocked = world.ledger.progress.failures().find(|(_, attempts)| attempts.blocked);
             if let Some((offset, _)) = blocked {
-                world.tell(Event::Acked { offset, attempt: None })?;
+                world.tell(EngineEvent::Acked { offset, attempt: None })?;
             }
             let Tick(now) = world.now;
             if let Some(Tick(at)) = world.engine.next_deadline() {

@@ -7,7 +7,7 @@ use crate::chance::Chance;
 use crate::invariants;
 use crate::{Failure, Ledger, Mutant, Report, Sight};
 use danube_core::delivery::{
-    Answer, AttemptId, Config, Effect, Event, Item, Progress, Subscription,
+    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine,
 };
 use danube_core::{ConsumerId, Offset, Tick};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,7 +40,7 @@ pub(crate) struct Entry {
 
 /// Engine, driver and ledger.
 pub(crate) struct World {
-    pub engine: Subscription,
+    pub engine: DeliveryEngine,
     pub ledger: Ledger,
     pub now: Tick,
     pub connections: BTreeMap<ConsumerId, Connection>,
@@ -63,14 +63,14 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, mut config: Config, chance: Chance, mutant: Option<Mutant>) -> World {
+    pub fn new(seed: u64, mut config: EngineConfig, chance: Chance, mutant: Option<Mutant>) -> World {
         let ledger = Ledger::new(&config);
         if mutant == Some(Mutant::DelaysFillTheWindow) {
             config.delayed_max = 0;
         }
         World {
             ledger,
-            engine: Subscription::new(config, Progress::default(), Offset(0)),
+            engine: DeliveryEngine::new(config, Progress::default(), Offset(0)),
             now: Tick(0),
             connections: BTreeMap::new(),
             hands: VecDeque::new(),
@@ -89,7 +89,7 @@ impl World {
     }
 
     /// Tells the engine, does what it says, and lets the invariants look.
-    pub fn tell(&mut self, event: Event) -> Result<Answer, Failure> {
+    pub fn tell(&mut self, event: EngineEvent) -> Result<EventOutcome, Failure> {
         if self.trace.len() == TRACE_LEN_MAX {
             self.trace.pop_front();
         }
@@ -103,7 +103,7 @@ impl World {
         };
         let answer = match told {
             Some(told) => self.engine.step(self.now, told, &mut effects),
-            None => Answer::Taken,
+            None => EventOutcome::Applied,
         };
         if let Some(mutant) = self.mutant {
             mutant.effects(&mut effects, &mut self.chance);
@@ -149,18 +149,18 @@ impl World {
         Failure { seed: self.seed, step: self.report.steps, invariant, what, trace }
     }
 
-    fn perform(&mut self, effect: &Effect) -> Result<(), Failure> {
+    fn perform(&mut self, effect: &EngineEffect) -> Result<(), Failure> {
         match effect {
-            Effect::Fetch { from, max } => {
+            EngineEffect::Fetch { from, max } => {
                 if self.fetch.replace((*from, *max)).is_some() {
                     return Err(self.failure("one fetch at a time", format!("{effect:?}")));
                 }
             }
-            Effect::Refetch { from, max } => {
+            EngineEffect::Refetch { from, max } => {
                 self.report.read_again += u64::from(*max);
                 self.reads.push((*from, *max));
             }
-            Effect::Deliver { consumer, offset, attempt, ticket } => {
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
                 self.need_body(*offset)?;
                 self.report.deliveries += 1;
                 let connection = self.connections.get_mut(consumer);
@@ -170,21 +170,21 @@ impl World {
                 let (ticket, offset, attempt) = (*ticket, *offset, *attempt);
                 open.queue.push_back(Entry { ticket, offset, attempt, is_void: false });
             }
-            Effect::Void { consumer, ticket } => {
+            EngineEffect::CancelQueued { consumer, ticket } => {
                 let queue = self.connections.get_mut(consumer).map(|open| &mut open.queue);
                 let mut entries = queue.into_iter().flatten();
                 if let Some(entry) = entries.find(|entry| entry.ticket == *ticket) {
                     entry.is_void = true;
                 }
             }
-            Effect::Release { offset } | Effect::Evict { offset } => {
+            EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                 self.bodies.remove(offset);
             }
-            Effect::DeadLetter { offset, .. } => {
+            EngineEffect::DeadLetter { offset, .. } => {
                 self.need_body(*offset)?;
                 self.copies.insert(*offset);
             }
-            Effect::Record(_) | Effect::Note(_) | Effect::Revoke { .. } => {}
+            EngineEffect::Record(_) | EngineEffect::Note(_) | EngineEffect::Revoke { .. } => {}
         }
         Ok(())
     }
@@ -198,23 +198,23 @@ impl World {
 
     pub fn publish(&mut self, key: Option<u8>) -> Result<(), Failure> {
         self.ledger.publish(key);
-        self.tell(Event::Tail { next: self.ledger.tail() })?;
+        self.tell(EngineEvent::Tail { next: self.ledger.tail() })?;
         Ok(())
     }
 
     pub fn open(&mut self, consumer: ConsumerId, size: u32) -> Result<(), Failure> {
         let connection = Connection { size: size as usize, queue: VecDeque::new() };
         self.connections.insert(consumer, connection);
-        self.tell(Event::Opened { consumer, room: size })?;
+        self.tell(EngineEvent::Opened { consumer, capacity: size })?;
         if self.ahead.contains(&consumer) {
-            self.tell(Event::ReadsAhead { consumer })?;
+            self.tell(EngineEvent::ReadsAhead { consumer })?;
         }
         Ok(())
     }
 
     pub fn close(&mut self, consumer: ConsumerId, clean: bool) -> Result<(), Failure> {
         self.connections.remove(&consumer);
-        self.tell(Event::Closed { consumer, clean })?;
+        self.tell(EngineEvent::Closed { consumer, clean })?;
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl World {
         while self.hands.len() > HANDS_LEN_MAX {
             self.hands.pop_front();
         }
-        self.tell(Event::Drained { consumer, count: count as u32 })?;
+        self.tell(EngineEvent::Drained { consumer, count: count as u32 })?;
         Ok(())
     }
 
@@ -239,11 +239,11 @@ impl World {
         let Some((from, max)) = self.fetch.take() else { return Ok(()) };
         if !works {
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
-            self.tell(Event::FetchFailed)?;
+            self.tell(EngineEvent::FetchFailed)?;
             return Ok(());
         }
         let (items, next) = self.read(from, max, fewer);
-        self.tell(Event::Fetched { items, next })?;
+        self.tell(EngineEvent::Fetched { items, next })?;
         Ok(())
     }
 
@@ -254,19 +254,19 @@ impl World {
         let (from, max) = self.reads.swap_remove(place);
         if !works {
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
-            self.tell(Event::RefetchFailed { from })?;
+            self.tell(EngineEvent::RefetchFailed { from })?;
             return Ok(());
         }
         let (items, next) = self.read(from, max, fewer);
-        self.tell(Event::Refetched { from, items, next })?;
+        self.tell(EngineEvent::Refetched { from, items, next })?;
         Ok(())
     }
 
     pub fn answer_copy(&mut self, offset: Offset, works: bool) -> Result<(), Failure> {
         if self.copies.remove(&offset) {
             self.tell(match works {
-                true => Event::DeadLettered { offset },
-                false => Event::DeadLetterFailed { offset, reason: "disk full".to_owned() },
+                true => EngineEvent::DeadLettered { offset },
+                false => EngineEvent::DeadLetterFailed { offset, reason: "disk full".to_owned() },
             })?;
         }
         Ok(())
@@ -274,7 +274,7 @@ impl World {
 
     pub fn seek(&mut self, to: Offset) -> Result<(), Failure> {
         self.copies.clear();
-        self.tell(Event::Seek { to })?;
+        self.tell(EngineEvent::Seek { to })?;
         Ok(())
     }
 
@@ -290,7 +290,7 @@ impl World {
         self.fetch = None;
         let config = self.engine.config().clone();
         let progress = self.ledger.progress.clone();
-        self.engine = Subscription::new(config, progress, self.ledger.tail());
+        self.engine = DeliveryEngine::new(config, progress, self.ledger.tail());
     }
 
     /// Moves the clock; timers ring where they are due, or late.
@@ -298,7 +298,7 @@ impl World {
         let end = self.now.after_ms(ms);
         while let Some(at) = self.engine.next_deadline().filter(|at| *at <= end) {
             self.now = if is_late { end } else { self.now.max(at) };
-            self.tell(Event::Deadline)?;
+            self.tell(EngineEvent::Deadline)?;
             if self.mutant == Some(Mutant::ForgetsTimers) {
                 break;
             }
@@ -310,18 +310,18 @@ impl World {
         Ok(())
     }
 
-    fn read(&mut self, from: Offset, max: u32, fewer: u64) -> (Vec<Item>, Offset) {
+    fn read(&mut self, from: Offset, max: u32, fewer: u64) -> (Vec<FetchedMessage>, Offset) {
         let end = (from.0 + u64::from(max)).min(self.ledger.tail().0);
         let end = end.saturating_sub(fewer).max(from.0);
         if end == from.0 {
             // An answer that leads nowhere is a failed read.
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
         }
-        let items: Vec<Item> = (from.0..end)
+        let items: Vec<FetchedMessage> = (from.0..end)
             .filter_map(|offset| {
                 let key = self.ledger.log[offset as usize]?;
                 let key = Arc::from(format!("{}{}", char::from(b'a' + key % 3), key / 3));
-                Some(Item { offset: Offset(offset), key, len: BODY_LEN, task: None })
+                Some(FetchedMessage { offset: Offset(offset), key, len: BODY_LEN, task: None })
             })
             .collect();
         self.bodies.extend(items.iter().map(|item| item.offset));
@@ -329,10 +329,10 @@ impl World {
     }
 }
 
-fn shown(event: &Event) -> String {
+fn shown(event: &EngineEvent) -> String {
     match event {
-        Event::Fetched { items, next } => format!("Fetched {} up to {next}", items.len()),
-        Event::Refetched { from, items, next } => {
+        EngineEvent::Fetched { items, next } => format!("Fetched {} up to {next}", items.len()),
+        EngineEvent::Refetched { from, items, next } => {
             format!("Refetched {} of {from}..{next}", items.len())
         }
         event => format!("{event:?}"),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) mod aligned;
-pub(crate) mod large;
+pub(crate) mod huge_page;
 mod scratch;
 mod uncached;
 
@@ -207,7 +207,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 /// Atomically replaces `path` with `bytes`: writes and syncs `temporary` in the same directory,
 /// then renames it. The caller must sync the directory to make the rename durable. On an error the
 /// temporary file is deleted.
-pub(crate) fn put_whole(
+pub(crate) fn write_atomically(
     disk: &dyn Disk,
     path: &Path,
     temporary: &Path,

@@ -112,7 +112,7 @@ pub enum AppendError {
         "the write is stored on this broker, but uploads stopped before remote storage \
          confirmed it; try again"
     )]
-    Unshipped,
+    NotUploaded,
     /// The append exceeds the size limit of one frame or of the write queue.
     #[error("append of {bytes} bytes is above the limit of {max}; send smaller batches")]
     TooLarge {
@@ -140,7 +140,7 @@ pub enum AppendError {
     Sequence { topic: TopicId, why: SequenceRefusal },
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
-    Forgotten(TopicId),
+    TopicDeleted(TopicId),
     /// The topic has used up its offset range.
     #[error("topic {0} has no offsets left; create a new topic")]
     Exhausted(TopicId),
@@ -149,7 +149,7 @@ pub enum AppendError {
         "cannot record the progress of topic {0} atomically with this append: it is in a \
          different log directory; record it separately"
     )]
-    Elsewhere(TopicId),
+    DifferentLog(TopicId),
     /// The topic is stopped because its data in the log is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
@@ -166,13 +166,13 @@ impl AppendError {
             AppendError::Full => FaultKind::Exhausted,
             AppendError::Io { .. }
             | AppendError::Closed
-            | AppendError::Unshipped
+            | AppendError::NotUploaded
             | AppendError::Fenced { .. } => FaultKind::Retry,
-            AppendError::TooLarge { .. } | AppendError::Empty | AppendError::Elsewhere(_) => {
+            AppendError::TooLarge { .. } | AppendError::Empty | AppendError::DifferentLog(_) => {
                 FaultKind::Invalid
             }
             AppendError::Sequence { .. } => FaultKind::Precondition,
-            AppendError::Forgotten(_) => FaultKind::NotFound,
+            AppendError::TopicDeleted(_) => FaultKind::NotFound,
             AppendError::Exhausted(_) => FaultKind::Precondition,
             AppendError::Damaged(_) => FaultKind::Internal,
         }
@@ -206,7 +206,7 @@ pub enum ReadError {
     Closed,
     /// The topic was deleted.
     #[error("topic {0} is deleted")]
-    Forgotten(TopicId),
+    TopicDeleted(TopicId),
     /// The topic is stopped because its data in the log is damaged.
     #[error(transparent)]
     Damaged(#[from] Damage),
@@ -218,7 +218,7 @@ impl ReadError {
         match self {
             ReadError::Busy => FaultKind::Exhausted,
             ReadError::Io { .. } | ReadError::Closed => FaultKind::Retry,
-            ReadError::Forgotten(_) => FaultKind::NotFound,
+            ReadError::TopicDeleted(_) => FaultKind::NotFound,
             ReadError::Damaged(_) => FaultKind::Internal,
         }
     }
@@ -233,7 +233,7 @@ impl From<ReadError> for Fault {
 /// An error from log maintenance (sealing, compaction, checkpoints). Acknowledged data is
 /// unaffected, and a later pass retries the work.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum TendError {
+pub enum MaintenanceError {
     /// A file system operation failed.
     #[error("cannot {action} {}: {error}; free disk space or repair the disk; the operation will be \
          retried", path.display())]
@@ -249,9 +249,9 @@ pub enum TendError {
     Journal(AppendError),
 }
 
-impl TendError {
-    pub(crate) fn io(action: &'static str, path: &Path, error: &io::Error) -> TendError {
-        TendError::Io { action, path: path.to_path_buf(), error: error.to_string() }
+impl MaintenanceError {
+    pub(crate) fn io(action: &'static str, path: &Path, error: &io::Error) -> MaintenanceError {
+        MaintenanceError::Io { action, path: path.to_path_buf(), error: error.to_string() }
     }
 }
 

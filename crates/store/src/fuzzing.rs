@@ -8,11 +8,11 @@ use crate::disk::{Disk, DiskFile};
 use crate::doctor;
 use crate::format::batch::RecordBatch;
 use crate::format::extent::{Extent, decode_index, encode_index};
-use crate::format::extras::{self, Extras};
-use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, messages_are_whole};
+use crate::format::extras::{self, FrameExtras};
+use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, records_are_well_formed};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, compacted_number, file_path};
 use crate::format::step;
-use crate::segment::{OpenExtent, read_directory};
+use crate::segment::{ExtentReader, read_directory};
 use crate::{ReadLimit, Store, StoreOptions};
 use bytes::Bytes;
 use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
@@ -39,18 +39,18 @@ pub fn frame(bytes: &[u8]) {
         && let Some(header) = FrameHeader::decode(first, sequence)
     {
         assert_eq!(header.encode(sequence), *first);
-        let _ = header.holds(&rest[FRAME_HEADER_LEN..]);
+        let _ = header.matches_payload(&rest[FRAME_HEADER_LEN..]);
     }
     let count = u32::from(rest.first().copied().unwrap_or(0));
-    let whole = messages_are_whole(rest, count);
+    let whole = records_are_well_formed(rest, count);
     let parsed = RecordBatch::parse(Bytes::copy_from_slice(rest), 0, count, 0);
     assert_eq!(whole, parsed.is_some());
     if let Some((extras, _)) = extras::split(rest)
-        && let Some(found) = Extras::decode(extras)
+        && let Some(found) = FrameExtras::decode(extras)
     {
         let mut again = bytes::BytesMut::new();
         found.encode(&mut again);
-        assert_eq!(extras::split(&again).map(|(it, _)| Extras::decode(it)), Some(Some(found)));
+        assert_eq!(extras::split(&again).map(|(it, _)| FrameExtras::decode(it)), Some(Some(found)));
     }
 }
 
@@ -95,7 +95,7 @@ pub fn segment(bytes: &[u8]) {
         },
     ));
     for (topic, extent) in extents {
-        let Ok((mut open, _)) = OpenExtent::open(Arc::clone(&file), topic.into(), extent, None)
+        let Ok((mut open, _)) = ExtentReader::open(Arc::clone(&file), topic.into(), extent, None)
         else {
             continue;
         };
@@ -128,10 +128,10 @@ pub fn open(bytes: &[u8]) {
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let seen = doctor::examine(&disk, dir);
-    use_it(&disk, dir, 1 << 20);
+    exercise_log(&disk, dir, 1 << 20);
     if seen.is_ok() {
         let _ = doctor::repair(&disk, dir);
-        use_it(&disk, dir, 1 << 21);
+        exercise_log(&disk, dir, 1 << 21);
     }
 }
 
@@ -146,7 +146,7 @@ fn name(dir: &Path, number: u8) -> PathBuf {
     }
 }
 
-fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
+fn exercise_log(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
     let options = StoreOptions {
         background: false,
         file_bytes_max: 4096,
@@ -159,10 +159,10 @@ fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
         let log = store.topic(TopicId(id), Epoch(1));
         let mut from = log.bounds().start;
         loop {
-            let (tell, answer) = mpsc::sync_channel(1);
+            let (tx, rx) = mpsc::sync_channel(1);
             let limit = ReadLimit { records_max: 64, bytes_max: 1 << 16 };
-            log.read(from, limit, move |outcome| drop(tell.send(outcome)));
-            match answer.recv() {
+            log.read(from, limit, move |outcome| drop(tx.send(outcome)));
+            match rx.recv() {
                 Ok(Ok(batch)) if !batch.records.is_empty() => {
                     assert!(batch.next > from, "each read advances the offset");
                     from = batch.next;
@@ -170,15 +170,15 @@ fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
                 _ => break,
             }
         }
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         let records = vec![Bytes::from_static(b"goes on")];
-        log.append(records, WalSyncMode::FsyncBatch, move |outcome| drop(tell.send(outcome)));
-        if let Ok(Ok(appended)) = answer.recv() {
+        log.append(records, WalSyncMode::FsyncBatch, move |outcome| drop(tx.send(outcome)));
+        if let Ok(Ok(appended)) = rx.recv() {
             assert!(appended.first >= from && log.bounds().next > appended.first);
             assert!(log.bounds().next > Offset(0));
         }
     }
-    let _ = store.tend();
+    let _ = store.run_maintenance();
     let _ = store.close();
 }
 

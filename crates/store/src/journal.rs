@@ -6,17 +6,17 @@
 //! durable are rewritten into it first.
 
 use crate::error::{AppendError, CloseError};
-use crate::format::frame::{Tip, mark};
-use crate::journal::group::Group;
-use crate::journal::room::Priority;
-use crate::shared::Shared;
+use crate::format::frame::{JournalTip, mark};
+use crate::journal::group::FrameGroup;
+use crate::journal::space::WritePriority;
+use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 pub(crate) mod gather;
 pub(crate) mod group;
-pub(crate) mod room;
+pub(crate) mod space;
 pub(crate) mod writer;
 
 mod active;
@@ -27,50 +27,50 @@ mod previous;
 mod rewrite;
 mod roll;
 
-pub(crate) use rewrite::{Content, UnsyncedFrame};
+pub(crate) use rewrite::{FramePayload, UnsyncedFrame};
 
-use active::Active;
+use active::ActiveFile;
 use background::BackgroundSync;
-use direct::Direct;
-use next::Next;
-use previous::Previous;
+use direct::DirectWriter;
+use next::NextFile;
+use previous::PreviousFile;
 
 /// The writer thread's view of the journal files that it appends to.
 pub(crate) struct Journal {
-    shared: Arc<Shared>,
-    active: Option<Active>,
+    shared: Arc<SharedLog>,
+    active: Option<ActiveFile>,
     /// The previous journal file, while it is still being synced. Until then the active file has a
     /// temporary name.
-    previous: Option<Previous>,
+    previous: Option<PreviousFile>,
     /// The background sync of the active file, if one was started.
-    part: Option<BackgroundSync>,
+    background_sync: Option<BackgroundSync>,
     /// The next journal file, if it is being created in advance.
-    next: Option<Next>,
-    direct: Direct,
+    next: Option<NextFile>,
+    direct: DirectWriter,
     next_sequence: u64,
     /// All frames below this log sequence number are durable.
     durable_lsn: u64,
     /// Frames that are acknowledged but not yet durable.
     unsynced: Vec<UnsyncedFrame>,
     /// Whether a sync failed, so that the frames in `unsynced` must be rewritten to a new file.
-    unsafe_frames: bool,
+    needs_rewrite: bool,
 }
 
 impl Journal {
     /// Creates the journal. Its first file is created on demand with number `next_sequence`. All
     /// frames below `lsn` must be durable.
-    pub(crate) fn new(shared: Arc<Shared>, next_sequence: u64, lsn: u64) -> Journal {
+    pub(crate) fn new(shared: Arc<SharedLog>, next_sequence: u64, lsn: u64) -> Journal {
         Journal {
             shared,
             active: None,
             previous: None,
-            part: None,
+            background_sync: None,
             next: None,
-            direct: Direct::new(),
+            direct: DirectWriter::new(),
             next_sequence,
             durable_lsn: lsn,
             unsynced: Vec::new(),
-            unsafe_frames: false,
+            needs_rewrite: false,
         }
     }
 
@@ -85,35 +85,35 @@ impl Journal {
     }
 
     /// Returns whether acknowledged frames must be rewritten because their file failed to sync.
-    pub(crate) fn is_unsafe(&self) -> bool {
-        self.unsafe_frames
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        self.needs_rewrite
     }
 
     /// Keeps an acknowledged frame in memory until it is durable.
-    pub(crate) fn keep(&mut self, kept: UnsyncedFrame) {
-        self.unsynced.push(kept);
+    pub(crate) fn track_unsynced(&mut self, frame: UnsyncedFrame) {
+        self.unsynced.push(frame);
     }
 
     /// Records that all frames below `lsn` are durable, and drops their in-memory copies.
-    fn durable_below(&mut self, lsn: u64) {
+    fn mark_durable_below(&mut self, lsn: u64) {
         self.durable_lsn = self.durable_lsn.max(lsn);
-        let durable = self.unsynced.partition_point(|kept| kept.header.lsn < lsn);
+        let durable = self.unsynced.partition_point(|frame| frame.header.lsn < lsn);
         self.unsynced.drain(..durable);
     }
 
-    fn all_durable(&mut self, next_lsn: u64) {
+    fn mark_all_durable(&mut self, next_lsn: u64) {
         self.durable_lsn = next_lsn;
-        self.unsafe_frames = false;
-        self.shared.unsafe_from.store(u64::MAX, Release);
+        self.needs_rewrite = false;
+        self.shared.sync_failed_from.store(u64::MAX, Release);
         self.unsynced.clear();
         self.unsynced.shrink_to(1024);
     }
 
     /// Records that the unsynced frames in journal files from `sequence` on cannot be trusted.
-    fn all_unsafe(&mut self, sequence: u64) {
-        self.unsafe_frames = !self.unsynced.is_empty();
-        if self.unsafe_frames {
-            self.shared.unsafe_from.fetch_min(sequence, Release);
+    fn mark_sync_failed(&mut self, sequence: u64) {
+        self.needs_rewrite = !self.unsynced.is_empty();
+        if self.needs_rewrite {
+            self.shared.sync_failed_from.fetch_min(sequence, Release);
         }
     }
 
@@ -122,31 +122,31 @@ impl Journal {
     pub(crate) fn reserve(
         &mut self,
         bytes: u64,
-        priority: Priority,
-        tip: Tip,
+        priority: WritePriority,
+        tip: JournalTip,
     ) -> Result<(), AppendError> {
         let mut reserved = self.extend(bytes, priority);
-        if reserved.is_err() && priority != Priority::Large && self.shared.reserve.load(Acquire) > 0
+        if reserved.is_err() && priority != WritePriority::Large && self.shared.reserve.load(Acquire) > 0
         {
             let _ = self.finish_sync();
-            if self.unsafe_frames {
+            if self.needs_rewrite {
                 // Frames from a failed sync must be rewritten first, which also starts a new file.
                 self.rewrite(tip.lsn)?;
             } else {
-                let next = self.begin(tip, 0)?;
+                let next = self.create_file(tip, 0)?;
                 self.roll(next, tip.lsn)?;
             }
             reserved = self.extend(bytes, priority);
         }
         if reserved.is_err() {
-            self.shared.health.refusals.fetch_add(1, Relaxed);
+            self.shared.health.out_of_space_count.fetch_add(1, Relaxed);
         }
         match &reserved {
             Err(error) if !self.shared.disk_full.swap(true, Relaxed) => {
                 tracing::warn!(%error, "the journal's disk is full; accepting only small messages and acks");
-                self.shared.wake.set();
+                self.shared.wake.notify();
             }
-            Ok(()) if priority == Priority::Large && self.shared.disk_full.swap(false, Relaxed) => {
+            Ok(()) if priority == WritePriority::Large && self.shared.disk_full.swap(false, Relaxed) => {
                 tracing::info!("the journal's disk has free space again");
             }
             _ => {}
@@ -154,7 +154,7 @@ impl Journal {
         reserved
     }
 
-    fn extend(&mut self, bytes: u64, priority: Priority) -> Result<(), AppendError> {
+    fn extend(&mut self, bytes: u64, priority: WritePriority) -> Result<(), AppendError> {
         match self.active.as_mut() {
             Some(active) => active.extend(&self.shared, bytes, priority),
             None => {
@@ -165,34 +165,34 @@ impl Journal {
     }
 
     /// Returns the active file's sequence number and the byte offset of the next write.
-    pub(crate) fn place(&self) -> Option<(u64, u64)> {
+    pub(crate) fn write_position(&self) -> Option<(u64, u64)> {
         self.active.as_ref().map(|active| (active.sequence, active.len))
     }
 
     /// Returns the bytes that writes of `priority` can use in the active file without growing it.
-    pub(crate) fn room(&self, priority: Priority) -> u64 {
-        self.active.as_ref().map_or(0, |active| active.room(&self.shared, priority))
+    pub(crate) fn available_bytes(&self, priority: WritePriority) -> u64 {
+        self.active.as_ref().map_or(0, |active| active.available_bytes(&self.shared, priority))
     }
 
     /// Writes `group` to the active file; `synced` says whether an fsync will follow. On an error,
     /// none of the group's frames are valid.
     pub(crate) fn write(
         &mut self,
-        group: &Group,
+        group: &FrameGroup,
         synced: bool,
         lsn: u64,
     ) -> Result<(), AppendError> {
         let active =
             self.active.as_mut().expect("the writer prepared a journal file for this group");
         let options = &self.shared.options;
-        let suits = self.direct.suits(group, synced, options);
-        let direct = if suits { self.direct.write(active, group, options) } else { None };
+        let use_direct = self.direct.should_use(group, synced, options);
+        let direct = if use_direct { self.direct.write(active, group, options) } else { None };
         let (uncached, written) = match direct {
             Some(written) => (true, written),
             None => (false, active.write(group, synced)),
         };
         let Err(error) = written else {
-            self.make_next_early(group.len());
+            self.prepare_next_file(group.len());
             return Ok(());
         };
         let failure = AppendError::io("write", &active.path, &error);
@@ -212,7 +212,7 @@ impl Journal {
             // be corrupt.
             let _ = self.finish_sync();
             if let Some(active) = self.active.take() {
-                self.all_unsafe(active.sequence);
+                self.mark_sync_failed(active.sequence);
             }
         } else if self.sync(0, lsn).is_ok() {
             self.active = None;
@@ -222,11 +222,11 @@ impl Journal {
 
     /// Syncs everything written so far; `next_lsn` is the next log sequence number. On an error the
     /// last `unacked_bytes` are discarded and the file is abandoned.
-    pub(crate) fn sync(&mut self, unkept: u64, next_lsn: u64) -> Result<(), AppendError> {
+    pub(crate) fn sync(&mut self, unacked_bytes: u64, next_lsn: u64) -> Result<(), AppendError> {
         self.finish_sync()?;
         let Some(active) = self.active.as_mut() else {
-            if !self.unsafe_frames {
-                self.all_durable(next_lsn);
+            if !self.needs_rewrite {
+                self.mark_all_durable(next_lsn);
             }
             return Ok(());
         };
@@ -234,33 +234,33 @@ impl Journal {
             return Ok(());
         }
         let Err(error) = active.sync() else {
-            self.shared.disk_works();
-            self.all_durable(next_lsn);
+            self.shared.clear_disk_failure();
+            self.mark_all_durable(next_lsn);
             return Ok(());
         };
         let active = self.active.take().expect("the active file was just synced");
         tracing::warn!(%error, "journal file failed to sync; switching to a new file");
-        let end = active.len - unkept;
-        if unkept > 0 {
+        let end = active.len - unacked_bytes;
+        if unacked_bytes > 0 {
             // Best effort: the next file's header invalidates these frames anyway.
             let _ = active.file.set_len(end);
         }
-        self.all_unsafe(active.sequence);
+        self.mark_sync_failed(active.sequence);
         Err(error)
     }
 
     /// Makes all acknowledged frames durable, rewriting them if an earlier sync failed.
     pub(crate) fn flush(&mut self, next_lsn: u64) -> Result<(), AppendError> {
-        if self.unsafe_frames { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
+        if self.needs_rewrite { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
     }
 
     /// Starts a new journal file so that the current one can be reclaimed. Does nothing if the
     /// current one is empty or no file can be created.
-    pub(crate) fn leave(&mut self, tip: Tip) {
-        if self.active.as_ref().is_none_or(Active::is_empty) {
+    pub(crate) fn rotate(&mut self, tip: JournalTip) {
+        if self.active.as_ref().is_none_or(ActiveFile::is_empty) {
             return;
         }
-        let left = self.finish_sync().and_then(|()| self.begin(tip, 0));
+        let left = self.finish_sync().and_then(|()| self.create_file(tip, 0));
         if let Err(error) = left.and_then(|next| self.roll(next, tip.lsn)) {
             tracing::debug!(%error, "failed to start a new journal file");
         }
@@ -268,8 +268,8 @@ impl Journal {
 
     /// Closes the journal: syncs it, appends the clean-close marker and truncates unused
     /// preallocated space.
-    pub(crate) fn close(&mut self, tip: Tip) -> Result<(), CloseError> {
-        self.forget_next();
+    pub(crate) fn close(&mut self, tip: JournalTip) -> Result<(), CloseError> {
+        self.discard_next_file();
         let path = self.shared.options.dir.clone();
         let unsafe_to_leave = |error: AppendError| CloseError { path, error: error.to_string() };
         let safe = self.flush(tip.lsn).or_else(|_| self.flush(tip.lsn));

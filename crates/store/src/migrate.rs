@@ -23,7 +23,7 @@ use crate::started;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-pub(crate) use format3::{OldLog, SEGMENT_DIR, SegmentFlaw};
+pub(crate) use format3::{Format3Log, SEGMENT_DIR, SegmentFlaw};
 
 /// Directory in which the new log is built, inside the log directory.
 pub(crate) const STAGING_DIR: &str = "migration";
@@ -90,7 +90,7 @@ pub(crate) fn migrate_locked(
         LogFormat::Current => return Ok(false),
         LogFormat::Committed => {}
         LogFormat::Format3 => {
-            let old = OldLog::open(disk, dir)?;
+            let old = Format3Log::open(disk, dir)?;
             if let Err(error) = stage::stage(disk, &old, &staging, on_damage, progress) {
                 // Give the space back, in case the disk is full. The first error is the one to report.
                 let _ = remove_all(disk, &staging, |_| true);

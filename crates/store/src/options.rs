@@ -134,7 +134,7 @@ pub struct StoreStats {
     /// Id of the newest checkpoint.
     pub checkpoint: u64,
     /// Number of maintenance passes that failed fully or partly.
-    pub tend_failures: u64,
+    pub maintenance_failures: u64,
     /// Number of frames written: appends, progress records and tombstones.
     pub frames: u64,
     /// Bytes of frames written.

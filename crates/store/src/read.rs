@@ -7,11 +7,11 @@
 //! data has moved meanwhile, in which case the read is retried at its new location.
 
 use crate::error::ReadError;
-use crate::segment::{Messages, OpenExtent, Piece};
-use crate::shared::{Read, Shared, Wanted, answer};
-use crate::topic::copied::Copied;
+use crate::segment::{FrameMessages, ExtentReader, ExtentItem};
+use crate::shared::{ReadRequest, SharedLog, ReadKind, complete};
+use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
-use crate::topic::{Stretch, Topic, TopicState};
+use crate::topic::{ReadRange, Topic, TopicState};
 use danube_core::Offset;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -26,29 +26,29 @@ const EXTENTS_MAX: usize = 16;
 pub(crate) const READ_COST: usize = 1;
 /// Maximum number of extents or journal ranges that one read visits, so that it cannot starve other
 /// reads.
-const STRETCHES_MAX: usize = 16;
+const READ_RANGES_MAX: usize = 16;
 
 mod ahead;
 mod failure;
 mod files;
 
-use ahead::AheadDisk;
-pub(crate) use failure::{Failure, explain};
-pub(crate) use files::Files;
+use ahead::ReadAheadDisk;
+pub(crate) use failure::{ReadFailure, classify_failure};
+pub(crate) use files::FileCache;
 
 /// State shared by the reader threads.
 pub(crate) struct Readers {
-    shared: Arc<Shared>,
-    files: Files,
+    shared: Arc<SharedLog>,
+    files: FileCache,
     /// LRU cache of open extents, most recent last, each with the journal's rewrite count when it
     /// was opened. An extent is removed while it is being read.
-    open: Mutex<VecDeque<(u64, OpenExtent)>>,
+    open: Mutex<VecDeque<(u64, ExtentReader)>>,
 }
 
 impl Readers {
-    pub(crate) fn new(shared: Arc<Shared>) -> Readers {
-        let ahead = AheadDisk::new(Arc::clone(&shared.disk), shared.options.background);
-        let files = Files::new(Arc::clone(&shared), Arc::new(ahead));
+    pub(crate) fn new(shared: Arc<SharedLog>) -> Readers {
+        let ahead = ReadAheadDisk::new(Arc::clone(&shared.disk), shared.options.background);
+        let files = FileCache::new(Arc::clone(&shared), Arc::new(ahead));
         Readers { shared, files, open: Mutex::default() }
     }
 
@@ -56,19 +56,19 @@ impl Readers {
     pub(crate) fn run(&self) {
         // Take one read at a time, leaving the rest to the other threads.
         while let Some(reads) = self.shared.reads.drain(READ_COST) {
-            for Read { topic, wanted } in reads {
+            for ReadRequest { topic, kind: wanted } in reads {
                 match wanted {
-                    Wanted::Messages { from, limit, done } => {
+                    ReadKind::Messages { from, limit, done } => {
                         let outcome = self.read(&topic, from, limit);
-                        answer(Some(done), outcome);
+                        complete(Some(done), outcome);
                     }
-                    Wanted::Copy { from, limit, done } => {
-                        let outcome = self.fill(&topic, Copied::begin(from), limit);
-                        answer(Some(done), outcome);
+                    ReadKind::Copy { from, limit, done } => {
+                        let outcome = self.fill(&topic, ExportedFrames::begin(from), limit);
+                        complete(Some(done), outcome);
                     }
-                    Wanted::OffsetAt { time, done } => {
+                    ReadKind::OffsetAt { time, done } => {
                         let outcome = self.offset_at(&topic, time).map(Offset);
-                        answer(Some(done), outcome);
+                        complete(Some(done), outcome);
                     }
                 }
             }
@@ -76,103 +76,103 @@ impl Readers {
     }
 
     fn read(&self, topic: &Topic, from: u64, limit: ReadLimit) -> Result<ReadBatch, ReadError> {
-        let mut answer = self.fill(topic, ReadBatch::begin(from), limit)?;
-        answer.start = answer.records.first().map_or(answer.next, |(offset, _)| *offset);
-        Ok(answer)
+        let mut sink = self.fill(topic, ReadBatch::begin(from), limit)?;
+        sink.start = sink.records.first().map_or(sink.next, |(offset, _)| *offset);
+        Ok(sink)
     }
 
     /// Fills `sink` until the limit, the end of the topic or `READ_RANGES_MAX` is reached.
-    fn fill<A: Answer>(
+    fn fill<A: ReadSink>(
         &self,
         topic: &Topic,
-        mut answer: A,
+        mut sink: A,
         limit: ReadLimit,
     ) -> Result<A, ReadError> {
-        let mut stretches = 0;
-        while stretches < STRETCHES_MAX {
-            let from = answer.next();
+        let mut ranges = 0;
+        while ranges < READ_RANGES_MAX {
+            let from = sink.next();
             let state = topic.state.lock();
-            check(topic, &state)?;
+            check_readable(topic, &state)?;
             let (plan, next) = (state.plan_read(from, limit), state.committed_end);
             drop(state);
-            let Some(stretch) = &plan else {
+            let Some(range) = &plan else {
                 // No messages remain from this offset on.
-                answer.pass(next.max(from));
+                sink.skip_to(next.max(from));
                 break;
             };
-            match self.carry_out(topic, stretch, limit, &mut answer) {
-                Ok(true) => stretches += 1,
+            match self.read_range(topic, range, limit, &mut sink) {
+                Ok(true) => ranges += 1,
                 Ok(false) => break,
                 // Return what was read; the next read will hit the failure.
-                Err(_) if !answer.is_empty() => break,
+                Err(_) if !sink.is_empty() => break,
                 Err(failure) => {
                     // If compaction or retention has changed the location, plan the read again.
-                    let meant = |state: &TopicState| state.plan_read(from, limit) == plan;
-                    if let Some(error) = explain(&self.shared, topic, failure, &meant) {
+                    let is_current = |state: &TopicState| state.plan_read(from, limit) == plan;
+                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current) {
                         return Err(error);
                     }
                 }
             }
         }
-        Ok(answer)
+        Ok(sink)
     }
 
     /// Reads `range` into `sink`. Returns whether the sink can take more.
-    fn carry_out(
+    fn read_range(
         &self,
         topic: &Topic,
-        stretch: &Stretch,
+        range: &ReadRange,
         limit: ReadLimit,
-        answer: &mut impl Answer,
-    ) -> Result<bool, Failure> {
-        let (mut whole, mut lost) = (true, None);
-        let from = answer.next();
-        let (opened, mut open) = self.extent(topic, stretch)?;
+        sink: &mut impl ReadSink,
+    ) -> Result<bool, ReadFailure> {
+        let (mut wants_more, mut lost) = (true, None);
+        let from = sink.next();
+        let (opened, mut open) = self.open_extent(topic, range)?;
         let read = open.read(from, &mut |piece| {
             match piece {
-                Piece::Messages(messages) => whole = answer.take(topic, messages, limit),
-                Piece::Lost(flaw) => (whole, lost) = (false, Some(flaw)),
+                ExtentItem::Messages(messages) => wants_more = sink.take(topic, messages, limit),
+                ExtentItem::Lost(flaw) => (wants_more, lost) = (false, Some(flaw)),
             }
-            whole
+            wants_more
         });
         if let Err(error) = read {
-            self.files.forget(stretch.extent.file);
-            return Err(Failure::io(stretch, from, error));
+            self.files.evict(range.extent.file);
+            return Err(ReadFailure::io(range, from, error));
         }
         if let Some(flaw) = lost {
-            self.files.forget(stretch.extent.file);
-            return Err(Failure::damage(stretch, from, &flaw));
+            self.files.evict(range.extent.file);
+            return Err(ReadFailure::damage(range, from, &flaw));
         }
-        self.keep(opened, open);
-        if whole {
+        self.cache_extent(opened, open);
+        if wants_more {
             // The remaining offsets of the extent were dropped by compaction.
-            answer.pass(stretch.extent.end.max(answer.next()));
+            sink.skip_to(range.extent.end.max(sink.next()));
         }
-        Ok(whole)
+        Ok(wants_more)
     }
 
     /// Takes the extent of `range` from the cache for exclusive use, or opens it. Also returns the
     /// journal's current rewrite count.
-    fn extent(&self, topic: &Topic, stretch: &Stretch) -> Result<(u64, OpenExtent), Failure> {
-        let Stretch { extent, index } = stretch;
+    fn open_extent(&self, topic: &Topic, range: &ReadRange) -> Result<(u64, ExtentReader), ReadFailure> {
+        let ReadRange { extent, index } = range;
         let rewrites = self.shared.rewrites.load(Acquire);
         let mut open = self.open.lock();
-        let known = open.iter().position(|(then, open)| {
-            (*then, open.whose.topic, open.extent.file) == (rewrites, topic.id, extent.file)
+        let cached = open.iter().position(|(opened_at, open)| {
+            (*opened_at, open.ancestry.topic, open.extent.file) == (rewrites, topic.id, extent.file)
         });
-        let known = known.and_then(|at| open.remove(at)).map(|(_, open)| open);
+        let cached = cached.and_then(|at| open.remove(at)).map(|(_, open)| open);
         drop(open);
-        match (known, index) {
+        match (cached, index) {
             (Some(open), None) if open.extent == *extent => return Ok((rewrites, open)),
             (Some(mut open), Some(index)) => {
-                open.change(*extent, index.clone());
+                open.switch_to(*extent, index.clone());
                 return Ok((rewrites, open));
             }
             _ => {}
         }
-        let fail = |error| Failure::io(stretch, extent.base, error);
+        let fail = |error| ReadFailure::io(range, extent.base, error);
         let file = self.files.get(extent.file).map_err(fail)?;
-        let opened = OpenExtent::open(file, topic.whose(), *extent, index.clone());
+        let opened = ExtentReader::open(file, topic.ancestry(), *extent, index.clone());
         let (open, flaw) = opened.map_err(fail)?;
         if let Some(flaw) = flaw {
             let path = self.shared.path(extent.file);
@@ -182,7 +182,7 @@ impl Readers {
     }
 
     /// Puts an open extent back into the cache.
-    fn keep(&self, rewrites: u64, extent: OpenExtent) {
+    fn cache_extent(&self, rewrites: u64, extent: ExtentReader) {
         let mut open = self.open.lock();
         if open.len() >= EXTENTS_MAX {
             open.pop_front();
@@ -193,22 +193,22 @@ impl Readers {
     fn offset_at(&self, topic: &Topic, time: u64) -> Result<u64, ReadError> {
         loop {
             let state = topic.state.lock();
-            check(topic, &state)?;
+            check_readable(topic, &state)?;
             let at = state.extents.partition_point(|extent| extent.last_time < time);
             let Some(extent) = state.extents.get(at).copied() else {
                 return Ok(state.offset_at(time));
             };
             drop(state);
-            let stretch = Stretch { extent, index: None };
-            let found = self.extent(topic, &stretch).and_then(|(_, mut open)| {
-                open.offset_at(time).map_err(|error| Failure::io(&stretch, extent.base, error))
+            let range = ReadRange { extent, index: None };
+            let found = self.open_extent(topic, &range).and_then(|(_, mut open)| {
+                open.offset_at(time).map_err(|error| ReadFailure::io(&range, extent.base, error))
             });
             match found {
                 Ok(found) => return Ok(found.unwrap_or(extent.end)),
                 Err(failure) => {
-                    self.files.forget(extent.file);
-                    let meant = |state: &TopicState| state.extents.contains(&extent);
-                    if let Some(error) = explain(&self.shared, topic, failure, &meant) {
+                    self.files.evict(extent.file);
+                    let is_current = |state: &TopicState| state.extents.contains(&extent);
+                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current) {
                         return Err(error);
                     }
                 }
@@ -218,22 +218,22 @@ impl Readers {
 }
 
 /// The result buffer of a disk read: records for a consumer, or frames for another log.
-trait Answer {
+trait ReadSink {
     /// Returns the next offset to read.
     fn next(&self) -> u64;
     /// Skips ahead to offset `to`, because there are no more messages below it.
-    fn pass(&mut self, to: u64);
+    fn skip_to(&mut self, to: u64);
     fn is_empty(&self) -> bool;
     /// Adds messages of one frame, up to `limit`. Returns whether the sink can take more.
-    fn take(&mut self, topic: &Topic, messages: Messages, limit: ReadLimit) -> bool;
+    fn take(&mut self, topic: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool;
 }
 
-impl Answer for ReadBatch {
+impl ReadSink for ReadBatch {
     fn next(&self) -> u64 {
         self.next.0
     }
 
-    fn pass(&mut self, to: u64) {
+    fn skip_to(&mut self, to: u64) {
         self.next = Offset(to);
     }
 
@@ -241,17 +241,17 @@ impl Answer for ReadBatch {
         self.records.is_empty()
     }
 
-    fn take(&mut self, _: &Topic, messages: Messages, limit: ReadLimit) -> bool {
+    fn take(&mut self, _: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool {
         ReadBatch::take(self, messages.first, &messages.batch, limit)
     }
 }
 
-impl Answer for Copied {
+impl ReadSink for ExportedFrames {
     fn next(&self) -> u64 {
         self.next.0
     }
 
-    fn pass(&mut self, to: u64) {
+    fn skip_to(&mut self, to: u64) {
         self.next = Offset(to);
     }
 
@@ -259,15 +259,15 @@ impl Answer for Copied {
         self.frames.is_empty()
     }
 
-    fn take(&mut self, topic: &Topic, messages: Messages, limit: ReadLimit) -> bool {
-        let Messages { first, time, batch, .. } = messages;
-        Copied::take(self, topic.id, (first, time), &batch, limit.bytes_max)
+    fn take(&mut self, topic: &Topic, messages: FrameMessages, limit: ReadLimit) -> bool {
+        let FrameMessages { first, time, batch, .. } = messages;
+        ExportedFrames::take(self, topic.id, (first, time), &batch, limit.bytes_max)
     }
 }
 
-fn check(topic: &Topic, state: &TopicState) -> Result<(), ReadError> {
+fn check_readable(topic: &Topic, state: &TopicState) -> Result<(), ReadError> {
     if state.deleted {
-        return Err(ReadError::Forgotten(topic.id));
+        return Err(ReadError::TopicDeleted(topic.id));
     }
     match &state.damage {
         Some(damage) => Err(ReadError::Damaged(damage.clone())),

@@ -9,18 +9,18 @@
 //!
 //! Invariant: no input causes a panic, and a topic that is not stopped loses no readable message.
 
-use crate::compact::Sealed;
-use crate::compact::checkpoint::{self, Checkpoint, Copies};
+use crate::compact::SealedSegments;
+use crate::compact::checkpoint::{self, Checkpoint, CheckpointCopies};
 use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
-use crate::format::frame::Tip;
+use crate::format::frame::JournalTip;
 use crate::format::frame::mark;
 use crate::format::header::{
     FORMAT_VERSION, FileHeader, file_path, journal_new_path, level_and_count,
 };
 use crate::options::RecoveryProgress;
-use crate::recover::listing::{Found, Listing, find};
-use crate::recover::secure::Unsecured;
+use crate::recover::listing::{ListedJournalFile, LogListing, list_log_files};
+use crate::recover::secure::UnsyncedFile;
 use crate::topic::TopicState;
 use danube_core::TopicId;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -38,7 +38,7 @@ mod frames;
 
 /// The state of the log as recovery found it.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     /// The state of each topic that has data in the log.
     pub topics: HashMap<TopicId, TopicState>,
     /// Maps each unsealed journal file to its first log sequence number.
@@ -48,11 +48,11 @@ pub(crate) struct Recovered {
     /// Files that are no longer needed and can be deleted.
     pub obsolete: Vec<PathBuf>,
     /// The initial state for log maintenance.
-    pub sealed: Sealed,
+    pub sealed: SealedSegments,
     /// Sequence number of the next journal file.
     pub next_sequence: u64,
     /// The end of the journal, at which the writer continues.
-    pub tip: Tip,
+    pub tip: JournalTip,
     /// The checkpoint id that both copies have reached; 0 if there is none.
     pub checkpoint: u64,
     /// The highest incarnation (process start counter) that wrote any part of the log.
@@ -60,12 +60,12 @@ pub(crate) struct Recovered {
     /// Whether a power loss may have erased all data of some topics from the end of the journal.
     pub tail_lost: bool,
     /// The first damage in which the lost frames may belong to any topic.
-    pub unknown: Option<Damage>,
+    pub unattributed_damage: Option<Damage>,
     /// The first damage that may have lost subscription progress of topics that remain usable.
     pub lost_progress: Option<Damage>,
     /// The newest journal files, which may be partly in the page cache only and must be made
     /// durable before use.
-    pub unsecured: Vec<Unsecured>,
+    pub unsynced_files: Vec<UnsyncedFile>,
     /// The offset ranges that are missing from the journal, by topic.
     pub lost: Vec<(TopicId, Range<u64>)>,
     /// The torn write at the end of the journal, if any: file, byte offset and length.
@@ -77,10 +77,10 @@ pub(crate) fn recover(
     disk: &dyn Disk,
     dir: &Path,
     progress: &mut dyn FnMut(RecoveryProgress),
-) -> Result<Recovered, OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let copies = checkpoint::load(disk, dir)?;
     let from = copies.newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
-    let listing = find(disk, dir, from, FORMAT_VERSION)?;
+    let listing = list_log_files(disk, dir, from, FORMAT_VERSION)?;
     listing.check(dir, &copies)?;
     replay_journal(disk, dir, copies, listing, progress)
 }
@@ -89,19 +89,19 @@ pub(crate) fn recover(
 pub(crate) fn replay_journal(
     disk: &dyn Disk,
     dir: &Path,
-    copies: Copies,
-    listing: Listing,
+    copies: CheckpointCopies,
+    listing: LogListing,
     progress: &mut dyn FnMut(RecoveryProgress),
-) -> Result<Recovered, OpenError> {
+) -> Result<RecoveredLog, OpenError> {
     let from = copies.newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
     let (checkpoint, safe_id) = (copies.newest, copies.safe_id);
-    let Listing { journal: files, others, spares } = listing;
+    let LogListing { journal: files, others, spares } = listing;
     let mut topics = restore(dir, checkpoint.as_ref(), &others);
-    let needed = checkpoint.as_ref().map(Checkpoint::needed).unwrap_or_default();
+    let needed = checkpoint.as_ref().map(Checkpoint::referenced_files).unwrap_or_default();
     let mut obsolete: Vec<PathBuf> =
         others.difference(&needed).map(|number| file_path(dir, *number)).collect();
     let newest = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.id);
-    let sealed = Sealed {
+    let sealed = SealedSegments {
         files: checkpoint.as_ref().map(|it| it.files.clone()).unwrap_or_default(),
         below: from,
         count: others.iter().map(|number| level_and_count(*number)).fold(0, highest_count),
@@ -110,7 +110,7 @@ pub(crate) fn replay_journal(
     };
     let written = files.iter().filter_map(|file| file.header.map(|header| header.incarnation));
     let incarnation = written.chain(checkpoint.as_ref().map(|it| it.incarnation)).max();
-    let mut mended = true;
+    let mut copies_match = true;
     if let Some(checkpoint) = &checkpoint
         && safe_id < checkpoint.id
         && let Err(error) = checkpoint::store(disk, dir, checkpoint)
@@ -118,7 +118,7 @@ pub(crate) fn replay_journal(
         // Delete nothing: the older copy may still need files that the newer one does not.
         tracing::warn!(%error, "cannot write the second copy of the checkpoint");
         obsolete.clear();
-        mended = false;
+        copies_match = false;
     }
     let start_lsn = checkpoint.as_ref().map(|checkpoint| checkpoint.journal_lsn);
     let bytes_total = files.iter().map(|file| file.len).sum();
@@ -132,32 +132,32 @@ pub(crate) fn replay_journal(
         marked: false,
         end: 0,
         ends: Vec::new(),
-        wide: None,
+        unattributed_hole: None,
         suspects: BTreeMap::new(),
-        inherited: topics
-            .extract_if(|_, it| it.inherited_at() > sealed.lsn)
-            .map(|(id, it)| ((it.inherited_at(), id), it))
+        adopted: topics
+            .extract_if(|_, it| it.adopted_at() > sealed.lsn)
+            .map(|(id, it)| ((it.adopted_at(), id), it))
             .collect(),
-        found: Recovered {
+        found: RecoveredLog {
             topics,
             spares,
             obsolete,
             sealed,
             next_sequence: from,
-            checkpoint: if mended { newest } else { safe_id },
+            checkpoint: if copies_match { newest } else { safe_id },
             incarnation: incarnation.unwrap_or(0),
-            ..Recovered::default()
+            ..RecoveredLog::default()
         },
-        seen: RecoveryProgress { files: 0, files_total: files.len() as u64, bytes: 0, bytes_total },
+        replayed: RecoveryProgress { files: 0, files_total: files.len() as u64, bytes: 0, bytes_total },
         progress,
     };
     if let Some(first) = files.first()
         && first.sequence != from
     {
-        recovery.missing(from);
+        recovery.mark_file_missing(from);
     }
     for at in 0..files.len() {
-        recovery.file(&files, at)?;
+        recovery.replay_file(&files, at)?;
     }
     Ok(recovery.finish(files))
 }
@@ -173,7 +173,7 @@ fn highest_count(highest: u64, (level, count): (u8, u64)) -> u64 {
 fn restore(
     dir: &Path,
     checkpoint: Option<&Checkpoint>,
-    there: &BTreeSet<u64>,
+    present: &BTreeSet<u64>,
 ) -> HashMap<TopicId, TopicState> {
     let restored =
         checkpoint.iter().flat_map(|checkpoint| &checkpoint.topics).map(|(id, point)| {
@@ -184,7 +184,7 @@ fn restore(
                 what: what.clone(),
             });
             let mut files = point.extents.iter().map(|extent| extent.file);
-            let missing = files.find(|file| !there.contains(file)).map(|file| Damage {
+            let missing = files.find(|file| !present.contains(file)).map(|file| Damage {
                 topic: *id,
                 file: file_path(dir, file),
                 position: 0,
@@ -206,7 +206,7 @@ struct Recovery<'a> {
     /// Whether the current file has a valid header, which bounds its log sequence numbers.
     bounded: bool,
     /// Start of an unreadable range that has not been attributed to a topic yet.
-    hole: Option<Place>,
+    hole: Option<JournalPosition>,
     /// Whether the last frame read is the marker of a clean close.
     marked: bool,
     /// Byte offset at which the valid data of the current file ends.
@@ -215,20 +215,20 @@ struct Recovery<'a> {
     /// range.
     ends: Vec<(u64, bool)>,
     /// The first unreadable range whose frames may belong to any topic.
-    wide: Option<Place>,
+    unattributed_hole: Option<JournalPosition>,
     /// Topics that may have lost frames in an unreadable range, with its position.
-    suspects: BTreeMap<TopicId, Place>,
+    suspects: BTreeMap<TopicId, JournalPosition>,
     /// Checkpointed topics that adopted segments at a later point of the journal than replay has
     /// reached, ordered by that log sequence number.
-    inherited: BTreeMap<(u64, TopicId), TopicState>,
-    found: Recovered,
-    seen: RecoveryProgress,
+    adopted: BTreeMap<(u64, TopicId), TopicState>,
+    found: RecoveredLog,
+    replayed: RecoveryProgress,
     progress: &'a mut dyn FnMut(RecoveryProgress),
 }
 
 /// A byte position in the journal.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct JournalPosition {
     /// Sequence number of the journal file.
     pub file: u64,
     /// Byte offset in the file.
@@ -237,23 +237,23 @@ pub(crate) struct Place {
 
 impl Recovery<'_> {
     /// Records that journal file `sequence`, and possibly later ones, is missing.
-    fn missing(&mut self, sequence: u64) {
-        self.hole.get_or_insert(Place { file: sequence, position: 0 });
+    fn mark_file_missing(&mut self, sequence: u64) {
+        self.hole.get_or_insert(JournalPosition { file: sequence, position: 0 });
     }
 
     /// Starts replaying the file at index `at`, and checks that it continues the previous one.
-    fn begin(&mut self, files: &[Found], at: usize) {
-        let Found { sequence, path, header, .. } = &files[at];
+    fn begin_file(&mut self, files: &[ListedJournalFile], at: usize) {
+        let ListedJournalFile { sequence, path, header, .. } = &files[at];
         let before = at.checked_sub(1).map(|at| &files[at]);
         self.bounded = header.is_some();
         let start_lsn = header.map_or(0, |header| header.start_lsn);
         self.found.files.insert(*sequence, start_lsn);
-        self.inherit_until(start_lsn);
-        let counts = files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
+        self.apply_adoptions_until(start_lsn);
+        let lowest_start = files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
         if let Some(before) = before {
-            self.pass_over(before.header, header.map(|header| (header.incarnation, header.boot)));
+            self.detect_power_loss(before.header, header.map(|header| (header.incarnation, header.boot)));
             if before.sequence.saturating_add(1) != *sequence {
-                self.missing(before.sequence.saturating_add(1));
+                self.mark_file_missing(before.sequence.saturating_add(1));
             }
         }
         if header.is_none() {
@@ -261,59 +261,59 @@ impl Recovery<'_> {
         } else if self.expected.is_none() && self.hole.is_none() {
             self.expected = Some(start_lsn);
         } else if let (Some(header), Some(expected)) = (header, self.expected)
-            && counts == Some(start_lsn)
+            && lowest_start == Some(start_lsn)
             && expected < start_lsn
         {
             // All earlier frames were durable when this file was created, so the gap is damage.
-            let hole = self.hole.take().unwrap_or(Place { file: *sequence, position: 0 });
-            self.lack(start_lsn - expected, header.previous, header.previous_extras, hole);
+            let hole = self.hole.take().unwrap_or(JournalPosition { file: *sequence, position: 0 });
+            self.handle_missing_frames(start_lsn - expected, header.previous, header.previous_extras, hole);
             self.expected = Some(start_lsn);
         }
     }
 
     /// Checks for a possible power loss between one journal file and the next, or the current
     /// process start. `to` holds the later incarnation and boot id.
-    fn pass_over(&mut self, from: Option<FileHeader>, to: Option<(u32, [u8; 16])>) {
+    fn detect_power_loss(&mut self, from: Option<FileHeader>, to: Option<(u32, [u8; 16])>) {
         let (Some(from), Some((incarnation, boot))) = (from, to) else { return };
         let same_boot = from.boot == boot && boot != [0; 16];
         if from.incarnation != incarnation && !same_boot && !self.marked {
-            self.lose_tail();
+            self.mark_tail_lost();
         }
     }
 
-    fn lose_tail(&mut self) {
+    fn mark_tail_lost(&mut self) {
         self.found.tail_lost = true;
         self.found.topics.values_mut().for_each(|state| state.tail_lost = true);
     }
 
     fn report(&mut self, bytes: u64) -> Result<(), OpenError> {
         self.ends.push((self.end, self.hole.is_some()));
-        self.seen.files += 1;
-        self.seen.bytes += bytes;
-        (self.progress)(self.seen);
+        self.replayed.files += 1;
+        self.replayed.bytes += bytes;
+        (self.progress)(self.replayed);
         Ok(())
     }
 
-    fn finish(mut self, mut files: Vec<Found>) -> Recovered {
-        self.inherit_until(u64::MAX);
+    fn finish(mut self, mut files: Vec<ListedJournalFile>) -> RecoveredLog {
+        self.apply_adoptions_until(u64::MAX);
         for (topic, place) in std::mem::take(&mut self.suspects) {
-            self.stop(topic, place, "frames are missing that may have been its last");
+            self.stop_topic(topic, place, "frames are missing that may have been its last");
         }
         if let Some(last) = files.pop() {
             let boot = self.boot.unwrap_or_default();
-            self.pass_over(last.header, Some((u32::MAX, boot)));
+            self.detect_power_loss(last.header, Some((u32::MAX, boot)));
             self.found.next_sequence = last.sequence.saturating_add(1);
-            let whole = last.header.is_some() && self.hole.is_none();
-            let tip = self.expected.filter(|_| whole).map(|lsn| Tip { lsn, ..self.found.tip });
+            let is_intact = last.header.is_some() && self.hole.is_none();
+            let tip = self.expected.filter(|_| is_intact).map(|lsn| JournalTip { lsn, ..self.found.tip });
             let mark = tip.map(|tip| mark(tip, self.found.tail_lost));
             let unnamed = last.path == journal_new_path(self.dir);
             let before = files.pop().filter(|_| unnamed).zip(self.ends.iter().nth_back(1));
             if let Some((file, (end, damaged))) = before {
                 let (end, stays) = (*end, *damaged);
-                self.found.unsecured.push(Unsecured { file, end, stays, mark: None });
+                self.found.unsynced_files.push(UnsyncedFile { file, end, sync_in_place: stays, mark: None });
             }
             let stays = mark.is_none() || (self.marked && !unnamed);
-            self.found.unsecured.push(Unsecured { file: last, end: self.end, stays, mark });
+            self.found.unsynced_files.push(UnsyncedFile { file: last, end: self.end, sync_in_place: stays, mark });
         }
         for state in self.found.topics.values_mut() {
             state.written_end = state.committed_end;

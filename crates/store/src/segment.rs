@@ -5,9 +5,9 @@
 //! seeded with the file number, so stale data in a recycled file is never accepted.
 
 use crate::disk::{DiskFile, read_new_available};
-use crate::format::directory::{self, Directory};
-use crate::format::extent::{Part, encode_index};
-use crate::format::header::{is_inherited, written_as};
+use crate::format::directory::{self, TopicDirectory};
+use crate::format::extent::{ExtentBuilder, encode_index};
+use crate::format::header::{is_adopted, original_number};
 use danube_core::{SubscriptionId, TopicId};
 use std::io::{self, IoSlice};
 
@@ -16,8 +16,8 @@ pub(crate) mod scan;
 mod window;
 mod write;
 
-pub(crate) use read::{Flaw, Messages, OpenExtent, Piece};
-pub(crate) use write::FileWriter;
+pub(crate) use read::{Corruption, FrameMessages, ExtentReader, ExtentItem};
+pub(crate) use write::SegmentWriter;
 
 /// Format version of a segment's indexes, topic directory and footer.
 pub const SEGMENT_VERSION: u32 = 3;
@@ -28,11 +28,11 @@ const FOOTER_MAGIC: &[u8; 8] = b"DANUBEFT";
 /// that holds frames.
 const SEAL_ALIGN: u64 = 4 << 10;
 /// Bytes per write while sealing. Small, because journal fsyncs may queue behind it.
-const PIECE: usize = 128 << 10;
+const WRITE_BYTES: usize = 128 << 10;
 
 /// The footer of a sealed segment, which locates its indexes and topic directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Footer {
+pub(crate) struct SegmentFooter {
     /// CRC-32C of the topic directory.
     pub directory_crc: u32,
     /// Byte offset at which the frames end and the indexes begin.
@@ -47,7 +47,7 @@ pub(crate) struct Footer {
     pub topics: u32,
 }
 
-impl Footer {
+impl SegmentFooter {
     /// Encodes the footer, with a checksum seeded by the file number `file`.
     pub(crate) fn encode(&self, file: u64) -> [u8; FOOTER_LEN] {
         let mut bytes = [0; FOOTER_LEN];
@@ -63,11 +63,11 @@ impl Footer {
     }
 
     /// Decodes the footer of file `file`. Returns `None` if it is corrupt or has another version.
-    pub(crate) fn decode(bytes: &[u8; FOOTER_LEN], file: u64) -> Option<Footer> {
+    pub(crate) fn decode(bytes: &[u8; FOOTER_LEN], file: u64) -> Option<SegmentFooter> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-        let whole = bytes[..8] == *FOOTER_MAGIC && u32_at(8) == footer_crc(bytes, file);
-        (whole && u32_at(12) == SEGMENT_VERSION).then(|| Footer {
+        let is_valid = bytes[..8] == *FOOTER_MAGIC && u32_at(8) == footer_crc(bytes, file);
+        (is_valid && u32_at(12) == SEGMENT_VERSION).then(|| SegmentFooter {
             sealed_at: u64_at(16),
             directory_at: u64_at(24),
             directory_len: u64_at(32),
@@ -84,12 +84,12 @@ fn footer_crc(bytes: &[u8; FOOTER_LEN], file: u64) -> u32 {
 
 /// Encodes the indexes, topic directory and footer that start at byte offset `at` of file `file`.
 /// Stores each index's position in its extent in `parts`.
-pub(crate) fn lay_out(
+pub(crate) fn encode_trailer(
     file: u64,
     at: u64,
     lsn: u64,
-    parts: &mut [(TopicId, Part)],
-    mut topics: Directory,
+    parts: &mut [(TopicId, ExtentBuilder)],
+    mut topics: TopicDirectory,
 ) -> Vec<u8> {
     let mut bytes = Vec::new();
     topics.values_mut().for_each(|point| point.extents.clear());
@@ -101,7 +101,7 @@ pub(crate) fn lay_out(
         topics.entry(*topic).or_default().extents.push(part.extent);
     }
     let directory = directory::encode(&topics);
-    let footer = Footer {
+    let footer = SegmentFooter {
         directory_crc: crc32c::crc32c(&directory),
         sealed_at: at,
         directory_at: at + bytes.len() as u64,
@@ -120,20 +120,20 @@ pub(crate) fn seal(
     file: &dyn DiskFile,
     number: u64,
     lsn: u64,
-    parts: &mut [(TopicId, Part)],
-    topics: Directory,
-    wrote: &mut dyn FnMut(u64),
+    parts: &mut [(TopicId, ExtentBuilder)],
+    topics: TopicDirectory,
+    on_write: &mut dyn FnMut(u64),
 ) -> io::Result<()> {
     let len = file.len()?;
     // Overwrite a seal that a crash left without a checkpoint.
     let at = read_footer(file, number)?.map_or(len, |footer| footer.sealed_at);
     let at = at.next_multiple_of(SEAL_ALIGN);
-    let bytes = lay_out(number, at, lsn, parts, topics);
+    let bytes = encode_trailer(number, at, lsn, parts, topics);
     let mut position = at;
-    let written = bytes.chunks(PIECE).try_for_each(|piece| {
+    let written = bytes.chunks(WRITE_BYTES).try_for_each(|piece| {
         file.write_at(position, &mut [IoSlice::new(piece)])?;
         position += piece.len() as u64;
-        wrote(piece.len() as u64);
+        on_write(piece.len() as u64);
         Ok(())
     });
     let sealed = written.and_then(|()| {
@@ -145,15 +145,15 @@ pub(crate) fn seal(
     sealed.inspect_err(|_| {
         // Free the space of the partial seal.
         let _ = file.set_len(len.min(at));
-        parts.iter_mut().for_each(|(_, part)| part.extent = part.bare());
+        parts.iter_mut().for_each(|(_, part)| part.extent = part.without_index());
     })
 }
 
 /// Reads the footer of file `number`. Returns `None` if the file is not sealed.
-fn read_footer(file: &dyn DiskFile, number: u64) -> io::Result<Option<Footer>> {
+fn read_footer(file: &dyn DiskFile, number: u64) -> io::Result<Option<SegmentFooter>> {
     let Some(at) = file.len()?.checked_sub(FOOTER_LEN as u64) else { return Ok(None) };
     let bytes = read_new_available(file, at, FOOTER_LEN)?;
-    let footer = bytes.first_chunk().and_then(|bytes| Footer::decode(bytes, number));
+    let footer = bytes.first_chunk().and_then(|bytes| SegmentFooter::decode(bytes, number));
     Ok(footer.filter(|footer| footer.sealed_at <= at))
 }
 
@@ -162,9 +162,9 @@ fn read_footer(file: &dyn DiskFile, number: u64) -> io::Result<Option<Footer>> {
 pub(crate) fn read_directory(
     file: &dyn DiskFile,
     number: u64,
-) -> io::Result<Option<(Footer, Directory)>> {
-    let Some(mut footer) = read_footer(file, written_as(number))? else { return Ok(None) };
-    let Footer { directory_at, directory_len, .. } = footer;
+) -> io::Result<Option<(SegmentFooter, TopicDirectory)>> {
+    let Some(mut footer) = read_footer(file, original_number(number))? else { return Ok(None) };
+    let SegmentFooter { directory_at, directory_len, .. } = footer;
     if directory_at
         .checked_add(directory_len)
         .is_none_or(|end| file.len().is_ok_and(|len| end > len))
@@ -173,15 +173,15 @@ pub(crate) fn read_directory(
     }
     let len = usize::try_from(directory_len).map_err(io::Error::other)?;
     let bytes = read_new_available(file, directory_at, len)?;
-    let holds = crc32c::crc32c(&bytes) == footer.directory_crc;
-    let mut topics = directory::decode(&bytes, footer.topics).filter(|_| holds);
-    if is_inherited(number) {
+    let is_valid = crc32c::crc32c(&bytes) == footer.directory_crc;
+    let mut topics = directory::decode(&bytes, footer.topics).filter(|_| is_valid);
+    if is_adopted(number) {
         // An adopted segment's directory predates all of this log's, and uses the other log's
         // numbers.
         footer.lsn = 0;
         for point in topics.iter_mut().flat_map(|topics| topics.values_mut()) {
             point.extents.iter_mut().for_each(|extent| extent.file = number);
-            point.progress.retain(|(id, _)| *id != SubscriptionId::INHERITED);
+            point.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
         }
     }
     Ok(topics.map(|topics| (footer, topics)))

@@ -6,21 +6,21 @@
 use crate::disk::Disk;
 use crate::error::{AppendError, Damage, ReadError};
 use crate::format::batch::RecordBatch;
-use crate::format::directory::TopicPoint;
+use crate::format::directory::TopicSnapshot;
 use crate::format::header::{file_path, is_journal};
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
-use crate::options::tuning::Tuned;
-use crate::shared::health::Health;
+use crate::options::tuning::EffectiveTuning;
+use crate::shared::health::DiskHealth;
 use crate::shared::queue::{Queue, Refused};
-use crate::shared::waiting::Waits;
-use crate::shared::wake::Wake;
+use crate::shared::deferred::DeferredAcks;
+use crate::shared::wake::WakeSignal;
 use crate::topic::Topic;
-use crate::topic::copied::Copied;
+use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::prefetch::Footprint;
-use danube_core::sequence::Opened;
+use danube_core::sequence::OpenedProducer;
 use danube_core::{Epoch, Offset, ProducerId, TopicId, WalSyncMode};
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, HashMap};
@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 pub(crate) mod health;
 pub(crate) mod queue;
-pub(crate) mod waiting;
+pub(crate) mod deferred;
 pub(crate) mod wake;
 
 /// The offsets assigned to a successful append.
@@ -55,91 +55,91 @@ impl From<Refused> for AppendError {
 }
 
 /// A completion callback, called once with the result.
-pub(crate) type Done<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
+pub(crate) type LogCallback<T, E> = Box<dyn FnOnce(Result<T, E>) + Send>;
 
 /// A request to the writer thread.
-pub(crate) enum Command {
+pub(crate) enum WriterCommand {
     /// Writes one frame: messages, subscription progress or topic metadata.
-    Write(Write),
+    Write(WriteRequest),
     /// Writes a tombstone for a deleted topic.
-    Forget(Arc<Topic>),
+    DeleteTopic(Arc<Topic>),
     /// Starts a new epoch for an idempotent producer, after all earlier writes.
-    Open(Open),
+    Open(OpenProducerRequest),
     /// Starts a new journal file, so that the current one can be reclaimed.
     Roll,
     /// Syncs everything written so far and returns the next log sequence number.
-    Sync(Done<u64, AppendError>),
+    Sync(LogCallback<u64, AppendError>),
     /// Starts a background sync of everything written so far.
     SyncSoon,
     /// A barrier: runs the callback once all earlier groups have been processed.
-    Call(Done<(), Infallible>),
+    Barrier(LogCallback<(), Infallible>),
 }
 
 /// A request to start a new epoch for an idempotent producer.
-pub(crate) struct Open {
+pub(crate) struct OpenProducerRequest {
     pub topic: Arc<Topic>,
     pub producer: ProducerId,
-    pub done: Done<Opened, AppendError>,
+    pub done: LogCallback<OpenedProducer, AppendError>,
 }
 
 /// A queued write, which becomes one frame.
-pub(crate) struct Write {
+pub(crate) struct WriteRequest {
     pub topic: Arc<Topic>,
     /// The topic epoch of the caller's handle, for fencing.
     pub epoch: Epoch,
     /// The durability that the write must reach before it is acknowledged.
     pub sync: WalSyncMode,
-    pub work: Work,
+    pub work: WritePayload,
     /// The memory that the completion callback touches, for prefetching.
-    pub answer: Footprint,
+    pub callback_footprint: Footprint,
 }
 
 /// Subscription progress to commit atomically with an append: the topic, its handle's epoch and the
 /// records.
-pub(crate) type Also = (Arc<Topic>, Epoch, Vec<ProgressRecord>);
+pub(crate) type AttachedProgressWrite = (Arc<Topic>, Epoch, Vec<ProgressRecord>);
 
 /// The payload of a [`WriteRequest`] and its completion callback.
-pub(crate) enum Work {
+pub(crate) enum WritePayload {
     /// Appends messages. `imported` fixes their offset and time if they come from another log.
     Append {
         batch: RecordBatch,
-        place: Option<Place>,
-        also: Vec<Also>,
-        done: Option<Done<Appended, AppendError>>,
+        imported: Option<ImportPosition>,
+        attached: Vec<AttachedProgressWrite>,
+        done: Option<LogCallback<Appended, AppendError>>,
     },
     /// Records subscription progress; `payload` is the encoding of `records`.
-    Record { records: Vec<ProgressRecord>, payload: Vec<u8>, done: Option<Done<(), AppendError>> },
+    Record { records: Vec<ProgressRecord>, payload: Vec<u8>, done: Option<LogCallback<(), AppendError>> },
     /// Starts an empty topic as a branch that shares the messages of `source` below offset `end`.
     /// Completes with the frame's log sequence number.
-    Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<Done<u64, AppendError>> },
+    Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<LogCallback<u64, AppendError>> },
     /// Imports a topic's metadata from another broker's log.
-    State { point: Box<TopicPoint>, payload: Vec<u8>, done: Option<Done<(), AppendError>> },
+    State { point: Box<TopicSnapshot>, payload: Vec<u8>, done: Option<LogCallback<(), AppendError>> },
 }
 
 /// The original offset and time of messages that are imported from another log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct ImportPosition {
     /// Offset of the first message; must be above all existing offsets of the topic.
     pub first: u64,
     /// The original write time, in milliseconds since the Unix epoch.
     pub time: u64,
 }
 
-impl Work {
+impl WritePayload {
     /// Fails the write with `error`, unless it has already been acknowledged.
-    pub(crate) fn refuse(self, error: AppendError) {
+    pub(crate) fn fail(self, error: AppendError) {
         match self {
-            Work::Append { done, .. } => answer(done, Err(error)),
-            Work::Record { done, .. } => answer(done, Err(error)),
-            Work::Branch { done, .. } => answer(done, Err(error)),
-            Work::State { done, .. } => answer(done, Err(error)),
+            WritePayload::Append { done, .. } => complete(done, Err(error)),
+            WritePayload::Record { done, .. } => complete(done, Err(error)),
+            WritePayload::Branch { done, .. } => complete(done, Err(error)),
+            WritePayload::State { done, .. } => complete(done, Err(error)),
         }
     }
 }
 
 /// Calls `done` if it is set. Catches a panic in the callback, so that it cannot kill the calling
 /// thread.
-pub(crate) fn answer<T, E>(done: Option<Done<T, E>>, outcome: Result<T, E>) {
+pub(crate) fn complete<T, E>(done: Option<LogCallback<T, E>>, outcome: Result<T, E>) {
     if let Some(done) = done
         && catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err()
     {
@@ -150,35 +150,35 @@ pub(crate) fn answer<T, E>(done: Option<Done<T, E>>, outcome: Result<T, E>) {
 }
 
 /// A read that missed the tail cache and is queued for a reader thread.
-pub(crate) struct Read {
+pub(crate) struct ReadRequest {
     pub topic: Arc<Topic>,
-    pub wanted: Wanted,
+    pub kind: ReadKind,
 }
 
 /// The kind of a [`ReadRequest`], with its parameters and completion callback.
-pub(crate) enum Wanted {
+pub(crate) enum ReadKind {
     /// Reads records from offset `from` on.
-    Messages { from: u64, limit: ReadLimit, done: Done<ReadBatch, ReadError> },
+    Messages { from: u64, limit: ReadLimit, done: LogCallback<ReadBatch, ReadError> },
     /// Reads messages as frames for import into another log.
-    Copy { from: u64, limit: ReadLimit, done: Done<Copied, ReadError> },
+    Copy { from: u64, limit: ReadLimit, done: LogCallback<ExportedFrames, ReadError> },
     /// Finds the first offset whose timestamp is `time` or later.
-    OffsetAt { time: u64, done: Done<Offset, ReadError> },
+    OffsetAt { time: u64, done: LogCallback<Offset, ReadError> },
 }
 
-impl Wanted {
+impl ReadKind {
     /// Fails the read with `error`.
-    pub(crate) fn refuse(self, error: ReadError) {
+    pub(crate) fn fail(self, error: ReadError) {
         match self {
-            Wanted::Messages { done, .. } => answer(Some(done), Err(error)),
-            Wanted::Copy { done, .. } => answer(Some(done), Err(error)),
-            Wanted::OffsetAt { done, .. } => answer(Some(done), Err(error)),
+            ReadKind::Messages { done, .. } => complete(Some(done), Err(error)),
+            ReadKind::Copy { done, .. } => complete(Some(done), Err(error)),
+            ReadKind::OffsetAt { done, .. } => complete(Some(done), Err(error)),
         }
     }
 }
 
 /// Counters behind [`StoreStats`](crate::StoreStats).
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct LogCounters {
     pub frames: AtomicU64,
     pub bytes: AtomicU64,
     pub groups: AtomicU64,
@@ -189,40 +189,40 @@ pub(crate) struct Counters {
     pub reads_cached: AtomicU64,
     pub reads_disk: AtomicU64,
     pub checkpoint: AtomicU64,
-    pub tend_failures: AtomicU64,
-    pub begun: AtomicU64,
+    pub maintenance_failures: AtomicU64,
+    pub files_created: AtomicU64,
     pub files_sealed: AtomicU64,
     pub files_compacted: AtomicU64,
     pub files_removed: AtomicU64,
     /// Number of sealed journal files that await compaction or are too recent for it.
-    pub waiting: AtomicU64,
+    pub pending_compaction: AtomicU64,
     /// Number of sealed files that do not await compaction.
     pub segments: AtomicU64,
     pub flushes: FlushCounters,
 }
 
 /// State that the handles and threads of one [`Store`](crate::Store) share, grouped by the thread that writes it.
-pub(crate) struct Shared {
+pub(crate) struct SharedLog {
     // Set when the log is opened and never changed.
     pub options: StoreOptions,
     pub disk: Arc<dyn Disk>,
     /// Whether a full journal file may be synced in the background while the next one is written. This requires
     /// that recovery can tell a process restart from a reboot.
-    pub can_defer: bool,
+    pub can_defer_sync: bool,
     /// Whether recovery found that a power loss may have erased whole topics from the end of the journal.
     pub tail_lost: bool,
     /// Damage found by recovery in which the lost frames may belong to any topic.
-    pub unknown: Option<Damage>,
+    pub unattributed_damage: Option<Damage>,
     /// Damage found by recovery that may have lost subscription progress of topics that remain usable.
     pub lost_progress: Option<Damage>,
 
     // Written by callers, through `Store` and `TopicLog` handles.
     /// Settings that can change at run time. They override the fields of the same name in `options`.
-    pub tuned: Tuned,
+    pub tuned: EffectiveTuning,
     pub topics: RwLock<HashMap<TopicId, Arc<Topic>>>,
     /// Sealed segments that are being copied elsewhere, listed once per reader. They may be deleted, but
     /// their files must not be recycled.
-    pub lent: Mutex<Vec<u64>>,
+    pub pinned_segments: Mutex<Vec<u64>>,
     /// Whether topics were deleted since the last checkpoint. The maintenance thread clears it.
     pub has_deleted: AtomicBool,
 
@@ -234,14 +234,14 @@ pub(crate) struct Shared {
     pub full_below: AtomicU64,
     /// All frames below this log sequence number are in the journal files and will not be rolled back. They may
     /// not be synced yet.
-    pub settled: AtomicU64,
+    pub written_lsn: AtomicU64,
     /// The journal file that is still under its temporary name, or `u64::MAX` if there is none.
     pub unnamed: AtomicU64,
     /// Number of times that journal files were rewritten after a failed sync.
     pub rewrites: AtomicU64,
     /// First journal file whose acknowledged contents cannot be trusted because a sync failed, or `u64::MAX` if
     /// there is none.
-    pub unsafe_from: AtomicU64,
+    pub sync_failed_from: AtomicU64,
     /// Whether a power loss could lose acknowledged writes.
     pub unsynced: AtomicBool,
     /// Whether any publish has waited for an fsync. Only then is it worth zero-filling journal files in advance.
@@ -249,7 +249,7 @@ pub(crate) struct Shared {
     /// Whether the last large append failed for lack of disk space.
     pub disk_full: AtomicBool,
     /// Whether writes to the disk are failing.
-    pub health: Health,
+    pub health: DiskHealth,
 
     // Written by the maintenance thread.
     /// Files of journal size that can be reused as journal files; their contents are irrelevant. The writer
@@ -263,36 +263,36 @@ pub(crate) struct Shared {
     // Written by the code that uploads the journal, through `WalReader`.
     /// Journal files from this sequence number on are not yet uploaded and stay unsealed if
     /// possible; `u64::MAX` if nothing is being uploaded.
-    pub shipped_below: AtomicU64,
+    pub uploaded_below: AtomicU64,
     /// Number of WAL readers created for each destination (object store, write buffer). Only the newest reader
     /// of a destination is in effect.
-    pub cutters: [AtomicU64; 2],
+    pub wal_reader_counts: [AtomicU64; 2],
     /// Acknowledgements that the writer has deferred until their frames are stored remotely.
-    pub waits: Waits,
+    pub deferred_acks: DeferredAcks,
 
     // Queues, signals and counters that any thread may write to.
     /// Work for the writer thread.
-    pub commands: Queue<Command>,
+    pub commands: Queue<WriterCommand>,
     /// Work for the reader threads.
-    pub reads: Queue<Read>,
+    pub reads: Queue<ReadRequest>,
     /// Wakes the maintenance thread.
-    pub wake: Wake,
-    pub counters: Counters,
+    pub wake: WakeSignal,
+    pub counters: LogCounters,
 }
 
-impl Shared {
+impl SharedLog {
     pub(crate) fn path(&self, number: u64) -> PathBuf {
         file_path(&self.options.dir, number)
     }
 
     /// Returns whether file `number` is a journal file whose contents cannot be trusted because a
     /// sync failed.
-    pub(crate) fn is_unsafe(&self, number: u64) -> bool {
-        is_journal(number) && number >= self.unsafe_from.load(Acquire)
+    pub(crate) fn has_failed_sync(&self, number: u64) -> bool {
+        is_journal(number) && number >= self.sync_failed_from.load(Acquire)
     }
 
     /// Returns all topics, sorted by id, so that the caller need not hold the table's lock.
-    pub(crate) fn each_topic(&self) -> Vec<Arc<Topic>> {
+    pub(crate) fn all_topics(&self) -> Vec<Arc<Topic>> {
         let mut topics: Vec<_> = self.topics.read().values().cloned().collect();
         // A deterministic order keeps simulation tests reproducible.
         topics.sort_by_key(|topic| topic.id);

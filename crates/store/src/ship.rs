@@ -9,13 +9,13 @@
 //! confirmed.
 
 use crate::compact::flush;
-use crate::error::{AppendError, TendError};
-use crate::format::frame::{FrameKind, Tip};
+use crate::error::{AppendError, MaintenanceError};
+use crate::format::frame::{FrameKind, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader};
-use crate::read::Files;
-use crate::segment::scan::{Scan, Seen};
-use crate::shared::Shared;
-use crate::shared::waiting::Waiting;
+use crate::read::FileCache;
+use crate::segment::scan::{FrameScanner, ScanResult};
+use crate::shared::SharedLog;
+use crate::shared::deferred::DeferredAckQueue;
 use danube_core::TopicId;
 use std::collections::HashMap;
 use std::io;
@@ -26,27 +26,27 @@ pub(crate) mod rebuild;
 
 /// A run of journal frames, encoded as a self-contained journal file for upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cut {
+pub struct WalChunk {
     pub bytes: Vec<u8>,
     /// Log sequence number of the first frame.
     pub begin: u64,
     /// Log sequence number one past the last frame.
     pub end: u64,
     /// The size of the chunk's frames, by topic.
-    pub shares: Vec<Share>,
+    pub topics: Vec<ChunkTopic>,
 }
 
 /// One topic's part of a WAL chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Share {
+pub struct ChunkTopic {
     pub topic: TopicId,
     /// Total size of the topic's frames in the chunk, in bytes.
     pub bytes: u64,
     /// Whether the topic's producers are waiting for the chunk to reach the object store.
-    pub waits: bool,
+    pub has_waiters: bool,
 }
 
-impl Cut {
+impl WalChunk {
     /// Returns the id that was passed to [`WalReader::next_chunk`], given the first bytes of a
     /// chunk. Returns `None` if they are not a valid header.
     pub fn id(begin: &[u8]) -> Option<u128> {
@@ -57,100 +57,100 @@ impl Cut {
 
 /// Reads the journal of an open log as consecutive [`WalChunk`]s, and completes the writes that
 /// wait for their upload.
-pub struct Cutter {
-    shared: Arc<Shared>,
-    files: Files,
+pub struct WalReader {
+    shared: Arc<SharedLog>,
+    files: FileCache,
     /// The journal position after the last frame read.
-    tip: Tip,
+    tip: JournalTip,
     /// Where to look for the next frame: journal file and byte offset.
     at: (u64, u64),
     /// The destination of the chunks. `generation` tells whether this is its newest reader.
-    whom: Whom,
-    turn: u64,
+    destination: WalDestination,
+    generation: u64,
 }
 
 /// The remote destination that a [`WalReader`] reads for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Whom {
+enum WalDestination {
     /// The object store. Journal files are held until it has their frames.
-    Store,
+    ObjectStore,
     /// The write buffer. It receives frames as soon as they are written, without waiting for a
     /// local sync.
-    Buffer,
+    WriteBuffer,
 }
 
-impl Drop for Cutter {
+impl Drop for WalReader {
     /// Releases the held journal files and fails the writes that wait for an upload, unless a newer
     /// reader has taken over.
     fn drop(&mut self) {
         // Hold the lock that a new reader takes, so that this cannot release that reader's files.
         let files = self.shared.files.lock();
-        if self.shared.cutters[self.whom as usize].load(Acquire) != self.turn {
+        if self.shared.wal_reader_counts[self.destination as usize].load(Acquire) != self.generation {
             return;
         }
-        if self.whom == Whom::Store {
-            self.shared.shipped_below.store(u64::MAX, Release);
+        if self.destination == WalDestination::ObjectStore {
+            self.shared.uploaded_below.store(u64::MAX, Release);
         }
         drop(files);
-        self.waiting().tell(None);
-        self.waiting().give_up();
-        self.shared.wake.set();
+        self.deferred_acks().set_notifier(None);
+        self.deferred_acks().fail_pending();
+        self.shared.wake.notify();
     }
 }
 
-impl Cutter {
+impl WalReader {
     /// Creates a reader for the object store that starts at the oldest unsealed frame.
-    pub(crate) fn new(shared: Arc<Shared>) -> Cutter {
-        let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
+    pub(crate) fn new(shared: Arc<SharedLog>) -> WalReader {
+        let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         // Hold this file from now on, unless it is already being sealed.
-        let known = shared.files.lock();
-        let (first, lsn) = known.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
-        shared.shipped_below.store(first, Release);
-        let (whom, at) = (Whom::Store, (first, FILE_HEADER_LEN as u64));
-        let turn = shared.cutters[whom as usize].fetch_add(1, AcqRel) + 1;
-        drop(known);
-        let tip = Tip { lsn, ..Tip::default() };
-        Cutter { shared, files, tip, at, whom, turn }
+        let journal_files = shared.files.lock();
+        let (first, lsn) = journal_files.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
+        shared.uploaded_below.store(first, Release);
+        let (destination, at) = (WalDestination::ObjectStore, (first, FILE_HEADER_LEN as u64));
+        let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
+        drop(journal_files);
+        let tip = JournalTip { lsn, ..JournalTip::default() };
+        WalReader { shared, files, tip, at, destination, generation }
     }
 
     /// Creates a reader for the write buffer that starts at log sequence number `from`.
-    pub(crate) fn buffering(shared: Arc<Shared>, from: u64) -> Cutter {
-        let files = Files::new(Arc::clone(&shared), Arc::clone(&shared.disk));
-        let (whom, at) = (Whom::Buffer, (u64::MAX, 0));
-        let turn = shared.cutters[whom as usize].fetch_add(1, AcqRel) + 1;
-        shared.waits.buffer.resume();
-        Cutter { shared, files, tip: Tip { lsn: from, ..Tip::default() }, at, whom, turn }
+    pub(crate) fn for_write_buffer(shared: Arc<SharedLog>, from: u64) -> WalReader {
+        let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
+        let (destination, at) = (WalDestination::WriteBuffer, (u64::MAX, 0));
+        let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
+        shared.deferred_acks.buffer.resume();
+        WalReader { shared, files, tip: JournalTip { lsn: from, ..JournalTip::default() }, at, destination, generation }
     }
 
-    fn waiting(&self) -> &Waiting {
-        match self.whom {
-            Whom::Store => &self.shared.waits.store,
-            Whom::Buffer => &self.shared.waits.buffer,
+    fn deferred_acks(&self) -> &DeferredAckQueue {
+        match self.destination {
+            WalDestination::ObjectStore => &self.shared.deferred_acks.object_store,
+            WalDestination::WriteBuffer => &self.shared.deferred_acks.buffer,
         }
     }
 
     /// Stops reading and completes all pending and future writes that wait for this destination:
     /// with success if `succeed` is set, otherwise with an error. A new write buffer reader makes
     /// them wait again.
-    pub fn leave(self, is_fine: bool) {
-        let outcome = if is_fine { Ok(()) } else { Err(AppendError::Unshipped) };
-        self.waiting().leave(&outcome);
+    pub fn stop_and_complete_waiters(self, succeed: bool) {
+        let outcome = if succeed { Ok(()) } else { Err(AppendError::NotUploaded) };
+        self.deferred_acks().bypass(&outcome);
     }
 
     /// Stops reading and leaves the waiting writes to the next reader, which completes them, or
     /// fails them when it is dropped.
     pub fn hand_over(mut self) {
         // Generations start at 1, so `drop` treats this reader as superseded.
-        self.turn = 0;
+        self.generation = 0;
     }
 
     /// Records that all frames below log sequence number `end` are uploaded, so that their journal
     /// files may be sealed.
-    pub fn shipped(&self, end: u64) {
+    pub fn mark_uploaded(&self, end: u64) {
         let files = self.shared.files.lock();
         let holds = files.iter().rev().find(|(_, first)| **first <= end);
         let below = holds.map_or(0, |(file, _)| *file);
-        self.shared.shipped_below.store(below, Release);
+        self.shared.uploaded_below.store(below, Release);
     }
 
     /// Returns the number of journal files sealed so far. Each one advances the journal position of
@@ -171,17 +171,17 @@ impl Cutter {
 
     /// Records that all frames below log sequence number `end` can be restored from remote storage,
     /// and acknowledges the writes that waited for that.
-    pub fn safe(&self, end: u64) {
-        self.waiting().safe(end);
-        if self.whom == Whom::Store {
-            self.shared.waits.buffer.safe(end);
+    pub fn mark_restorable(&self, end: u64) {
+        self.deferred_acks().mark_stored(end);
+        if self.destination == WalDestination::ObjectStore {
+            self.shared.deferred_acks.buffer.mark_stored(end);
         }
     }
 
     /// Registers `notify` to be called whenever a write starts waiting for an upload. It must be
     /// cheap.
-    pub fn when_wanted(&self, ring: impl Fn() + Send + Sync + 'static) {
-        self.waiting().tell(Some(Box::new(ring)));
+    pub fn on_waiter(&self, notify: impl Fn() + Send + Sync + 'static) {
+        self.deferred_acks().set_notifier(Some(Box::new(notify)));
     }
 
     /// Returns the next chunk, of about `bytes_max` at most, encoded as journal file `number`.
@@ -193,15 +193,15 @@ impl Cutter {
     /// # Errors
     /// Returns [`MaintenanceError`] if the journal cannot be synced or read. A retry starts at the
     /// same position.
-    pub fn next(
+    pub fn next_chunk(
         &mut self,
         number: u64,
         id: u128,
         bytes_max: usize,
-    ) -> Result<Option<Cut>, TendError> {
-        let end = match self.whom {
-            Whom::Store => flush(&self.shared)?,
-            Whom::Buffer => self.shared.settled.load(Acquire),
+    ) -> Result<Option<WalChunk>, MaintenanceError> {
+        let end = match self.destination {
+            WalDestination::ObjectStore => flush(&self.shared)?,
+            WalDestination::WriteBuffer => self.shared.written_lsn.load(Acquire),
         };
         loop {
             // Skip frames whose files have been sealed and have left the journal.
@@ -210,10 +210,10 @@ impl Cutter {
                 return Ok(None);
             }
             let begun = (self.tip, self.at);
-            let error = match self.cut((number, id), bytes_max, end) {
+            let error = match self.read_chunk((number, id), bytes_max, end) {
                 Ok(cut) => return Ok(Some(cut)),
                 Err(error) => {
-                    TendError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error)
+                    MaintenanceError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error)
                 }
             };
             (self.tip, self.at) = begun;
@@ -230,7 +230,7 @@ impl Cutter {
         self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn)
     }
 
-    fn cut(&mut self, (number, id): (u64, u128), bytes_max: usize, end: u64) -> io::Result<Cut> {
+    fn read_chunk(&mut self, (number, id): (u64, u128), bytes_max: usize, end: u64) -> io::Result<WalChunk> {
         let header = FileHeader {
             version: FORMAT_VERSION,
             sequence: number,
@@ -245,27 +245,27 @@ impl Cutter {
         let mut by_topic = HashMap::new();
         while self.tip.lsn < end && bytes.len() < bytes_max {
             let (file, until) = self.file(end);
-            let mut scan = Scan::new(self.files.get(file)?, file)?;
+            let mut scan = FrameScanner::new(self.files.get(file)?, file)?;
             scan.accept(self.tip.lsn..until);
             if self.at.0 != file {
                 self.at = (file, FILE_HEADER_LEN as u64);
             }
             while self.tip.lsn < until && bytes.len() < bytes_max {
                 let begin = bytes.len();
-                self.frame(&mut scan, number, &mut bytes)?;
+                self.copy_frame(&mut scan, number, &mut bytes)?;
                 *by_topic.entry(TopicId(self.tip.topic)).or_default() +=
                     (bytes.len() - begin) as u64;
             }
         }
-        let shares = self.shares(by_topic);
-        Ok(Cut { bytes, begin: header.start_lsn, end: self.tip.lsn, shares })
+        let shares = self.chunk_topics(by_topic);
+        Ok(WalChunk { bytes, begin: header.start_lsn, end: self.tip.lsn, topics: shares })
     }
 
-    fn shares(&self, by_topic: HashMap<TopicId, u64>) -> Vec<Share> {
-        let known = self.shared.topics.read();
-        let waits = |topic: &TopicId| known.get(topic).is_some_and(|it| it.waits());
+    fn chunk_topics(&self, by_topic: HashMap<TopicId, u64>) -> Vec<ChunkTopic> {
+        let all_topics = self.shared.topics.read();
+        let waits = |topic: &TopicId| all_topics.get(topic).is_some_and(|it| it.waits_for_upload());
         let shares = by_topic.into_iter().filter(|(_, bytes)| *bytes > 0);
-        shares.map(|(topic, bytes)| Share { topic, bytes, waits: waits(&topic) }).collect()
+        shares.map(|(topic, bytes)| ChunkTopic { topic, bytes, has_waiters: waits(&topic) }).collect()
     }
 
     /// Returns the journal file that holds the next frame, and the log sequence number at which to
@@ -283,32 +283,32 @@ impl Cutter {
     }
 
     /// Copies the next frame from `scan` to `bytes`, re-encoding its header for file `number`.
-    fn frame(&mut self, scan: &mut Scan, number: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+    fn copy_frame(&mut self, scan: &mut FrameScanner, number: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
         let missing = |what: &str, lsn: u64| io::Error::other(format!("frame {lsn} {what}"));
-        let wanted = self.tip.lsn;
-        match scan.see(self.at.1)? {
-            Seen::Frame(mut header, payload) => {
+        let expected = self.tip.lsn;
+        match scan.read_frame(self.at.1)? {
+            ScanResult::Frame(mut header, payload) => {
                 self.at.1 += header.frame_len();
                 if header.kind == FrameKind::Mark {
                     return Ok(());
                 }
-                if header.lsn != wanted {
-                    return Err(missing("is missing", wanted));
+                if header.lsn != expected {
+                    return Err(missing("is missing", expected));
                 }
                 header.unsynced = 0;
                 bytes.extend(header.encode(number));
                 bytes.extend(payload);
-                self.tip = Tip { lsn: wanted + 1, topic: header.topic, extras: header.extras };
+                self.tip = JournalTip { lsn: expected + 1, topic: header.topic, extras: header.extras };
                 Ok(())
             }
-            Seen::BadPayload(header) => Err(missing("is damaged", header.lsn)),
+            ScanResult::BadPayload(header) => Err(missing("is damaged", header.lsn)),
             // Skip invalid frames, and frames of earlier chunks if the file is read from its start.
-            Seen::Unreadable | Seen::End => match scan.next_frame(self.at.1 + 1)? {
+            ScanResult::Unreadable | ScanResult::End => match scan.next_frame(self.at.1 + 1)? {
                 Some(at) => {
                     self.at.1 = at;
                     Ok(())
                 }
-                None => Err(missing("is missing", wanted)),
+                None => Err(missing("is missing", expected)),
             },
         }
     }

@@ -6,7 +6,7 @@
 //! the broker refuses to start until the operator runs `danube doctor --accept-lost-log`.
 //! `docs/formats/log-start.md` has the layout.
 
-use crate::disk::{Disk, put_whole, read_available};
+use crate::disk::{Disk, write_atomically, read_available};
 use crate::error::OpenError;
 use crate::format::header::file_number;
 use crate::recover::lock::DirLock;
@@ -19,7 +19,7 @@ const LEN: usize = 20;
 
 /// The contents of the start marker file in a log directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Started {
+pub struct StartMarker {
     /// The incarnation (process start counter) that last opened the log; 0 if none has.
     pub incarnation: Incarnation,
     /// Whether the operator has accepted the log as it is, so that the next start skips the
@@ -29,7 +29,7 @@ pub struct Started {
 
 /// A mismatch between the log and the catalog that prevents the broker from starting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Apart {
+pub enum LogMismatch {
     /// The catalog records that a log existed, but the directory has none.
     #[error(
         "the log is missing: {} contains no log, but the catalog records that start {last} \
@@ -45,7 +45,7 @@ pub enum Apart {
     },
     /// The log is older than the catalog: it was restored from a backup or is a different log.
     #[error(
-        "the log in {} is older than the catalog: it was last opened by start {theirs} of \
+        "the log in {} is older than the catalog: it was last opened by start {in_log} of \
          this broker, but the catalog records start {last}. Restore the latest log. If it is \
          lost, run `danube doctor --accept-lost-log {}` to continue with this one, without \
          the later messages",
@@ -54,13 +54,13 @@ pub enum Apart {
     Older {
         dir: PathBuf,
         /// The last incarnation that opened the log, according to the log.
-        theirs: Incarnation,
+        in_log: Incarnation,
         /// The last incarnation that opened the log, according to the catalog.
         last: Incarnation,
     },
     /// The catalog is older than the log: it was lost or restored from a backup.
     #[error(
-        "the catalog is older than the log in {}: the log was opened by start {theirs} of \
+        "the catalog is older than the log in {}: the log was opened by start {in_log} of \
          this broker, but the catalog records only {granted} starts. Restore the latest \
          catalog (`raft` in the data directory). If it is lost, run `danube doctor \
          --accept-lost-log {}` to continue with this one; that deletes the messages of topics \
@@ -70,7 +70,7 @@ pub enum Apart {
     Newer {
         dir: PathBuf,
         /// The last incarnation that opened the log, according to the log.
-        theirs: Incarnation,
+        in_log: Incarnation,
         /// The highest incarnation that the catalog has assigned.
         granted: Incarnation,
     },
@@ -85,19 +85,19 @@ pub enum Apart {
 /// Returns [`LogMismatch`], unless the operator has accepted the log.
 pub fn check(
     dir: &Path,
-    found: Option<Started>,
+    found: Option<StartMarker>,
     granted: Incarnation,
     opened: Incarnation,
-) -> Result<(), Apart> {
+) -> Result<(), LogMismatch> {
     let dir = dir.to_path_buf();
     match found {
-        Some(Started { accepted: true, .. }) => Ok(()),
-        None if opened.0 > 0 => Err(Apart::Missing { dir, last: opened }),
-        Some(Started { incarnation: theirs, .. }) if theirs < opened => {
-            Err(Apart::Older { dir, theirs, last: opened })
+        Some(StartMarker { accepted: true, .. }) => Ok(()),
+        None if opened.0 > 0 => Err(LogMismatch::Missing { dir, last: opened }),
+        Some(StartMarker { incarnation: in_log, .. }) if in_log < opened => {
+            Err(LogMismatch::Older { dir, in_log, last: opened })
         }
-        Some(Started { incarnation: theirs, .. }) if theirs > granted => {
-            Err(Apart::Newer { dir, theirs, granted })
+        Some(StartMarker { incarnation: in_log, .. }) if in_log > granted => {
+            Err(LogMismatch::Newer { dir, in_log, granted })
         }
         _ => Ok(()),
     }
@@ -108,7 +108,7 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join("started")
 }
 
-impl Started {
+impl StartMarker {
     fn encode(self) -> [u8; LEN] {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(MAGIC);
@@ -119,19 +119,19 @@ impl Started {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Started> {
+    fn decode(bytes: &[u8]) -> Option<StartMarker> {
         let bytes: &[u8; LEN] = bytes.try_into().ok()?;
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
-        let is_whole = &bytes[..8] == MAGIC && u32_at(16) == crc32c::crc32c(&bytes[..16]);
+        let is_valid = &bytes[..8] == MAGIC && u32_at(16) == crc32c::crc32c(&bytes[..16]);
         let accepted = bytes[12] != 0;
-        is_whole.then(|| Started { incarnation: Incarnation(u32_at(8)), accepted })
+        is_valid.then(|| StartMarker { incarnation: Incarnation(u32_at(8)), accepted })
     }
 
     /// Reads the start marker in `dir`. Returns `None` if the file or the directory does not exist.
     ///
     /// # Errors
     /// Returns [`OpenError::Io`] if the file is unreadable or corrupt.
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Started>, OpenError> {
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<StartMarker>, OpenError> {
         let path = path(dir);
         let refused = |error: io::Error| OpenError::io("read", &path, &error);
         let file = match disk.open(&path) {
@@ -141,7 +141,7 @@ impl Started {
         let mut bytes = [0; LEN];
         let filled = read_available(&*file, 0, &mut bytes).map_err(refused)?;
         let damaged = || refused(io::Error::new(ErrorKind::InvalidData, "the file is damaged"));
-        Started::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
+        StartMarker::decode(&bytes[..filled]).ok_or_else(damaged).map(Some)
     }
 
     /// Atomically and durably writes the start marker in `dir`.
@@ -150,7 +150,7 @@ impl Started {
     /// Returns [`OpenError::Io`] if a write fails.
     pub fn write(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
         let path = path(dir);
-        put_whole(disk, &path, &path.with_extension("new"), &self.encode())
+        write_atomically(disk, &path, &path.with_extension("new"), &self.encode())
             .and_then(|()| disk.sync_dir(dir))
             .map_err(|error| OpenError::io("write", &path, &error))
     }
@@ -166,12 +166,12 @@ pub fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     disk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
     let _lock = DirLock::take(disk, dir)?;
     // A corrupt marker is replaced.
-    let found = Started::read(disk, dir).ok().flatten();
+    let found = StartMarker::read(disk, dir).ok().flatten();
     let files = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     // If there are log files, at least one incarnation has opened the log.
     let some = u32::from(files.iter().any(|file| file_number(file).is_some()));
     let incarnation = found.map_or(Incarnation(some), |found| found.incarnation);
-    Started { incarnation, accepted: true }.write(disk, dir)
+    StartMarker { incarnation, accepted: true }.write(disk, dir)
 }
 
 #[cfg(test)]
@@ -180,12 +180,12 @@ mod tests {
     use crate::disk::OsDisk;
 
     #[test]
-    fn a_log_and_a_catalog_belong_together_or_are_told_apart() {
+    fn mismatches_between_log_and_catalog_are_detected() {
         let dir = Path::new("/wal");
-        let log = |number| Some(Started { incarnation: Incarnation(number), accepted: false });
+        let log = |number| Some(StartMarker { incarnation: Incarnation(number), accepted: false });
         let check = |found, granted, opened| {
-            let told = check(dir, found, Incarnation(granted), Incarnation(opened));
-            told.map_err(|apart| apart.to_string())
+            let result = check(dir, found, Incarnation(granted), Incarnation(opened));
+            result.map_err(|mismatch| mismatch.to_string())
         };
         for (found, granted, opened) in [
             // A new installation, and one whose starts crashed before writing the marker.
@@ -199,45 +199,45 @@ mod tests {
         ] {
             assert_eq!(check(found, granted, opened), Ok(()), "{found:?} {granted} {opened}");
         }
-        for (found, granted, opened, told) in [
+        for (found, granted, opened, message) in [
             (None, 9, 7, "log is missing"),
             (log(6), 9, 7, "log in /wal is older"),
             (log(8), 7, 7, "catalog is older"),
             (log(1), 0, 0, "catalog is older"),
         ] {
-            let apart =
+            let mismatch =
                 check(found, granted, opened).expect_err("the log does not match the catalog");
-            assert!(apart.contains(told), "{apart}");
-            assert!(apart.contains("`danube doctor --accept-lost-log /wal`"), "{apart}");
-            let accepted = found.unwrap_or(Started { incarnation: Incarnation(0), accepted: true });
-            let accepted = Some(Started { accepted: true, ..accepted });
+            assert!(mismatch.contains(message), "{mismatch}");
+            assert!(mismatch.contains("`danube doctor --accept-lost-log /wal`"), "{mismatch}");
+            let accepted = found.unwrap_or(StartMarker { incarnation: Incarnation(0), accepted: true });
+            let accepted = Some(StartMarker { accepted: true, ..accepted });
             assert_eq!(check(accepted, granted, opened), Ok(()));
         }
     }
 
     #[test]
-    fn the_file_has_the_bytes_of_its_page_and_damage_is_told() {
+    fn the_marker_has_the_documented_bytes_and_corruption_is_detected() {
         let dir = tempfile::tempdir().expect("directory");
         let (disk, at) = (OsDisk, dir.path().join("deep"));
-        assert_eq!(Started::read(&disk, &at).expect("nothing is there"), None);
+        assert_eq!(StartMarker::read(&disk, &at).expect("nothing is there"), None);
         accept(&disk, &at).expect("it is made");
-        let empty = Started { incarnation: Incarnation(0), accepted: true };
-        assert_eq!(Started::read(&disk, &at).expect("read"), Some(empty));
-        let started = Started { incarnation: Incarnation(0x0102), accepted: false };
+        let empty = StartMarker { incarnation: Incarnation(0), accepted: true };
+        assert_eq!(StartMarker::read(&disk, &at).expect("read"), Some(empty));
+        let started = StartMarker { incarnation: Incarnation(0x0102), accepted: false };
         started.write(&disk, &at).expect("written");
-        assert_eq!(Started::read(&disk, &at).expect("read"), Some(started));
+        assert_eq!(StartMarker::read(&disk, &at).expect("read"), Some(started));
         accept(&disk, &at).expect("accepted");
-        let accepted = Started { accepted: true, ..started };
-        assert_eq!(Started::read(&disk, &at).expect("read"), Some(accepted));
+        let accepted = StartMarker { accepted: true, ..started };
+        assert_eq!(StartMarker::read(&disk, &at).expect("read"), Some(accepted));
         let bytes = accepted.encode();
         assert_eq!(bytes[..16], *b"DANUBEST\x02\x01\0\0\x01\0\0\0");
         for bit in 0..LEN * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Started::decode(&damaged), None, "bit {bit}");
+            assert_eq!(StartMarker::decode(&damaged), None, "bit {bit}");
         }
         std::fs::write(path(&at), b"DANUBE").expect("written");
-        let told = Started::read(&disk, &at).expect_err("it is damaged").to_string();
-        assert!(told.contains("started") && told.contains("damaged"), "{told}");
+        let message = StartMarker::read(&disk, &at).expect_err("it is damaged").to_string();
+        assert!(message.contains("started") && message.contains("damaged"), "{message}");
     }
 }

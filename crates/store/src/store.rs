@@ -1,19 +1,19 @@
 //! [`Store`], the handle that owns a log directory, its threads and its topics.
 
 use crate::compact::Compactor;
-use crate::compact::base::{BaseFile, Bases};
+use crate::compact::snapshot::{SnapshotSegment, LogSnapshotter};
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
-use crate::error::{AppendError, CloseError, Damage, OpenError, TendError};
-use crate::journal::room::keep_reserve;
+use crate::error::{AppendError, CloseError, Damage, OpenError, MaintenanceError};
+use crate::journal::space::ensure_reserve_file;
 use crate::journal::writer::Writer;
 use crate::options::tuning::Tuning;
 use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
 use crate::read::{READERS, Readers};
 use crate::recover::lock::DirLock;
 use crate::recover::recover;
-use crate::shared::{Command, Shared};
-use crate::ship::Cutter;
+use crate::shared::{WriterCommand, SharedLog};
+use crate::ship::WalReader;
 use crate::store::topic_log::TopicLog;
 use crate::topic::{Topic, TopicState};
 use danube_core::{Epoch, Offset, TopicId};
@@ -26,21 +26,21 @@ use std::thread::{Builder, JoinHandle};
 
 mod branch;
 mod health;
-mod share;
+mod init;
 pub(crate) mod topic_log;
 
-use share::share;
+use init::init_shared;
 
 /// An open log, which stores the messages of all topics in one directory. Dropping it closes the
 /// log.
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLog>,
     compactor: Arc<Mutex<Compactor>>,
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<LogThreads>>,
 }
 
 /// The threads and lock of an open log, in the order in which `close` releases them.
-struct Running {
+struct LogThreads {
     compactor: Option<JoinHandle<()>>,
     writer: JoinHandle<Result<(), CloseError>>,
     readers: Vec<JoinHandle<()>>,
@@ -78,14 +78,14 @@ impl Store {
         let mut found = recover(&*disk, &dir, progress)?;
         // A killed process may have left data only in the page cache. Make it durable before
         // consumers can see it.
-        for unsecured in std::mem::take(&mut found.unsecured) {
-            unsecured.secure(&*disk, &dir)?;
+        for unsynced in std::mem::take(&mut found.unsynced_files) {
+            unsynced.make_durable(&*disk, &dir)?;
         }
         disk.sync_dir(&dir).map_err(|error| OpenError::io("sync", &dir, &error))?;
         let sealed = std::mem::take(&mut found.sealed);
         let (next_sequence, tip) = (found.next_sequence, found.tip);
-        let shared = Arc::new(share(disk, options, found));
-        keep_reserve(&shared);
+        let shared = Arc::new(init_shared(disk, options, found));
+        ensure_reserve_file(&shared);
         checkpoint::keep_reserve(&*shared.disk, &dir, 0);
         let writer = Writer::new(Arc::clone(&shared), next_sequence, tip);
         let readers = Arc::new(Readers::new(Arc::clone(&shared)));
@@ -105,8 +105,8 @@ impl Store {
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if a disk operation fails. A later pass retries the work.
-    pub fn tend(&self) -> Result<(), TendError> {
-        self.compactor.lock().pass()
+    pub fn run_maintenance(&self) -> Result<(), MaintenanceError> {
+        self.compactor.lock().run_pass()
     }
 
     /// Seals all full journal files, so that another log can [adopt](Self::adopt_segments) them.
@@ -114,28 +114,28 @@ impl Store {
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if a disk operation fails.
-    pub fn seal(&self) -> Result<(), TendError> {
+    pub fn seal(&self) -> Result<(), MaintenanceError> {
         self.compactor.lock().seal_all()
     }
 
     /// Blocks until the writer has processed every queued command and is idle. For tests that need
     /// a deterministic order of events.
-    pub fn settle(&self) {
+    pub fn wait_idle(&self) {
         self.shared.commands.wait_idle();
     }
 
     /// Registers the catalog's topics; call it after opening. A topic without any data in the log
     /// may have lost it all. After a power loss it therefore resumes above any offset that it could
     /// have acknowledged, and after damage of unknown extent it is stopped.
-    pub fn adopt(&self, topics: impl IntoIterator<Item = TopicId>) {
-        let Shared { tail_lost, unknown, .. } = &*self.shared;
+    pub fn register_topics(&self, topics: impl IntoIterator<Item = TopicId>) {
+        let SharedLog { tail_lost, unattributed_damage: unknown, .. } = &*self.shared;
         if !*tail_lost && unknown.is_none() {
             return;
         }
-        let mut known = self.shared.topics.write();
+        let mut table = self.shared.topics.write();
         for id in topics {
             let damage = unknown.as_ref().map(|damage| Damage { topic: id, ..damage.clone() });
-            known.entry(id).or_insert_with(|| {
+            table.entry(id).or_insert_with(|| {
                 let (tail_lost, recorded) = (*tail_lost, damage.is_some());
                 let state = TopicState { tail_lost, damage, recorded, ..TopicState::default() };
                 Arc::new(Topic::new(id, state))
@@ -145,11 +145,11 @@ impl Store {
 
     /// Sets the minimum offset for new messages of each topic, so that offsets of an earlier log
     /// are not reused. Call it after opening.
-    pub fn begin_at(&self, topics: impl IntoIterator<Item = (TopicId, Offset)>) {
-        let mut known = self.shared.topics.write();
+    pub fn set_min_offsets(&self, topics: impl IntoIterator<Item = (TopicId, Offset)>) {
+        let mut table = self.shared.topics.write();
         for (id, first) in topics {
             let fresh = || Arc::new(Topic::new(id, TopicState::default()));
-            let mut state = known.entry(id).or_insert_with(fresh).state.lock();
+            let mut state = table.entry(id).or_insert_with(fresh).state.lock();
             state.offset_min = state.offset_min.max(first.0);
         }
     }
@@ -165,8 +165,8 @@ impl Store {
     /// Returns a handle to topic `id` at `epoch`, and fences writes through handles with a lower
     /// epoch. An unknown topic starts empty.
     pub fn topic(&self, id: TopicId, epoch: Epoch) -> TopicLog {
-        let known = self.shared.topics.read().get(&id).cloned();
-        let topic = known.unwrap_or_else(|| {
+        let existing = self.shared.topics.read().get(&id).cloned();
+        let topic = existing.unwrap_or_else(|| {
             let fresh = || Arc::new(Topic::new(id, TopicState::default()));
             Arc::clone(self.shared.topics.write().entry(id).or_insert_with(fresh))
         });
@@ -177,24 +177,24 @@ impl Store {
     }
 
     /// Returns whether the log has data of topic `id` and the topic has not been deleted.
-    pub fn has(&self, id: TopicId) -> bool {
+    pub fn has_topic(&self, id: TopicId) -> bool {
         self.shared.topics.read().get(&id).is_some_and(|topic| topic.state.lock().recorded)
     }
 
     /// Deletes a topic: its handles return errors, and maintenance reclaims its messages. Does
     /// nothing for an unknown topic.
-    pub fn forget_topic(&self, id: TopicId) {
+    pub fn delete_topic(&self, id: TopicId) {
         let Some(topic) = self.shared.topics.write().remove(&id) else { return };
         if self.shared.release(&topic) {
             // If the log is closed, no tombstone is written; the next start consults the catalog.
-            let _ = self.shared.commands.push_always(Command::Forget(topic));
-            self.shared.wake.set();
+            let _ = self.shared.commands.push_always(WriterCommand::DeleteTopic(topic));
+            self.shared.wake.notify();
         }
     }
 
     /// Deletes every topic for which `exists` returns false, and logs the damage of the remaining
     /// ones. Call it after opening, because a crash may have interrupted a topic's deletion.
-    pub fn retain(&self, lives: &dyn Fn(TopicId) -> bool) {
+    pub fn retain(&self, exists: &dyn Fn(TopicId) -> bool) {
         if let Some(place) = self.lost_progress() {
             tracing::warn!(
                 place,
@@ -203,33 +203,33 @@ impl Store {
             );
         }
         self.shared.topics.write().retain(|id, topic| {
-            let lives = lives(*id);
-            if !lives {
+            let exists = exists(*id);
+            if !exists {
                 self.shared.release(topic);
             } else if let Some(damage) = &topic.state.lock().damage {
                 tracing::error!(%damage, "damage found in the journal");
             }
-            lives
+            exists
         });
-        self.shared.wake.set();
+        self.shared.wake.notify();
     }
 
     /// Starts reading the journal for upload to the object store. Journal files are held until they
     /// are [uploaded](WalReader::mark_uploaded) or the reader is dropped.
-    pub fn cutter(&self) -> Cutter {
-        Cutter::new(Arc::clone(&self.shared))
+    pub fn wal_reader(&self) -> WalReader {
+        WalReader::new(Arc::clone(&self.shared))
     }
 
     /// Starts reading the journal for the write buffer, at log sequence number `from` or the oldest
     /// available frame. This reader holds no journal files.
-    pub fn buffer_cutter(&self, from: u64) -> Cutter {
-        Cutter::buffering(Arc::clone(&self.shared), from)
+    pub fn buffer_wal_reader(&self, from: u64) -> WalReader {
+        WalReader::for_write_buffer(Arc::clone(&self.shared), from)
     }
 
     /// Calls `done` once everything written so far can be restored from the object store.
-    pub fn when_shipped(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
-        match self.shared.settled.load(Acquire).checked_sub(1) {
-            Some(last) => self.shared.waits.store.push(last, Box::new(done)),
+    pub fn when_uploaded(&self, done: impl FnOnce(Result<(), AppendError>) + Send + 'static) {
+        match self.shared.written_lsn.load(Acquire).checked_sub(1) {
+            Some(last) => self.shared.deferred_acks.object_store.push(last, Box::new(done)),
             None => done(Ok(())),
         }
     }
@@ -240,8 +240,8 @@ impl Store {
     }
 
     /// Returns a handle for taking snapshots of the checkpoint and sealed segments, for upload.
-    pub fn bases(&self) -> Bases {
-        Bases(Arc::clone(&self.compactor))
+    pub fn snapshotter(&self) -> LogSnapshotter {
+        LogSnapshotter(Arc::clone(&self.compactor))
     }
 
     /// Makes empty topics of this log start with their sealed segments from the log `former`. Each
@@ -252,38 +252,38 @@ impl Store {
     /// # Errors
     /// Returns [`MaintenanceError`] if a disk operation or `transfer` fails. The caller must then
     /// delete the topics here and start over.
-    pub fn inherit(
+    pub fn adopt_segments(
         &self,
         former: &Store,
         topics: &[(TopicLog, TopicLog)],
-        bring: impl FnOnce(&[(BaseFile, BaseFile)]) -> io::Result<()>,
-    ) -> Result<(), TendError> {
+        transfer: impl FnOnce(&[(SnapshotSegment, SnapshotSegment)]) -> io::Result<()>,
+    ) -> Result<(), MaintenanceError> {
         let topics: Vec<_> = topics.iter().map(|(from, to)| (&*from.topic, &*to.topic)).collect();
-        self.compactor.lock().inherit(&former.compactor.lock(), &topics, bring)
+        self.compactor.lock().adopt_segments(&former.compactor.lock(), &topics, transfer)
     }
 
     /// Syncs everything written so far and returns the next log sequence number.
     ///
     /// # Errors
     /// Returns [`MaintenanceError`] if the sync fails.
-    pub fn sync(&self) -> Result<u64, TendError> {
+    pub fn sync(&self) -> Result<u64, MaintenanceError> {
         flush(&self.shared)
     }
 
     /// Applies new run-time settings.
     pub fn tune(&self, tuning: Tuning) {
         self.shared.tuned.set(&self.shared.options, tuning);
-        self.shared.wake.set();
+        self.shared.wake.notify();
     }
 
     /// Asks the writer to start a new journal file, unless the current one is empty.
     pub fn rotate(&self) {
-        drop(self.shared.commands.push_always(Command::Roll));
+        drop(self.shared.commands.push_always(WriterCommand::Roll));
     }
 
     /// Returns the log's current statistics.
     pub fn stats(&self) -> StoreStats {
-        let Shared { topics, commands, files, counters, .. } = &*self.shared;
+        let SharedLog { topics, commands, files, counters, .. } = &*self.shared;
         let (queued, queued_bytes) = commands.load();
         let topics: Vec<Arc<Topic>> = topics.read().values().cloned().collect();
         let (mut damaged, mut segment_bytes) = (0, 0);
@@ -295,11 +295,11 @@ impl Store {
         StoreStats {
             topics: topics.len() as u64,
             topics_damaged: damaged,
-            files: files.lock().len() as u64 + counters.waiting.load(Relaxed),
+            files: files.lock().len() as u64 + counters.pending_compaction.load(Relaxed),
             segments: counters.segments.load(Relaxed),
             segment_bytes,
             checkpoint: counters.checkpoint.load(Relaxed),
-            tend_failures: counters.tend_failures.load(Relaxed),
+            maintenance_failures: counters.maintenance_failures.load(Relaxed),
             frames: counters.frames.load(Relaxed),
             bytes: counters.bytes.load(Relaxed),
             groups: counters.groups.load(Relaxed),
@@ -311,7 +311,7 @@ impl Store {
             cache_bytes: counters.cache_bytes.load(Relaxed),
             reads_cached: counters.reads_cached.load(Relaxed),
             reads_disk: counters.reads_disk.load(Relaxed),
-            rotations: counters.begun.load(Relaxed).saturating_sub(1),
+            rotations: counters.files_created.load(Relaxed).saturating_sub(1),
             files_sealed: counters.files_sealed.load(Relaxed),
             files_compacted: counters.files_compacted.load(Relaxed),
             files_removed: counters.files_removed.load(Relaxed),
@@ -326,14 +326,14 @@ impl Store {
     /// Returns [`CloseError`] if the final sync failed.
     pub fn close(&self) -> Result<(), CloseError> {
         let running = self.running.lock().take();
-        let Some(Running { compactor, writer, readers, lock }) = running else { return Ok(()) };
+        let Some(LogThreads { compactor, writer, readers, lock }) = running else { return Ok(()) };
         self.shared.wake.close();
         if compactor.is_some_and(|compactor| compactor.join().is_err()) {
             tracing::error!("the log's maintenance thread panicked");
         }
         self.shared.commands.close();
         self.shared.reads.close();
-        self.shared.waits.close();
+        self.shared.deferred_acks.close();
         let written = writer.join().unwrap_or_else(|_| {
             let (path, error) = (self.shared.options.dir.clone(), "the writer panicked".to_owned());
             Err(CloseError { path, error })
@@ -349,12 +349,12 @@ impl Store {
 }
 
 fn start(
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedLog>,
     writer: Writer,
     readers: &Arc<Readers>,
     compactor: &Arc<Mutex<Compactor>>,
     lock: DirLock,
-) -> io::Result<Running> {
+) -> io::Result<LogThreads> {
     let writer = Builder::new().name("journal-writer".into()).spawn(|| writer.run())?;
     let readers = (0..READERS).map(|_| {
         let readers = Arc::clone(readers);
@@ -362,16 +362,16 @@ fn start(
     });
     let readers = readers.collect::<io::Result<_>>()?;
     let (compactor, common) = (Arc::clone(compactor), Arc::clone(shared));
-    let tend = move || {
-        while common.wake.wait(Compactor::patience(&common)) {
-            if let Err(error) = compactor.lock().round() {
+    let maintain = move || {
+        while common.wake.wait(Compactor::poll_interval(&common)) {
+            if let Err(error) = compactor.lock().run_round() {
                 tracing::warn!(%error, "log maintenance failed; will retry");
             }
         }
     };
     let background = shared.options.background;
-    let compactor = background.then(|| Builder::new().name("log-compactor".into()).spawn(tend));
-    Ok(Running { compactor: compactor.transpose()?, writer, readers, lock })
+    let compactor = background.then(|| Builder::new().name("log-compactor".into()).spawn(maintain));
+    Ok(LogThreads { compactor: compactor.transpose()?, writer, readers, lock })
 }
 
 impl Drop for Store {

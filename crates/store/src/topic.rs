@@ -6,13 +6,13 @@
 
 use crate::error::Damage;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{TopicPoint, Tracked};
-use crate::format::extent::{Batch, Extent, IndexEntry, Part};
-use crate::format::lineage::{Lineage, Whose};
+use crate::format::directory::{TopicSnapshot, RecordedProgress};
+use crate::format::extent::{BatchLocation, Extent, IndexEntry, ExtentBuilder};
+use crate::format::lineage::{Lineage, TopicAncestry};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
-use danube_core::delivery::progress::{Progress, ProgressRecord, Step};
+use danube_core::delivery::progress::{Progress, ProgressRecord, ProgressStep};
 use danube_core::intent::Persistence;
-use danube_core::sequence::Sequences;
+use danube_core::sequence::ProducerSequences;
 use danube_core::small_map::SmallMap;
 use danube_core::{Offset, Retention, SubscriptionId, TopicId};
 use parking_lot::Mutex;
@@ -20,13 +20,13 @@ use std::collections::VecDeque;
 
 mod branch;
 pub(crate) mod cache;
-pub(crate) mod copied;
+pub(crate) mod export;
 pub(crate) mod read_batch;
 
 /// Maximum number of acknowledged but unsynced messages across all topics; the writer syncs before
 /// exceeding it. After a power loss, a topic that skips this many offsets therefore cannot reuse an
 /// acknowledged one.
-pub(crate) const PROMISED_MAX: u64 = 1 << 20;
+pub(crate) const UNSYNCED_MESSAGES_MAX: u64 = 1 << 20;
 
 /// Maximum number of offset gaps that are remembered per topic.
 const GAPS_MAX: usize = 1000;
@@ -72,7 +72,7 @@ pub(crate) struct TopicState {
     pub sealed: u64,
     /// The locations of the topic's batches in unsealed journal files, in offset order; all at or
     /// above `sealed`.
-    pub index: VecDeque<Batch>,
+    pub index: VecDeque<BatchLocation>,
     /// Half-open offset ranges that were skipped and will never hold messages.
     pub gaps: VecDeque<(u64, u64)>,
     /// The ancestors whose frames this topic shares, if it is a branch.
@@ -80,9 +80,9 @@ pub(crate) struct TopicState {
     /// The most recent batches, as many as the tail cache holds.
     pub cached: VecDeque<CachedBatch>,
     /// The recorded progress of each subscription.
-    pub progress: SmallMap<SubscriptionId, Tracked>,
+    pub progress: SmallMap<SubscriptionId, RecordedProgress>,
     /// The sequence numbers of idempotent producers.
-    pub sequences: Sequences,
+    pub sequences: ProducerSequences,
     /// Where a write must be stored before it is acknowledged.
     pub persistence: Persistence,
     /// The retention policy. Nothing is deleted until it is set.
@@ -103,13 +103,13 @@ impl Topic {
     }
 
     /// Returns whether writes to the topic are acknowledged only after upload to the object store.
-    pub(crate) fn waits(&self) -> bool {
+    pub(crate) fn waits_for_upload(&self) -> bool {
         self.state.lock().persistence == Persistence::Tier
     }
 
     /// Returns the topic's id together with its branch lineage.
-    pub(crate) fn whose(&self) -> Whose {
-        Whose { topic: self.id, lineage: self.state.lock().lineage.clone() }
+    pub(crate) fn ancestry(&self) -> TopicAncestry {
+        TopicAncestry { topic: self.id, lineage: self.state.lock().lineage.clone() }
     }
 }
 
@@ -129,12 +129,12 @@ impl TopicState {
 
     /// Returns the log sequence number at which the topic adopted its segments, or 0. Earlier
     /// frames of the topic are from a previous time on this broker.
-    pub(crate) fn inherited_at(&self) -> u64 {
-        self.progress.get(&SubscriptionId::INHERITED).map_or(0, |it| it.progress.cursor().0)
+    pub(crate) fn adopted_at(&self) -> u64 {
+        self.progress.get(&SubscriptionId::ADOPTED).map_or(0, |it| it.progress.cursor().0)
     }
 
     /// Records that the offsets `first..end` were skipped and hold no messages.
-    pub(crate) fn leave_gap(&mut self, first: u64, end: u64) {
+    pub(crate) fn record_gap(&mut self, first: u64, end: u64) {
         if first < end {
             self.gaps.push_back((first, end));
         }
@@ -162,17 +162,17 @@ impl TopicState {
 
     /// Returns the topic's metadata for a checkpoint, or `None` if the topic is deleted or has no
     /// data.
-    pub(crate) fn point(&self) -> Option<TopicPoint> {
+    pub(crate) fn snapshot(&self) -> Option<TopicSnapshot> {
         if !self.recorded || self.deleted {
             return None;
         }
-        let lives = |id: &SubscriptionId| {
-            let known = self.subscriptions.as_ref();
+        let exists = |id: &SubscriptionId| {
+            let current = self.subscriptions.as_ref();
             // Reserved subscription ids are internal to the broker and not in the catalog.
-            id.is_reserved() || known.is_none_or(|known| known.contains_key(id))
+            id.is_reserved() || current.is_none_or(|current| current.contains_key(id))
         };
-        let progress = self.progress.iter().filter(|(id, _)| lives(id));
-        Some(TopicPoint {
+        let progress = self.progress.iter().filter(|(id, _)| exists(id));
+        Some(TopicSnapshot {
             epoch: self.epoch,
             sealed: self.sealed,
             offset_min: self.offset_min,
@@ -193,7 +193,7 @@ impl TopicState {
     }
 
     /// Builds the topic's state from its checkpointed metadata, before journal replay.
-    pub(crate) fn restore(point: TopicPoint) -> TopicState {
+    pub(crate) fn restore(point: TopicSnapshot) -> TopicState {
         TopicState {
             epoch: point.epoch,
             committed_end: point.sealed,
@@ -215,24 +215,24 @@ impl TopicState {
 
     /// Returns the metadata that another log needs to continue this topic after importing its
     /// messages.
-    pub(crate) fn to_go_on_from(&self) -> TopicPoint {
-        let mut known = self.point().unwrap_or_default();
-        known.progress.retain(|(id, _)| *id != SubscriptionId::INHERITED);
-        TopicPoint {
+    pub(crate) fn export_snapshot(&self) -> TopicSnapshot {
+        let mut snapshot = self.snapshot().unwrap_or_default();
+        snapshot.progress.retain(|(id, _)| *id != SubscriptionId::ADOPTED);
+        TopicSnapshot {
             sealed: self.committed_end,
             offset_min: self.next_free(true),
             tail_lost: false,
             extents: Vec::new(),
             lineage: Lineage::default(),
             damage: None,
-            ..known
+            ..snapshot
         }
     }
 
     /// Applies metadata imported from another log, after the topic's messages have been imported.
-    pub(crate) fn go_on_from(&mut self, point: TopicPoint) {
+    pub(crate) fn import_snapshot(&mut self, point: TopicSnapshot) {
         self.recorded = true;
-        self.leave_gap(self.committed_end, point.sealed);
+        self.record_gap(self.committed_end, point.sealed);
         self.committed_end = self.committed_end.max(point.sealed);
         self.written_end = self.committed_end;
         if self.index.is_empty() {
@@ -240,7 +240,7 @@ impl TopicState {
         }
         self.offset_min = self.offset_min.max(point.offset_min);
         self.time = self.time.max(point.time);
-        self.progress.retain(|id, _| *id == SubscriptionId::INHERITED);
+        self.progress.retain(|id, _| *id == SubscriptionId::ADOPTED);
         self.progress.extend(point.progress);
         self.sequences = point.sequences;
     }
@@ -250,15 +250,15 @@ impl TopicState {
     pub(crate) fn next_free(&self, synced_mode: bool) -> u64 {
         let free = self.written_end.max(self.offset_min);
         // If every write waits for its fsync, no acknowledged offset can have been lost.
-        let promised =
+        let may_have_lost_acked =
             self.tail_lost && !(synced_mode && (self.synced_mode || self.committed_end == 0));
-        if promised { free.saturating_add(PROMISED_MAX) } else { free }
+        if may_have_lost_acked { free.saturating_add(UNSYNCED_MESSAGES_MAX) } else { free }
     }
 
     /// Applies one subscription progress record.
     pub(crate) fn apply(&mut self, record: &ProgressRecord) {
-        let tracked = self.progress.get_or_insert_with(record.subscription, Tracked::default);
-        tracked.anchored |= matches!(record.step, Step::Moved { .. });
+        let tracked = self.progress.get_or_insert_with(record.subscription, RecordedProgress::default);
+        tracked.anchored |= matches!(record.step, ProgressStep::Moved { .. });
         tracked.progress.apply(&record.step);
     }
 
@@ -271,11 +271,11 @@ impl TopicState {
         };
         if tracked.is_some_and(|tracked| !tracked.anchored) {
             // Acks form a union of ranges, so this is equivalent to having started at `start`.
-            progress.apply(&Step::Finished { first: Offset(0), end: start });
+            progress.apply(&ProgressStep::Finished { first: Offset(0), end: start });
         }
         // Skipped offsets do not count as backlog.
         for (first, end) in &self.gaps {
-            progress.apply(&Step::Finished { first: Offset(*first), end: Offset(*end) });
+            progress.apply(&ProgressStep::Finished { first: Offset(*first), end: Offset(*end) });
         }
         progress
     }
@@ -283,7 +283,7 @@ impl TopicState {
     /// Raises `offset_min` above every acknowledged offset, so that no new message is placed behind
     /// a cursor.
     pub(crate) fn raise_offset_min(&mut self) {
-        for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::INHERITED)
+        for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::ADOPTED)
         {
             let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).last();
             let reached = above.unwrap_or(tracked.progress.cursor()).0;
@@ -302,40 +302,40 @@ impl TopicState {
         if from >= self.committed_end {
             return Some(ReadBatch::begin(from));
         }
-        let mut answer = ReadBatch::begin(from.max(self.start()));
-        let from = answer.next.0;
+        let mut result = ReadBatch::begin(from.max(self.start()));
+        let from = result.next.0;
         let Some(first) = self.first_at(from) else {
-            answer.next = Offset(self.committed_end);
-            answer.start = answer.next;
-            return Some(answer);
+            result.next = Offset(self.committed_end);
+            result.start = result.next;
+            return Some(result);
         };
-        let at = point_from_back(&self.cached, |batch| batch.first <= first.max(from));
+        let at = partition_point_from_back(&self.cached, |batch| batch.first <= first.max(from));
         let at = at.checked_sub(1)?;
         for batch in self.cached.range(at..) {
-            if !answer.take(batch.first, &batch.batch, limit) {
+            if !result.take(batch.first, &batch.batch, limit) {
                 break;
             }
         }
-        Some(answer)
+        Some(result)
     }
 
     /// Returns the first offset of the extent or batch that contains `from`, or else of the next
     /// one.
     fn first_at(&self, from: u64) -> Option<u64> {
-        let at = point_from_back(&self.extents, |extent| extent.end <= from);
+        let at = partition_point_from_back(&self.extents, |extent| extent.end <= from);
         let extent = self.extents.get(at).map(|extent| extent.base);
         extent.or_else(|| {
-            let at = point_from_back(&self.index, |batch| batch.end() <= from);
+            let at = partition_point_from_back(&self.index, |batch| batch.end() <= from);
             self.index.get(at).map(|batch| batch.first)
         })
     }
 
     /// Returns the range of one file that a disk read from offset `from` should start with, or
     /// `None` if no messages remain.
-    pub(crate) fn plan_read(&self, from: u64, limit: ReadLimit) -> Option<Stretch> {
+    pub(crate) fn plan_read(&self, from: u64, limit: ReadLimit) -> Option<ReadRange> {
         let at = self.extents.partition_point(|extent| extent.end <= from);
         if let Some(extent) = self.extents.get(at) {
-            return Some(Stretch { extent: *extent, index: None });
+            return Some(ReadRange { extent: *extent, index: None });
         }
         let at = self.index.partition_point(|batch| batch.end() <= from);
         let file = self.index.get(at)?.file;
@@ -347,14 +347,14 @@ impl TopicState {
             bytes += batch.payload_len as usize;
             batch.file == file && (has_room || is_first)
         });
-        let Part { extent, index } = Part::of(wanted)?;
-        Some(Stretch { extent, index: Some(index) })
+        let ExtentBuilder { extent, index } = ExtentBuilder::of(wanted)?;
+        Some(ReadRange { extent, index: Some(index) })
     }
 }
 
 /// Works like [`VecDeque::partition_point`], but checks the last items first. Most readers are at
 /// the tail, and with many topics each step of a binary search is a cache miss.
-fn point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
+fn partition_point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> usize {
     match items.iter().rev().take(4).position(&is_before) {
         Some(behind) => items.len() - behind,
         None => items.partition_point(is_before),
@@ -363,7 +363,7 @@ fn point_from_back<T>(items: &VecDeque<T>, is_before: impl Fn(&T) -> bool) -> us
 
 /// The part of one file that a disk read covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stretch {
+pub(crate) struct ReadRange {
     pub extent: Extent,
     /// The in-memory index of the range, if it is in an unsealed journal file.
     pub index: Option<Vec<IndexEntry>>,

@@ -37,7 +37,7 @@ pub struct Logs(Arc<Mutex<VecDeque<LogLine>>>);
 
 /// Criteria for selecting buffered log lines.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct LogLineFilter {
     /// Lowest severity to include.
     pub level: Level,
     /// Required prefix of the `tracing` target.
@@ -54,8 +54,8 @@ impl Logs {
     /// Appends a log line, evicting the oldest if the buffer is full. Redacts URL credentials and
     /// truncates long text.
     pub fn push(&self, mut line: LogLine) {
-        cut(&mut line.message);
-        line.fields.iter_mut().for_each(|(_, value)| cut(value));
+        redact_and_truncate(&mut line.message);
+        line.fields.iter_mut().for_each(|(_, value)| redact_and_truncate(value));
         let mut lines = self.0.lock();
         if lines.len() == LINES_MAX {
             lines.pop_front();
@@ -64,17 +64,17 @@ impl Logs {
     }
 
     /// Returns the matching log lines, oldest first, and the total number of buffered lines.
-    pub fn find(&self, wanted: &Wanted) -> (Vec<LogLine>, usize) {
+    pub fn find(&self, filter: &LogLineFilter) -> (Vec<LogLine>, usize) {
         let lines = self.0.lock();
-        let found = lines.iter().rev().filter(|line| wanted.takes(line)).take(wanted.limit);
+        let found = lines.iter().rev().filter(|line| filter.matches(line)).take(filter.limit);
         let mut found: Vec<LogLine> = found.cloned().collect();
         found.reverse();
         (found, lines.len())
     }
 }
 
-impl Wanted {
-    fn takes(&self, line: &LogLine) -> bool {
+impl LogLineFilter {
+    fn matches(&self, line: &LogLine) -> bool {
         let has = |text: &str| text.to_lowercase().contains(&self.contains);
         line.level <= self.level
             && line.at >= self.since
@@ -89,13 +89,13 @@ impl Wanted {
 ///
 /// # Errors
 /// Returns `Invalid` for an unknown name; the message lists the valid names.
-pub fn level(name: &str) -> Result<Level, Fault> {
+pub fn parse_level(name: &str) -> Result<Level, Fault> {
     let levels = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
     if name.is_empty() {
         return Ok(Level::TRACE);
     }
-    let known = levels.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(name));
-    known.ok_or_else(|| {
+    let parsed = levels.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(name));
+    parsed.ok_or_else(|| {
         Fault::invalid(format!(
             "`{}` is no level of the log; say error, warn, info, debug or trace",
             name.escape_debug()
@@ -104,7 +104,7 @@ pub fn level(name: &str) -> Result<Level, Fault> {
 }
 
 /// Redacts the credentials of URLs, then truncates.
-fn cut(text: &mut String) {
+fn redact_and_truncate(text: &mut String) {
     if let Cow::Owned(redacted) = redact_urls(text) {
         *text = redacted;
     }
@@ -124,8 +124,8 @@ mod tests {
         LogLine { at: WallMs(at), level, target: target.into(), message: message.into(), fields }
     }
 
-    fn all() -> Wanted {
-        Wanted {
+    fn all() -> LogLineFilter {
+        LogLineFilter {
             level: Level::TRACE,
             target: String::new(),
             contains: String::new(),
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_lines_stay_and_none_is_long() {
+    fn keeps_newest_lines_and_truncates_long_text() {
         let logs = Logs::default();
         for at in 0..LINES_MAX as u64 + 7 {
             logs.push(line(at, Level::INFO, "a", &"é".repeat(TEXT_LEN_MAX)));
@@ -147,30 +147,30 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_found_by_what_they_are() {
+    fn filters_lines_by_each_criterion() {
         let logs = Logs::default();
         logs.push(line(1, Level::INFO, "danube_broker::topics", "Created"));
         logs.push(line(2, Level::WARN, "danube_store", "slow disk"));
         logs.push(line(3, Level::DEBUG, "danube_broker", "refused"));
-        for (wanted, found) in [
+        for (filter, found) in [
             (all(), vec![1, 2, 3]),
-            (Wanted { level: Level::INFO, ..all() }, vec![1, 2]),
-            (Wanted { target: "danube_broker".into(), ..all() }, vec![1, 3]),
-            (Wanted { contains: "created".into(), ..all() }, vec![1]),
-            (Wanted { contains: "/n/3".into(), ..all() }, vec![3]),
-            (Wanted { since: WallMs(2), ..all() }, vec![2, 3]),
-            (Wanted { limit: 2, ..all() }, vec![2, 3]),
+            (LogLineFilter { level: Level::INFO, ..all() }, vec![1, 2]),
+            (LogLineFilter { target: "danube_broker".into(), ..all() }, vec![1, 3]),
+            (LogLineFilter { contains: "created".into(), ..all() }, vec![1]),
+            (LogLineFilter { contains: "/n/3".into(), ..all() }, vec![3]),
+            (LogLineFilter { since: WallMs(2), ..all() }, vec![2, 3]),
+            (LogLineFilter { limit: 2, ..all() }, vec![2, 3]),
         ] {
-            let at: Vec<u64> = logs.find(&wanted).0.iter().map(|line| line.at.0).collect();
-            assert_eq!(at, found, "{wanted:?}");
+            let at: Vec<u64> = logs.find(&filter).0.iter().map(|line| line.at.0).collect();
+            assert_eq!(at, found, "{filter:?}");
         }
     }
 
     #[test]
-    fn a_level_is_known_or_refused_with_those_that_are() {
-        assert_eq!(level("WARN").ok(), Some(Level::WARN));
-        assert_eq!(level("").ok(), Some(Level::TRACE));
-        let fault = level("loud").expect_err("no level");
+    fn unknown_level_error_lists_valid_levels() {
+        assert_eq!(parse_level("WARN").ok(), Some(Level::WARN));
+        assert_eq!(parse_level("").ok(), Some(Level::TRACE));
+        let fault = parse_level("loud").expect_err("no level");
         assert!(fault.message.contains("`loud`") && fault.message.contains("warn"), "{fault}");
     }
 }

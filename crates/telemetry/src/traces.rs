@@ -23,16 +23,16 @@ pub struct Traces(Option<Arc<BoxedTracer>>);
 
 /// The sampled trace context carried in a message's attributes.
 #[derive(Debug, Clone)]
-pub struct Parent(SpanContext);
+pub struct SampledTraceContext(SpanContext);
 
-impl Parent {
+impl SampledTraceContext {
     /// Parses the W3C trace context attributes. Returns `None` if `traceparent` is invalid or not
     /// sampled.
-    pub fn read(traceparent: &str, tracestate: Option<&str>) -> Option<Parent> {
+    pub fn read(traceparent: &str, tracestate: Option<&str>) -> Option<SampledTraceContext> {
         let parent = TraceParent::parse(traceparent).filter(TraceParent::is_sampled)?;
         // An invalid `tracestate` is ignored, as W3C Trace Context specifies.
         let state = tracestate.and_then(|text| text.parse::<TraceState>().ok());
-        Some(Parent(SpanContext::new(
+        Some(SampledTraceContext(SpanContext::new(
             TraceId::from_bytes(parent.trace_id),
             SpanId::from_bytes(parent.span_id),
             TraceFlags::new(parent.flags),
@@ -41,8 +41,8 @@ impl Parent {
         )))
     }
 
-    fn of(record: &Record) -> Option<Parent> {
-        Parent::read(record.attribute(TRACEPARENT)?, record.attribute(TRACESTATE))
+    fn of(record: &Record) -> Option<SampledTraceContext> {
+        SampledTraceContext::read(record.attribute(TRACEPARENT)?, record.attribute(TRACESTATE))
     }
 }
 
@@ -51,7 +51,7 @@ impl Traces {
         Traces(tracer)
     }
 
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.0.is_some()
     }
 
@@ -59,7 +59,7 @@ impl Traces {
         tracer: &BoxedTracer,
         (verb, kind): (&'static str, SpanKind),
         topic: &TopicName,
-        parent: &Parent,
+        parent: &SampledTraceContext,
         start: SystemTime,
     ) -> BoxedSpan {
         let attributes = vec![
@@ -80,7 +80,7 @@ impl Traces {
     pub fn published(
         &self,
         topic: &TopicName,
-        parent: &Parent,
+        parent: &SampledTraceContext,
         took: Duration,
         result: Result<Offset, FaultKind>,
     ) {
@@ -96,8 +96,8 @@ impl Traces {
     }
 
     /// Creates the tracker of delivery spans for one subscription.
-    pub fn deliveries(&self) -> Deliveries {
-        Deliveries { traces: self.clone(), open: BTreeMap::new() }
+    pub fn deliveries(&self) -> DeliverySpans {
+        DeliverySpans { traces: self.clone(), open: BTreeMap::new() }
     }
 }
 
@@ -108,12 +108,12 @@ fn offset_of(offset: Offset) -> KeyValue {
 
 /// The open spans of a subscription's in-flight messages. The delivery window bounds their number.
 #[derive(Debug)]
-pub struct Deliveries {
+pub struct DeliverySpans {
     traces: Traces,
     open: BTreeMap<Offset, BoxedSpan>,
 }
 
-impl Deliveries {
+impl DeliverySpans {
     /// Starts a span for a message passed to a consumer's connection, if it carries a sampled trace
     /// context.
     pub fn begin(
@@ -124,7 +124,7 @@ impl Deliveries {
         record: &Record,
     ) {
         let Some(tracer) = &self.traces.0 else { return };
-        let Some(parent) = Parent::of(record) else { return };
+        let Some(parent) = SampledTraceContext::of(record) else { return };
         let verb = ("deliver", SpanKind::Producer);
         let mut span = Traces::span(tracer, verb, topic, &parent, Clock::system());
         span.set_attribute(KeyValue::new(

@@ -8,11 +8,11 @@
 //! Invariant: a write reported as durable is in the object store, or on the Valkey primary and the
 //! required number of replicas.
 
-use crate::objects::random;
-use crate::progress::{Beside, Shipped};
+use crate::objects::random_write_id;
+use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use bytes::Bytes;
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
-use danube_store::{Cut, Cutter, Rebuild, RebuildError, TendError};
+use danube_store::{WalChunk, WalReader, LogRebuilder, RebuildError, MaintenanceError};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError, Value, cmd};
 use std::fmt;
@@ -22,25 +22,25 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
 /// Size limit of one WAL chunk sent to the write buffer.
-const CUT_LEN: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Stream entries read per request, and old streams deleted per generation in one cleanup.
-const PAGE: usize = 16;
+const PAGE_SIZE: usize = 16;
 /// Timeout for connecting to a Valkey server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a Valkey response, in addition to the replication timeout.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before reconnecting to Valkey after an error.
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// How often entries that have reached the object store are trimmed from the stream.
-const TRIM_PAUSE: Duration = Duration::from_secs(1);
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Expiry of a Valkey key in seconds since its last write. It is far longer than any failover or
 /// restore should take.
-const KEPT_S: u64 = 30 * 86_400;
+const KEY_TTL_SECONDS: u64 = 30 * 86_400;
 /// Error code that the append script returns to a fenced writer.
 const FENCED: &str = "FENCED";
 /// Lua script that appends a stream entry, or sets the catalog snapshot if the entry id is empty.
 /// It fails if a successor has set the fence key.
-const ADD: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
+const APPEND_SCRIPT: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
                    return redis.error_reply('FENCED another broker has gone on with this log') end \
                    if ARGV[1] == '' then redis.call('SET', KEYS[1], ARGV[2]) \
                    else redis.call('XADD', KEYS[1], ARGV[1], 'cut', ARGV[2]) end \
@@ -48,20 +48,20 @@ const ADD: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
 
 /// Connection and replication settings of a Valkey write buffer.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Buffer {
+pub struct ValkeyBuffer {
     /// Server URLs (`redis://host:port` or `rediss://`). Writes go to the one that is the primary.
     pub endpoints: Vec<String>,
     /// Number of Valkey replicas that must confirm a write.
     pub replicas: u32,
     /// How long to wait for Valkey replicas to confirm a write.
-    pub patience: Duration,
+    pub replication_timeout: Duration,
     /// Whether writes fail when the write buffer is unavailable or too few replicas confirm. If
     /// `false`, they are acknowledged with local durability only.
-    pub refuses: bool,
+    pub fails_closed: bool,
 }
 
 /// Omits the endpoints, which may contain passwords.
-impl fmt::Debug for Buffer {
+impl fmt::Debug for ValkeyBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ValkeyBuffer").field("replicas", &self.replicas).finish_non_exhaustive()
     }
@@ -69,19 +69,19 @@ impl fmt::Debug for Buffer {
 
 /// Why the write buffer cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum BufferError {
+pub enum WriteBufferError {
     #[error("the write buffer is unreachable: {0}")]
-    Away(String),
+    Unreachable(String),
     #[error("the write buffer may evict data: its maxmemory-policy is {0}; set it to noeviction")]
-    Forgets(String),
-    #[error("only {has} of {wanted} replicas of the write buffer confirmed a write in time")]
-    Replicas { has: u32, wanted: u32 },
+    EvictionEnabled(String),
+    #[error("only {confirmed} of {required} replicas of the write buffer confirmed a write in time")]
+    TooFewReplicas { confirmed: u32, required: u32 },
     #[error("a write buffer command failed: {0}")]
     Refused(#[from] RedisError),
     #[error("this log was fenced by another broker; the write buffer rejects further writes")]
     Fenced,
     #[error("failed to read the journal for the write buffer: {0}")]
-    Journal(#[from] TendError),
+    Journal(#[from] MaintenanceError),
     #[error("the data in the write buffer does not continue the log in the object store: {0}")]
     Content(#[from] RebuildError),
     #[error("the log is closed")]
@@ -91,14 +91,14 @@ pub enum BufferError {
 /// Valkey key names of one log generation. They share a hash tag, so Valkey Cluster keeps them on
 /// one node.
 #[derive(Debug, Clone)]
-struct Keys(String);
+struct ValkeyKeys(String);
 
-impl Keys {
-    fn new(place: &str, run: u64) -> Keys {
-        Keys(format!("danube:{{{:016x}}}:{run}", fnv1a_64(FNV_OFFSET_BASIS, place.as_bytes())))
+impl ValkeyKeys {
+    fn new(location: &str, generation: u64) -> ValkeyKeys {
+        ValkeyKeys(format!("danube:{{{:016x}}}:{generation}", fnv1a_64(FNV_OFFSET_BASIS, location.as_bytes())))
     }
 
-    fn turns(&self) -> String {
+    fn stream_counter(&self) -> String {
         format!("{}:turns", self.0)
     }
 
@@ -106,28 +106,28 @@ impl Keys {
         format!("{}:fence", self.0)
     }
 
-    fn beside(&self) -> String {
+    fn catalog_snapshot(&self) -> String {
         format!("{}:beside", self.0)
     }
 
-    fn stream(&self, turn: u64) -> String {
-        format!("{}:{turn}", self.0)
+    fn stream(&self, stream_number: u64) -> String {
+        format!("{}:{stream_number}", self.0)
     }
 }
 
-impl Buffer {
+impl ValkeyBuffer {
     /// Connects to the first endpoint that is a Valkey primary.
-    async fn connect(&self) -> Result<MultiplexedConnection, BufferError> {
+    async fn connect(&self) -> Result<MultiplexedConnection, WriteBufferError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIMEOUT))
-            .set_response_timeout(Some(ANSWER_TIMEOUT + self.patience));
+            .set_response_timeout(Some(RESPONSE_TIMEOUT + self.replication_timeout));
         let mut why = "no endpoint is configured".to_owned();
         for endpoint in &self.endpoints {
             let opened = async {
                 let client = Client::open(endpoint.as_str())?;
                 let mut server =
                     client.get_multiplexed_async_connection_with_config(&config).await?;
-                let role: Value = ask(&mut server, cmd("ROLE")).await?;
+                let role: Value = query(&mut server, cmd("ROLE")).await?;
                 Ok::<_, RedisError>((server, role))
             };
             match opened.await {
@@ -138,7 +138,7 @@ impl Buffer {
                 Err(error) => why = error.to_string(),
             }
         }
-        Err(BufferError::Away(why))
+        Err(WriteBufferError::Unreachable(why))
     }
 
     /// Checks that a Valkey primary is reachable and does not evict keys. With `fails_closed`, also
@@ -146,19 +146,19 @@ impl Buffer {
     ///
     /// # Errors
     /// Returns the first check that failed.
-    pub async fn try_out(&self) -> Result<(), BufferError> {
+    pub async fn check(&self) -> Result<(), WriteBufferError> {
         let mut server = self.connect().await?;
-        let mut asked = cmd("CONFIG");
-        asked.arg("GET").arg("maxmemory-policy");
+        let mut command = cmd("CONFIG");
+        command.arg("GET").arg("maxmemory-policy");
         // Managed servers may disable `CONFIG`; the eviction check is then skipped.
-        let told: Result<Vec<String>, _> = ask(&mut server, asked).await;
-        let policy = told.ok().and_then(|told| told.into_iter().nth(1));
+        let reply: Result<Vec<String>, _> = query(&mut server, command).await;
+        let policy = reply.ok().and_then(|reply| reply.into_iter().nth(1));
         if let Some(policy) = policy.filter(|policy| policy != "noeviction") {
-            return Err(BufferError::Forgets(policy));
+            return Err(WriteBufferError::EvictionEnabled(policy));
         }
-        let has = wait(&mut server, self.replicas, self.patience).await?;
-        if has < self.replicas && self.refuses {
-            return Err(BufferError::Replicas { has, wanted: self.replicas });
+        let confirmed = wait_for_replicas(&mut server, self.replicas, self.replication_timeout).await?;
+        if confirmed < self.replicas && self.fails_closed {
+            return Err(WriteBufferError::TooFewReplicas { confirmed, required: self.replicas });
         }
         Ok(())
     }
@@ -167,161 +167,161 @@ impl Buffer {
     /// Returns the buffered catalog snapshot if the replay added any frames.
     pub(crate) async fn recover(
         &self,
-        place: &str,
-        run: u64,
-        new: &mut Rebuild,
-    ) -> Result<Option<Bytes>, BufferError> {
-        let (keys, mut server) = (Keys::new(place, run), self.connect().await?);
-        let before = new.next();
+        location: &str,
+        generation: u64,
+        new: &mut LogRebuilder,
+    ) -> Result<Option<Bytes>, WriteBufferError> {
+        let (keys, mut server) = (ValkeyKeys::new(location, generation), self.connect().await?);
+        let before = new.next_lsn();
         let mut fence = cmd("SET");
         fence.arg(keys.fence()).arg(1);
-        ask::<()>(&mut server, fence).await?;
-        let turns: Option<u64> = ask(&mut server, get(&keys.turns())).await?;
-        for turn in 1..=turns.unwrap_or(0) {
+        query::<()>(&mut server, fence).await?;
+        let stream_count: Option<u64> = query(&mut server, get(&keys.stream_counter())).await?;
+        for stream_number in 1..=stream_count.unwrap_or(0) {
             let mut from = "-".to_owned();
             loop {
                 let mut read = cmd("XRANGE");
-                read.arg(keys.stream(turn)).arg(&from).arg("+").arg("COUNT").arg(PAGE);
-                let page: Vec<(String, Vec<Bytes>)> = ask(&mut server, read).await?;
+                read.arg(keys.stream(stream_number)).arg(&from).arg("+").arg("COUNT").arg(PAGE_SIZE);
+                let page: Vec<(String, Vec<Bytes>)> = query(&mut server, read).await?;
                 let Some((last, _)) = page.last() else { break };
                 from = format!("({last}");
-                for cut in page.iter().filter_map(|(_, fields)| fields.get(1)) {
-                    new.take(cut)?;
+                for chunk in page.iter().filter_map(|(_, fields)| fields.get(1)) {
+                    new.append_chunk(chunk)?;
                 }
             }
         }
-        if new.next() == before {
+        if new.next_lsn() == before {
             return Ok(None);
         }
-        Ok(ask(&mut server, get(&keys.beside())).await?)
+        Ok(query(&mut server, get(&keys.catalog_snapshot())).await?)
     }
 }
 
 /// Streams journal writes to the Valkey write buffer and trims them once the object store has them.
-pub struct Buffering {
-    buffer: Buffer,
-    keys: Keys,
+pub struct ValkeyWriter {
+    buffer: ValkeyBuffer,
+    keys: ValkeyKeys,
     /// Keys of the previous generation, which are obsolete once this generation has a remote
     /// checkpoint.
-    former: Keys,
-    beside: Beside,
-    shipped: watch::Receiver<Shipped>,
-    told: watch::Sender<Option<String>>,
+    former: ValkeyKeys,
+    catalog_snapshot: CatalogSnapshotFn,
+    progress: watch::Receiver<UploadProgress>,
+    error_tx: watch::Sender<Option<String>>,
 }
 
-impl Buffering {
+impl ValkeyWriter {
     /// Creates the write buffer writer for a log generation. `progress` reports how far the object
     /// store has the log. `error_tx` receives the current error, or `None` while the write buffer
     /// is healthy.
     pub fn new(
-        buffer: Buffer,
-        (place, run): (&str, u64),
-        beside: Beside,
-        shipped: watch::Receiver<Shipped>,
-        told: watch::Sender<Option<String>>,
-    ) -> Buffering {
-        let [keys, former] = [run, run - 1].map(|run| Keys::new(place, run));
-        Buffering { buffer, keys, former, beside, shipped, told }
+        buffer: ValkeyBuffer,
+        (location, generation): (&str, u64),
+        catalog_snapshot: CatalogSnapshotFn,
+        progress: watch::Receiver<UploadProgress>,
+        error_tx: watch::Sender<Option<String>>,
+    ) -> ValkeyWriter {
+        let [keys, former] = [generation, generation - 1].map(|generation| ValkeyKeys::new(location, generation));
+        ValkeyWriter { buffer, keys, former, catalog_snapshot, progress, error_tx }
     }
 
     /// Streams the journal to Valkey, reconnecting after errors, until the log is fenced or closed,
     /// and returns that error. `wal_reader` opens a reader at a given log sequence number.
-    pub async fn run(mut self, cutter: impl Fn(u64) -> Option<Cutter>) -> BufferError {
+    pub async fn run(mut self, wal_reader: impl Fn(u64) -> Option<WalReader>) -> WriteBufferError {
         // A successor learns of the write buffer from the catalog snapshot in the object store, so
         // wait until one has been uploaded.
         let begun = Instant::now();
-        let is_known = |shipped: &Shipped| shipped.safe_at.is_some_and(|at| at > begun);
-        if self.shipped.wait_for(is_known).await.is_err() {
-            return BufferError::Closed;
+        let is_uploaded = |progress: &UploadProgress| progress.safe_at.is_some_and(|at| at > begun);
+        if self.progress.wait_for(is_uploaded).await.is_err() {
+            return WriteBufferError::Closed;
         }
         loop {
-            let from = self.shipped.borrow().end;
-            let Some(cutter) = cutter(from) else { return BufferError::Closed };
-            let (cutter, error) = self.fill(cutter).await;
-            if matches!(error, BufferError::Fenced) {
+            let from = self.progress.borrow().end;
+            let Some(wal_reader) = wal_reader(from) else { return WriteBufferError::Closed };
+            let (wal_reader, error) = self.stream_chunks(wal_reader).await;
+            if matches!(error, WriteBufferError::Fenced) {
                 // Acknowledge nothing, even with `fails_closed` off: the topic may now belong to
                 // another broker.
-                cutter.hand_over();
+                wal_reader.hand_over();
                 return error;
             }
             let why = error.to_string();
             tracing::warn!(why, "the write buffer is unavailable; retrying");
-            self.told.send_replace(Some(why));
-            cutter.leave(!self.buffer.refuses);
-            tokio::time::sleep(PAUSE).await;
+            self.error_tx.send_replace(Some(why));
+            wal_reader.stop_and_complete_waiters(!self.buffer.fails_closed);
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
     /// Connects, starts a new stream and appends WAL chunks to it until an error occurs.
-    async fn fill(&self, mut cutter: Cutter) -> (Cutter, BufferError) {
+    async fn stream_chunks(&self, mut wal_reader: WalReader) -> (WalReader, WriteBufferError) {
         let begun = async {
             let mut server = self.buffer.connect().await?;
             let mut next = cmd("INCR");
-            next.arg(self.keys.turns());
-            let turn: u64 = ask(&mut server, next).await?;
-            self.wait(&mut server).await?;
-            Ok::<_, BufferError>((server, turn))
+            next.arg(self.keys.stream_counter());
+            let stream_number: u64 = query(&mut server, next).await?;
+            self.await_replication(&mut server).await?;
+            Ok::<_, WriteBufferError>((server, stream_number))
         };
-        let (mut server, turn) = match begun.await {
+        let (mut server, stream_number) = match begun.await {
             Ok(begun) => begun,
-            Err(error) => return (cutter, error),
+            Err(error) => return (wal_reader, error),
         };
-        let wanted = Arc::new(Notify::new());
-        let ring = Arc::clone(&wanted);
-        cutter.when_wanted(move || ring.notify_one());
+        let flush_requested = Arc::new(Notify::new());
+        let notifier = Arc::clone(&flush_requested);
+        wal_reader.on_waiter(move || notifier.notify_one());
         let (mut number, mut is_first, mut trimmed) = (0, true, Instant::now());
-        let mut interval = tokio::time::interval(TRIM_PAUSE);
+        let mut interval = tokio::time::interval(TRIM_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let beside = Arc::clone(&self.beside);
-            let cut = tokio::task::spawn_blocking(move || {
-                let cut = cutter.next(number, random().0, CUT_LEN);
+            let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+            let chunk = tokio::task::spawn_blocking(move || {
+                let chunk = wal_reader.next_chunk(number, random_write_id().0, CHUNK_BYTES);
                 // Take the catalog snapshot after reading the chunk and store it before the chunk,
                 // so that it covers every topic in the chunk.
-                (cutter, cut, beside(is_first && number == 0))
+                (wal_reader, chunk, catalog_snapshot(is_first && number == 0))
             });
             // The blocking task is never cancelled.
-            let (same, cut, beside) = cut.await.expect("the WAL reader task does not panic");
-            cutter = same;
-            let told = match beside {
-                Some(beside) => self.add(&mut server, self.keys.beside(), "", beside).await,
+            let (same, chunk, catalog_snapshot) = chunk.await.expect("the WAL reader task does not panic");
+            wal_reader = same;
+            let snapshot_result = match catalog_snapshot {
+                Some(catalog_snapshot) => self.add(&mut server, self.keys.catalog_snapshot(), "", catalog_snapshot).await,
                 None => Ok(()),
             };
-            let done = match cut {
-                _ if told.is_err() => told,
+            let done = match chunk {
+                _ if snapshot_result.is_err() => snapshot_result,
                 Err(error) => Err(error.into()),
-                Ok(Some(cut)) => {
+                Ok(Some(chunk)) => {
                     number += 1;
-                    let Cut { bytes, end, .. } = cut;
-                    let (stream, id) = (self.keys.stream(turn), format!("{end}-0"));
+                    let WalChunk { bytes, end, .. } = chunk;
+                    let (stream, id) = (self.keys.stream(stream_number), format!("{end}-0"));
                     match self.add(&mut server, stream, &id, bytes).await {
-                        Ok(()) => self.wait(&mut server).await.inspect(|()| cutter.safe(end)),
+                        Ok(()) => self.await_replication(&mut server).await.inspect(|()| wal_reader.mark_restorable(end)),
                         refused => refused,
                     }
                 }
                 Ok(None) if is_first => {
                     // The new stream now holds everything that the object store lacks.
                     is_first = false;
-                    self.told.send_replace(None);
-                    self.forget(&mut server, turn).await
+                    self.error_tx.send_replace(None);
+                    self.delete_old_streams(&mut server, stream_number).await
                 }
                 Ok(None) => {
                     tokio::select! {
-                        () = wanted.notified() => {}
+                        () = flush_requested.notified() => {}
                         _ = interval.tick() => {}
                     }
                     Ok(())
                 }
             };
             let done = match done {
-                Ok(()) if trimmed.elapsed() >= TRIM_PAUSE => {
+                Ok(()) if trimmed.elapsed() >= TRIM_INTERVAL => {
                     trimmed = Instant::now();
-                    self.trim(&mut server, turn).await
+                    self.trim(&mut server, stream_number).await
                 }
                 done => done,
             };
             if let Err(error) = done {
-                return (cutter, error);
+                return (wal_reader, error);
             }
         }
     }
@@ -334,51 +334,51 @@ impl Buffering {
         key: String,
         id: &str,
         bytes: Vec<u8>,
-    ) -> Result<(), BufferError> {
+    ) -> Result<(), WriteBufferError> {
         let mut add = cmd("EVAL");
-        add.arg(ADD).arg(2).arg(key).arg(self.keys.fence()).arg(id).arg(bytes).arg(KEPT_S);
-        let added: Result<(), RedisError> = ask(server, add).await;
+        add.arg(APPEND_SCRIPT).arg(2).arg(key).arg(self.keys.fence()).arg(id).arg(bytes).arg(KEY_TTL_SECONDS);
+        let added: Result<(), RedisError> = query(server, add).await;
         added.map_err(|error| match error.code() {
-            Some(FENCED) => BufferError::Fenced,
+            Some(FENCED) => WriteBufferError::Fenced,
             _ => error.into(),
         })
     }
 
     /// Waits for Valkey replicas to confirm earlier writes. Too few confirmations are an error only
     /// with `fails_closed`.
-    async fn wait(&self, server: &mut MultiplexedConnection) -> Result<(), BufferError> {
-        let Buffer { replicas, patience, refuses, .. } = self.buffer;
-        let has = wait(server, replicas, patience).await?;
-        if has < replicas && refuses {
-            return Err(BufferError::Replicas { has, wanted: replicas });
+    async fn await_replication(&self, server: &mut MultiplexedConnection) -> Result<(), WriteBufferError> {
+        let ValkeyBuffer { replicas, replication_timeout, fails_closed, .. } = self.buffer;
+        let confirmed = wait_for_replicas(server, replicas, replication_timeout).await?;
+        if confirmed < replicas && fails_closed {
+            return Err(WriteBufferError::TooFewReplicas { confirmed, required: replicas });
         }
         Ok(())
     }
 
     /// Deletes this generation's streams before `stream_number` and the data keys of the previous
     /// generation.
-    async fn forget(
+    async fn delete_old_streams(
         &self,
         server: &mut MultiplexedConnection,
-        turn: u64,
-    ) -> Result<(), BufferError> {
-        let former: Option<u64> = ask(server, get(&self.former.turns())).await?;
-        let earlier = (1..turn).rev().take(PAGE).map(|turn| self.keys.stream(turn));
-        let former = (1..=former.unwrap_or(0)).rev().take(PAGE).map(|it| self.former.stream(it));
-        let others = [self.former.beside(), self.former.turns()];
+        stream_number: u64,
+    ) -> Result<(), WriteBufferError> {
+        let former: Option<u64> = query(server, get(&self.former.stream_counter())).await?;
+        let earlier = (1..stream_number).rev().take(PAGE_SIZE).map(|stream_number| self.keys.stream(stream_number));
+        let former = (1..=former.unwrap_or(0)).rev().take(PAGE_SIZE).map(|number| self.former.stream(number));
+        let others = [self.former.catalog_snapshot(), self.former.stream_counter()];
         let mut remove = cmd("DEL");
         for key in earlier.chain(former).chain(others) {
             remove.arg(key);
         }
-        Ok(ask::<()>(server, remove).await?)
+        Ok(query::<()>(server, remove).await?)
     }
 
     /// Trims the stream entries that the object store already has.
-    async fn trim(&self, server: &mut MultiplexedConnection, turn: u64) -> Result<(), BufferError> {
-        let end = self.shipped.borrow().end;
+    async fn trim(&self, server: &mut MultiplexedConnection, stream_number: u64) -> Result<(), WriteBufferError> {
+        let end = self.progress.borrow().end;
         let mut trim = cmd("XTRIM");
-        trim.arg(self.keys.stream(turn)).arg("MINID").arg(format!("{}-0", end.saturating_add(1)));
-        Ok(ask::<()>(server, trim).await?)
+        trim.arg(self.keys.stream(stream_number)).arg("MINID").arg(format!("{}-0", end.saturating_add(1)));
+        Ok(query::<()>(server, trim).await?)
     }
 }
 
@@ -389,20 +389,20 @@ fn get(key: &str) -> Cmd {
 }
 
 /// Runs Valkey's `WAIT` and returns how many replicas have confirmed this connection's writes.
-async fn wait(
+async fn wait_for_replicas(
     server: &mut MultiplexedConnection,
     replicas: u32,
-    patience: Duration,
+    replication_timeout: Duration,
 ) -> Result<u32, RedisError> {
     if replicas == 0 {
         return Ok(0);
     }
     let mut wait = cmd("WAIT");
-    wait.arg(replicas).arg(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX).max(1));
-    ask(server, wait).await
+    wait.arg(replicas).arg(u64::try_from(replication_timeout.as_millis()).unwrap_or(u64::MAX).max(1));
+    query(server, wait).await
 }
 
-async fn ask<T: FromRedisValue>(
+async fn query<T: FromRedisValue>(
     server: &mut MultiplexedConnection,
     command: Cmd,
 ) -> Result<T, RedisError> {

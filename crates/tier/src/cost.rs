@@ -5,14 +5,14 @@
 //! waits.
 
 use danube_core::TopicId;
-use danube_store::Share;
+use danube_store::ChunkTopic;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// Object store usage attributed to one topic.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Cost {
+pub struct TopicStorageCost {
     /// Write requests. Fractional, because topics share requests.
     pub writes: f64,
     /// Bytes uploaded for the topic.
@@ -21,43 +21,43 @@ pub struct Cost {
 
 /// Object store usage per topic since the uploader started.
 #[derive(Debug)]
-pub struct Costs {
-    begun: Instant,
-    by_topic: Mutex<HashMap<TopicId, Cost>>,
+pub struct StorageCosts {
+    started_at: Instant,
+    by_topic: Mutex<HashMap<TopicId, TopicStorageCost>>,
 }
 
-impl Default for Costs {
-    fn default() -> Costs {
-        Costs { begun: Instant::now(), by_topic: Mutex::default() }
+impl Default for StorageCosts {
+    fn default() -> StorageCosts {
+        StorageCosts { started_at: Instant::now(), by_topic: Mutex::default() }
     }
 }
 
-impl Costs {
+impl StorageCosts {
     /// Returns the time since counting started.
     pub fn age(&self) -> Duration {
-        self.begun.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Returns up to `limit` topics with the most object store writes, highest first.
-    pub fn dearest(&self, most: usize) -> Vec<(TopicId, Cost)> {
+    pub fn most_expensive(&self, limit: usize) -> Vec<(TopicId, TopicStorageCost)> {
         let mut all: Vec<_> = self.by_topic.lock().iter().map(|(id, cost)| (*id, *cost)).collect();
         all.sort_by(|(a, one), (b, other)| {
             other.writes.total_cmp(&one.writes).then(other.bytes.cmp(&one.bytes)).then(a.cmp(b))
         });
-        all.truncate(most);
+        all.truncate(limit);
         all
     }
 
     /// Records one uploaded object, given each topic's share of its bytes.
-    pub(crate) fn add(&self, shares: &[Share]) {
-        let somebody_waits = shares.iter().any(|share| share.waits);
-        let bears = |share: &&Share| share.waits || !somebody_waits;
-        let all: u64 = shares.iter().filter(bears).map(|share| share.bytes).sum();
+    pub(crate) fn add(&self, shares: &[ChunkTopic]) {
+        let any_waits = shares.iter().any(|share| share.has_waiters);
+        let is_charged = |share: &&ChunkTopic| share.has_waiters || !any_waits;
+        let all: u64 = shares.iter().filter(is_charged).map(|share| share.bytes).sum();
         let mut by_topic = self.by_topic.lock();
         for share in shares {
             let cost = by_topic.entry(share.topic).or_default();
             cost.bytes += share.bytes;
-            if bears(&share) {
+            if is_charged(&share) {
                 cost.writes += share.bytes as f64 / all.max(1) as f64;
             }
         }
@@ -69,18 +69,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_bears_the_write_and_without_one_all_do() {
-        let share = |topic, bytes, waits| Share { topic: TopicId(topic), bytes, waits };
-        let costs = Costs::default();
+    fn write_is_charged_to_waiting_topics_or_else_to_all() {
+        let share = |topic, bytes, waits| ChunkTopic { topic: TopicId(topic), bytes, has_waiters: waits };
+        let costs = StorageCosts::default();
         costs.add(&[share(1, 300, false), share(2, 100, false)]);
         costs.add(&[share(1, 800, false), share(2, 50, true), share(3, 150, true)]);
-        let cost = |writes, bytes| Cost { writes, bytes };
+        let cost = |writes, bytes| TopicStorageCost { writes, bytes };
         let expected = [
             (TopicId(1), cost(0.75, 1100)),
             (TopicId(3), cost(0.75, 150)),
             (TopicId(2), cost(0.5, 150)),
         ];
-        assert_eq!(costs.dearest(9), expected);
-        assert_eq!(costs.dearest(1), expected[..1]);
+        assert_eq!(costs.most_expensive(9), expected);
+        assert_eq!(costs.most_expensive(1), expected[..1]);
     }
 }

@@ -4,7 +4,7 @@
 //! segments into the successor's folder. The check does the same with a temporary name of the form
 //! `…#1`, which object listings skip and [`sweep`](crate::sweep) removes after a crash.
 
-use crate::objects::{DATA, LOGS, PACKS, STATES, entry, random};
+use crate::objects::{DATA, LOGS, PACKS, CHECKPOINTS, log_object_path, random_write_id};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> FolderErro
 /// # Errors
 /// Returns the first operation that failed.
 pub fn check_folder(folder: &Path, own: &Path) -> Result<(), FolderError> {
-    for dir in [STATES, DATA, PACKS].map(|name| folder.join(name)) {
+    for dir in [CHECKPOINTS, DATA, PACKS].map(|name| folder.join(name)) {
         list(&dir)?;
     }
     let Some(claim) = newest_claim(folder)? else {
@@ -72,7 +72,7 @@ fn newest_claim(folder: &Path) -> Result<Option<PathBuf>, FolderError> {
         entries.filter_map(|log| log.file_name().to_str()?.parse().ok()).collect();
     logs.sort_unstable();
     for log in logs.into_iter().rev() {
-        let claim = folder.join(entry(log, 0).as_ref());
+        let claim = folder.join(log_object_path(log, 0).as_ref());
         match File::open(&claim) {
             // The owner makes the directory before the object.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -89,13 +89,13 @@ fn create_in(dir: &Path) -> Result<(), FolderError> {
 }
 
 fn temporary_name(dir: &Path) -> PathBuf {
-    dir.join(format!("access-check-{:032x}#1", random().0))
+    dir.join(format!("access-check-{:032x}#1", random_write_id().0))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Backend, Place, begin};
+    use crate::{RemoteBackend, StorageLocation, begin_generation};
 
     fn count_files(dir: &Path) -> usize {
         let paths = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
@@ -110,8 +110,8 @@ mod tests {
             assert!(matches!(check_folder(folder, &own), Err(FolderError::NoLog(_))));
             fs::create_dir(folder).unwrap();
             let root = folder.to_str().unwrap();
-            let store = Place::new(Backend::Filesystem, root, [].into()).unwrap().open().unwrap();
-            begin(&store, root, local.path(), 1).await.unwrap();
+            let store = StorageLocation::new(RemoteBackend::Filesystem, root, [].into()).unwrap().open().unwrap();
+            begin_generation(&store, root, local.path(), 1).await.unwrap();
             check_folder(folder, &own).unwrap();
         }
         assert_eq!(count_files(shared.path()), 2);

@@ -6,8 +6,8 @@
 //! Invariant: a pack is a redundant copy of committed objects. Losing one only slows a restore
 //! down.
 
-use crate::objects::{Kind, PACKS, create, entry, open, random, seal_up};
-use crate::place::Store;
+use crate::objects::{ObjectKind, PACKS, create, log_object_path, decode_object, random_write_id, encode_object};
+use crate::location::RemoteStore;
 use bytes::{Buf, Bytes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -18,10 +18,10 @@ use std::ops::RangeInclusive;
 use tokio::task::JoinSet;
 
 /// Log objects per small pack.
-const OBJECTS: u64 = 64;
+const SMALL_PACK_OBJECTS: u64 = 64;
 /// Accumulated size at which the objects of several small packs are written again as one large
 /// pack.
-const BYTES: usize = 2 << 20;
+const LARGE_PACK_BYTES: usize = 2 << 20;
 /// Log objects above this size are not packed; fetching them individually is efficient enough.
 const OBJECT_BYTES_MAX: usize = 256 << 10;
 /// Minimum number of log objects for which a large pack is written.
@@ -29,41 +29,41 @@ const OBJECTS_MIN: u64 = 4;
 /// Maximum concurrent pack uploads. Further packs are skipped.
 const WRITES_MAX: usize = 8;
 /// Concurrent GET requests while reading a log generation.
-const READS: usize = 16;
+const CONCURRENT_READS: usize = 16;
 /// Concurrent HEAD requests while searching for the end of a log generation.
-const LOOKS: usize = 32;
+const CONCURRENT_HEADS: usize = 32;
 
 /// A range of object numbers within one log generation.
-type Numbers = RangeInclusive<u64>;
+type ObjectRange = RangeInclusive<u64>;
 
 /// Returns a pack's object name. The last object number comes first, so that a listing from an
 /// offset finds every pack that extends to that object or beyond.
-fn name(run: u64, numbers: &Numbers) -> Path {
-    Path::from(format!("{PACKS}/{run:010}/{:020}-{:020}", numbers.end(), numbers.start()))
+fn pack_path(generation: u64, numbers: &ObjectRange) -> Path {
+    Path::from(format!("{PACKS}/{generation:010}/{:020}-{:020}", numbers.end(), numbers.start()))
 }
 
 /// Returns the listing offset that sorts before all packs ending at or after object `number` of
 /// `generation`, and before those of later generations.
-pub(crate) fn reaching(run: u64, number: u64) -> Path {
-    name(run, &(0..=number))
+pub(crate) fn listing_offset(generation: u64, number: u64) -> Path {
+    pack_path(generation, &(0..=number))
 }
 
 /// Collects the committed objects of one log generation and uploads them as packs.
 pub(crate) struct Packer {
-    store: Store,
-    run: u64,
+    store: RemoteStore,
+    generation: u64,
     /// Length-prefixed log objects that are not yet in a large pack.
     objects: Vec<u8>,
     /// Number of the first log object in `objects`.
     first: u64,
     /// Number and byte offset in `objects` of the first log object that is not in any pack.
-    loose: (u64, usize),
+    first_unpacked: (u64, usize),
     writes: JoinSet<()>,
 }
 
 impl Packer {
-    pub(crate) fn new(store: Store, run: u64) -> Packer {
-        Packer { store, run, objects: Vec::new(), first: 1, loose: (1, 0), writes: JoinSet::new() }
+    pub(crate) fn new(store: RemoteStore, generation: u64) -> Packer {
+        Packer { store, generation, objects: Vec::new(), first: 1, first_unpacked: (1, 0), writes: JoinSet::new() }
     }
 
     /// Adds the next committed log object. Returns the size of the pack upload that this started,
@@ -75,13 +75,13 @@ impl Packer {
         }
         self.objects.extend((len as u32).to_le_bytes());
         object.iter().for_each(|part| self.objects.extend_from_slice(part));
-        if self.objects.len() >= BYTES {
+        if self.objects.len() >= LARGE_PACK_BYTES {
             return self.close(number, number + 1);
         }
-        if number + 1 - self.loose.0 < OBJECTS {
+        if number + 1 - self.first_unpacked.0 < SMALL_PACK_OBJECTS {
             return 0;
         }
-        let (first, at) = std::mem::replace(&mut self.loose, (number + 1, self.objects.len()));
+        let (first, at) = std::mem::replace(&mut self.first_unpacked, (number + 1, self.objects.len()));
         self.write(first..=number, at)
     }
 
@@ -90,19 +90,19 @@ impl Packer {
     fn close(&mut self, last: u64, next: u64) -> u64 {
         let is_worth = last + 1 - self.first >= OBJECTS_MIN;
         let bytes = if is_worth { self.write(self.first..=last, 0) } else { 0 };
-        (self.objects, self.first, self.loose) = (Vec::new(), next, (next, 0));
+        (self.objects, self.first, self.first_unpacked) = (Vec::new(), next, (next, 0));
         bytes
     }
 
     /// Starts one attempt to upload a pack and returns its size. There is no retry, because a
     /// missing pack only slows a restore down.
-    fn write(&mut self, numbers: Numbers, at: usize) -> u64 {
+    fn write(&mut self, numbers: ObjectRange, at: usize) -> u64 {
         while self.writes.try_join_next().is_some() {}
         if self.writes.len() >= WRITES_MAX {
             return 0;
         }
-        let pack = seal_up(Kind::Pack, random(), &self.objects[at..]);
-        let (store, at, len) = (self.store.clone(), name(self.run, &numbers), pack.len());
+        let pack = encode_object(ObjectKind::Pack, random_write_id(), &self.objects[at..]);
+        let (store, at, len) = (self.store.clone(), pack_path(self.generation, &numbers), pack.len());
         self.writes.spawn(async move {
             create(&store, &at, pack.into()).await;
         });
@@ -112,44 +112,44 @@ impl Packer {
 
 /// Lists the packs of `generation` that end at or after object `from`, sorted by last object
 /// number.
-async fn list(store: &Store, run: u64, from: u64) -> Result<Vec<Numbers>, Error> {
-    let below = Path::from(format!("{PACKS}/{run:010}"));
+async fn list(store: &RemoteStore, generation: u64, from: u64) -> Result<Vec<ObjectRange>, Error> {
+    let below = Path::from(format!("{PACKS}/{generation:010}"));
     let numbers = |path: &Path| {
         let (last, first) = path.filename()?.split_once('-')?;
-        Some(first.parse().ok()?..=last.parse().ok()?).filter(|it| !it.is_empty())
+        Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
     };
-    let listed = store.list_with_offset(Some(&below), &reaching(run, from));
-    let mut packs: Vec<Numbers> =
-        listed.try_filter_map(|it| ready(Ok(numbers(&it.location)))).try_collect().await?;
-    packs.sort_by_key(|it| *it.end());
+    let listed = store.list_with_offset(Some(&below), &listing_offset(generation, from));
+    let mut packs: Vec<ObjectRange> =
+        listed.try_filter_map(|object| ready(Ok(numbers(&object.location)))).try_collect().await?;
+    packs.sort_by_key(|range| *range.end());
     Ok(packs)
 }
 
 /// Returns the first object number at or after `from` that does not exist in `generation`.
-pub(crate) async fn first_missing(store: &Store, run: u64, from: u64) -> Result<u64, Error> {
+pub(crate) async fn first_missing(store: &RemoteStore, generation: u64, from: u64) -> Result<u64, Error> {
     // Skip ahead by packs, because listing the log objects takes time proportional to their number.
-    let from = list(store, run, from).await?.last().map_or(from, |it| it.end().saturating_add(1));
-    let looks = futures::stream::iter(from..u64::MAX).map(|number| async move {
-        match store.head(&entry(run, number)).await {
+    let from = list(store, generation, from).await?.last().map_or(from, |range| range.end().saturating_add(1));
+    let heads = futures::stream::iter(from..u64::MAX).map(|number| async move {
+        match store.head(&log_object_path(generation, number)).await {
             Ok(_) => Ok(None),
             Err(Error::NotFound { .. }) => Ok(Some(number)),
             Err(error) => Err(error),
         }
     });
-    let mut missing = looks.buffered(LOOKS).filter_map(|it| ready(it.transpose()));
+    let mut missing = heads.buffered(CONCURRENT_HEADS).filter_map(|result| ready(result.transpose()));
     missing.next().await.unwrap_or(Ok(u64::MAX))
 }
 
 /// Streams the objects of `generation` with their numbers, starting at `from` and using packs where
 /// possible. Yields `NotFound` after the last object.
 pub(crate) async fn objects(
-    store: &Store,
-    run: u64,
+    store: &RemoteStore,
+    generation: u64,
     from: u64,
 ) -> Result<BoxStream<'static, Result<(u64, Bytes), Error>>, Error> {
     // Choose from the end, so that a large pack is preferred to the small packs that it covers.
     let (mut chosen, mut below) = (Vec::new(), u64::MAX);
-    for pack in list(store, run, from).await?.into_iter().rev() {
+    for pack in list(store, generation, from).await?.into_iter().rev() {
         if *pack.end() < below {
             below = *pack.start();
             chosen.push(pack);
@@ -161,7 +161,7 @@ pub(crate) async fn objects(
         next = numbers.end().saturating_add(1);
         // Spawn a task, so that the read proceeds while the caller handles earlier objects.
         let mut read = JoinSet::new();
-        read.spawn(self::read(store.clone(), run, numbers));
+        read.spawn(self::read(store.clone(), generation, numbers));
         async move {
             read.join_next()
                 .await
@@ -169,26 +169,26 @@ pub(crate) async fn objects(
                 .expect("the read task does not panic")
         }
     });
-    let read = futures::stream::iter(reads).buffered(READS).flat_map(futures::stream::iter);
+    let read = futures::stream::iter(reads).buffered(CONCURRENT_READS).flat_map(futures::stream::iter);
     Ok(read.try_filter(move |(number, _)| ready(*number >= from)).boxed())
 }
 
 /// Reads a range of log objects from their pack. If the pack is unusable, reads them individually
 /// up to the first error.
-async fn read(store: Store, run: u64, numbers: Numbers) -> Vec<Result<(u64, Bytes), Error>> {
+async fn read(store: RemoteStore, generation: u64, numbers: ObjectRange) -> Vec<Result<(u64, Bytes), Error>> {
     let get = async |at: Path| store.get(&at).await?.bytes().await;
     if numbers.start() < numbers.end() {
-        let pack = get(name(run, &numbers)).await.ok();
+        let pack = get(pack_path(generation, &numbers)).await.ok();
         match pack.and_then(|pack| unpack(&pack, &numbers)) {
             Some(objects) => return numbers.zip(objects).map(Ok).collect(),
             None => {
-                tracing::warn!(at = %name(run, &numbers), "failed to read a pack; falling back to individual objects")
+                tracing::warn!(at = %pack_path(generation, &numbers), "failed to read a pack; falling back to individual objects")
             }
         }
     }
     let mut objects = Vec::new();
     for number in numbers {
-        objects.push(get(entry(run, number)).await.map(|bytes| (number, bytes)));
+        objects.push(get(log_object_path(generation, number)).await.map(|bytes| (number, bytes)));
         if objects.last().is_some_and(Result::is_err) {
             break;
         }
@@ -196,14 +196,14 @@ async fn read(store: Store, run: u64, numbers: Numbers) -> Vec<Result<(u64, Byte
     objects
 }
 
-fn unpack(pack: &Bytes, numbers: &Numbers) -> Option<Vec<Bytes>> {
-    let (_, mut body) = open(pack).filter(|(kind, _)| *kind == Kind::Pack)?;
+fn unpack(pack: &Bytes, numbers: &ObjectRange) -> Option<Vec<Bytes>> {
+    let (_, mut body) = decode_object(pack).filter(|(kind, _)| *kind == ObjectKind::Pack)?;
     let mut objects = Vec::new();
     while !body.is_empty() {
         let len = body.try_get_u32_le().ok()? as usize;
         objects.push((len <= body.len()).then(|| body.split_to(len))?);
     }
-    (objects.len() as u64).checked_sub(1).filter(|it| *it == numbers.end() - numbers.start())?;
+    (objects.len() as u64).checked_sub(1).filter(|span| *span == numbers.end() - numbers.start())?;
     Some(objects)
 }
 
@@ -214,12 +214,12 @@ mod tests {
     use std::sync::Arc;
 
     /// Stores and packs log objects of the given lengths.
-    async fn shipped(lens: impl IntoIterator<Item = usize>) -> (Store, Vec<(u64, Bytes)>) {
-        let store: Store = Arc::new(InMemory::new());
+    async fn packed_log(lens: impl IntoIterator<Item = usize>) -> (RemoteStore, Vec<(u64, Bytes)>) {
+        let store: RemoteStore = Arc::new(InMemory::new());
         let (mut packer, mut all) = (Packer::new(store.clone(), 3), Vec::new());
         for (number, len) in (1_u64..).zip(lens) {
             let object: Bytes = number.to_le_bytes().into_iter().cycle().take(len).collect();
-            store.put(&entry(3, number), object.clone().into()).await.expect("stored");
+            store.put(&log_object_path(3, number), object.clone().into()).await.expect("stored");
             packer.add(number, &object.clone().into());
             while packer.writes.join_next().await.is_some() {}
             all.push((number, object));
@@ -227,26 +227,26 @@ mod tests {
         (store, all)
     }
 
-    async fn restored(store: &Store, from: u64) -> Vec<(u64, Bytes)> {
+    async fn restored(store: &RemoteStore, from: u64) -> Vec<(u64, Bytes)> {
         let objects = objects(store, 3, from).await.expect("lists");
-        objects.take_while(|it| ready(it.is_ok())).try_collect().await.expect("all are there")
+        objects.take_while(|result| ready(result.is_ok())).try_collect().await.expect("all are there")
     }
 
     #[tokio::test]
     async fn a_long_log_of_small_objects_is_read_from_few_packs() {
         let lens = (0..5_000).map(|at| if at == 100 { OBJECT_BYTES_MAX + 1 } else { 1_020 });
-        let (store, all) = shipped(lens).await;
+        let (store, all) = packed_log(lens).await;
         // Delete everything that the read should not need, leaving 15 packs and 36 objects.
         let large = [1..=100, 102..=2_149, 2_150..=4_197];
         let packs = list(&store, 3, 1).await.expect("lists");
         let (needed, needless): (Vec<_>, Vec<_>) =
-            packs.into_iter().partition(|it| large.contains(it) || *it.start() > 4_197);
+            packs.into_iter().partition(|range| large.contains(range) || *range.start() > 4_197);
         assert_eq!(needed.len(), 15);
-        for at in needless.iter().map(|it| name(3, it)) {
+        for at in needless.iter().map(|range| pack_path(3, range)) {
             store.delete(&at).await.expect("deleted");
         }
         for number in needed.into_iter().flatten() {
-            store.delete(&entry(3, number)).await.expect("deleted");
+            store.delete(&log_object_path(3, number)).await.expect("deleted");
         }
         for from in [1, 100, 101, 102, 3_000, 4_965, 4_966, 5_001] {
             assert!(restored(&store, from).await == all[from as usize - 1..], "from {from}");
@@ -255,19 +255,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_lost_with_a_pack() {
-        let (store, all) = shipped([100; 300]).await;
-        store.delete(&name(3, &(1..=64))).await.expect("deleted");
-        store.put(&name(3, &(65..=128)), "damaged".into()).await.expect("stored");
-        let short = seal_up(Kind::Pack, random(), &[1, 0, 0, 0, 7]);
-        store.put(&name(3, &(129..=192)), short.into()).await.expect("stored");
+    async fn missing_or_damaged_packs_lose_no_objects() {
+        let (store, all) = packed_log([100; 300]).await;
+        store.delete(&pack_path(3, &(1..=64))).await.expect("deleted");
+        store.put(&pack_path(3, &(65..=128)), "damaged".into()).await.expect("stored");
+        let short = encode_object(ObjectKind::Pack, random_write_id(), &[1, 0, 0, 0, 7]);
+        store.put(&pack_path(3, &(129..=192)), short.into()).await.expect("stored");
         assert!(restored(&store, 1).await == all);
     }
 
     #[tokio::test]
     async fn a_log_ends_at_a_hole_though_later_objects_have_arrived() {
-        let (store, _) = shipped([100; 70]).await;
-        store.delete(&entry(3, 67)).await.expect("deleted");
+        let (store, _) = packed_log([100; 70]).await;
+        store.delete(&log_object_path(3, 67)).await.expect("deleted");
         assert_eq!(first_missing(&store, 3, 1).await.expect("looks"), 67);
     }
 }

@@ -5,7 +5,7 @@
 //! is probed before use. A check that errors or times out counts as failed. The probe deletes its
 //! objects afterwards.
 
-use crate::place::Store;
+use crate::location::RemoteStore;
 use futures::TryStreamExt;
 use futures::future::{join_all, try_join_all};
 use object_store::path::Path;
@@ -23,7 +23,7 @@ const CONTENT: &[u8] = b"0123456789";
 
 /// A behaviour that the probe requires of an object store, in the order checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Check {
+pub enum ProbeCheck {
     /// Create-if-absent fails for an existing object.
     Create,
     /// Exactly one of several concurrent creates of the same object succeeds.
@@ -39,16 +39,16 @@ pub enum Check {
 }
 
 /// Every probe check with its name and a description for operators.
-const CHECKS: [(Check, &str, &str); 6] = [
-    (Check::Create, "create", "create-if-absent fails for an existing object"),
-    (Check::Race, "race", "exactly one of eight concurrent creates of an object succeeds"),
-    (Check::Read, "read", "a read returns the bytes that were written"),
-    (Check::Range, "range", "a ranged read returns the requested bytes"),
-    (Check::List, "list", "a new object appears in listings"),
-    (Check::Delete, "delete", "a deleted object can no longer be read"),
+const CHECKS: [(ProbeCheck, &str, &str); 6] = [
+    (ProbeCheck::Create, "create", "create-if-absent fails for an existing object"),
+    (ProbeCheck::Race, "race", "exactly one of eight concurrent creates of an object succeeds"),
+    (ProbeCheck::Read, "read", "a read returns the bytes that were written"),
+    (ProbeCheck::Range, "range", "a ranged read returns the requested bytes"),
+    (ProbeCheck::List, "list", "a new object appears in listings"),
+    (ProbeCheck::Delete, "delete", "a deleted object can no longer be read"),
 ];
 
-impl Check {
+impl ProbeCheck {
     fn row(self) -> (&'static str, &'static str) {
         let row = CHECKS.iter().find(|row| row.0 == self).expect("each check has a row");
         (row.1, row.2)
@@ -59,15 +59,15 @@ impl Check {
     }
 
     /// Returns a description of the check for operators.
-    pub fn about(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         self.row().1
     }
 }
 
 /// Result of one object store probe check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    pub check: Check,
+pub struct ProbeFinding {
+    pub check: ProbeCheck,
     pub took: Duration,
     /// Why the check failed, or `None` if it passed.
     pub fault: Option<String>,
@@ -76,9 +76,9 @@ pub struct Finding {
 /// Results of an object store probe. Checks after the first request error or timeout are not run
 /// and have no entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report(pub Vec<Finding>);
+pub struct ProbeReport(pub Vec<ProbeFinding>);
 
-impl Report {
+impl ProbeReport {
     /// Returns a summary of the failed checks, or `None` if the object store is safe to use.
     pub fn fault(&self) -> Option<String> {
         let faults = self.0.iter().filter_map(|finding| {
@@ -91,39 +91,39 @@ impl Report {
 }
 
 /// Why a probe check failed.
-enum Failed {
+enum CheckFailure {
     /// The object store responded but violated the guarantee being checked.
-    Wrong(String),
+    Violation(String),
     /// A request failed or timed out, so the check is inconclusive.
-    Silent(String),
+    RequestFailed(String),
 }
 
-impl From<Error> for Failed {
-    fn from(error: Error) -> Failed {
-        Failed::Silent(crate::causes::with_causes(&error))
+impl From<Error> for CheckFailure {
+    fn from(error: Error) -> CheckFailure {
+        CheckFailure::RequestFailed(crate::causes::with_causes(&error))
     }
 }
 
 /// Runs all probe checks against `store`, using temporary objects under `probe/`.
-pub async fn probe(store: &Store) -> Report {
-    let trial = Trial { store, home: Path::from(format!("probe/{:016x}", random())) };
+pub async fn probe(store: &RemoteStore) -> ProbeReport {
+    let trial = ProbeRun { store, prefix: Path::from(format!("probe/{:016x}", random())) };
     let mut findings = Vec::new();
     for (check, ..) in CHECKS {
         let began = Instant::now();
         let ended = tokio::time::timeout(CHECK_TIMEOUT, trial.run(check)).await;
-        let ended = ended.unwrap_or_else(|_| Err(Failed::Silent("timed out".to_owned())));
-        let (fault, goes_on) = match ended {
+        let ended = ended.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
+        let (fault, should_continue) = match ended {
             Ok(()) => (None, true),
-            Err(Failed::Wrong(fault)) => (Some(fault), true),
-            Err(Failed::Silent(fault)) => (Some(fault), false),
+            Err(CheckFailure::Violation(fault)) => (Some(fault), true),
+            Err(CheckFailure::RequestFailed(fault)) => (Some(fault), false),
         };
-        findings.push(Finding { check, took: began.elapsed(), fault });
-        if !goes_on {
+        findings.push(ProbeFinding { check, took: began.elapsed(), fault });
+        if !should_continue {
             break;
         }
     }
     trial.clean().await;
-    Report(findings)
+    ProbeReport(findings)
 }
 
 /// Returns a random number that makes the probe's prefix unique.
@@ -131,25 +131,25 @@ fn random() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-struct Trial<'a> {
-    store: &'a Store,
+struct ProbeRun<'a> {
+    store: &'a RemoteStore,
     /// Prefix of all objects that this probe run writes.
-    home: Path,
+    prefix: Path,
 }
 
-impl Trial<'_> {
+impl ProbeRun<'_> {
     fn object(&self, name: &str) -> Path {
-        self.home.clone().join(name)
+        self.prefix.clone().join(name)
     }
 
-    async fn run(&self, check: Check) -> Result<(), Failed> {
+    async fn run(&self, check: ProbeCheck) -> Result<(), CheckFailure> {
         match check {
-            Check::Create => self.create().await,
-            Check::Race => self.race().await,
-            Check::Read => self.read().await,
-            Check::Range => self.range().await,
-            Check::List => self.list().await,
-            Check::Delete => self.delete().await,
+            ProbeCheck::Create => self.create().await,
+            ProbeCheck::Race => self.race().await,
+            ProbeCheck::Read => self.read().await,
+            ProbeCheck::Range => self.range().await,
+            ProbeCheck::List => self.list().await,
+            ProbeCheck::Delete => self.delete().await,
         }
     }
 
@@ -167,21 +167,21 @@ impl Trial<'_> {
         Ok(self.store.get(&self.object(name)).await?.bytes().await?.to_vec())
     }
 
-    async fn create(&self) -> Result<(), Failed> {
+    async fn create(&self) -> Result<(), CheckFailure> {
         if !self.creates("one", CONTENT.to_vec()).await? {
-            return Err(Failed::Wrong(
+            return Err(CheckFailure::Violation(
                 "the object store reported that a new object already exists".to_owned(),
             ));
         }
         if self.creates("one", b"another".to_vec()).await? {
             let why = "the object store overwrote an existing object despite create-if-absent, so \
                  brokers cannot be fenced";
-            return Err(Failed::Wrong(why.to_owned()));
+            return Err(CheckFailure::Violation(why.to_owned()));
         }
         Ok(())
     }
 
-    async fn race(&self) -> Result<(), Failed> {
+    async fn race(&self) -> Result<(), CheckFailure> {
         for race in 0..RACES {
             let name = format!("race-{race}");
             let racers =
@@ -191,13 +191,13 @@ impl Trial<'_> {
             let winners: Vec<usize> = (0..RACERS).filter(|racer| created[*racer]).collect();
             let [winner] = winners[..] else {
                 let count = winners.len();
-                return Err(Failed::Wrong(format!(
+                return Err(CheckFailure::Violation(format!(
                     "{count} of {RACERS} concurrent creates of the same object succeeded; \
                      exactly one must"
                 )));
             };
             if self.content(&name).await? != winner.to_string().as_bytes() {
-                return Err(Failed::Wrong(
+                return Err(CheckFailure::Violation(
                     "after concurrent creates, the object does not hold the successful writer's \
                      content"
                         .to_owned(),
@@ -207,45 +207,45 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn read(&self) -> Result<(), Failed> {
+    async fn read(&self) -> Result<(), CheckFailure> {
         match self.content("one").await? == CONTENT {
             true => Ok(()),
             false => {
-                Err(Failed::Wrong("a read returned different bytes than were written".to_owned()))
+                Err(CheckFailure::Violation("a read returned different bytes than were written".to_owned()))
             }
         }
     }
 
-    async fn range(&self) -> Result<(), Failed> {
+    async fn range(&self) -> Result<(), CheckFailure> {
         match self.store.get_range(&self.object("one"), 3..7).await? == CONTENT[3..7] {
             true => Ok(()),
-            false => Err(Failed::Wrong("a ranged read returned the wrong bytes".to_owned())),
+            false => Err(CheckFailure::Violation("a ranged read returned the wrong bytes".to_owned())),
         }
     }
 
     async fn listed(&self) -> Result<Vec<Path>, Error> {
-        self.store.list(Some(&self.home)).map_ok(|object| object.location).try_collect().await
+        self.store.list(Some(&self.prefix)).map_ok(|object| object.location).try_collect().await
     }
 
-    async fn list(&self) -> Result<(), Failed> {
+    async fn list(&self) -> Result<(), CheckFailure> {
         let listed = self.listed().await?;
         // If the first round of the race check failed, later rounds wrote nothing.
         let written = ["one", "race-0"].map(|name| self.object(name));
         match written.into_iter().find(|object| !listed.contains(object)) {
             None => Ok(()),
-            Some(missing) => Err(Failed::Wrong(format!(
+            Some(missing) => Err(CheckFailure::Violation(format!(
                 "`{missing}` was written but does not appear in the listing"
             ))),
         }
     }
 
-    async fn delete(&self) -> Result<(), Failed> {
+    async fn delete(&self) -> Result<(), CheckFailure> {
         let one = self.object("one");
         self.store.delete(&one).await?;
         match self.store.get(&one).await {
             Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
-            Ok(_) => Err(Failed::Wrong("a deleted object can still be read".to_owned())),
+            Ok(_) => Err(CheckFailure::Violation("a deleted object can still be read".to_owned())),
         }
     }
 

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 /// How much of the journal has been uploaded to the object store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Shipped {
+pub struct UploadProgress {
     /// Log sequence number of the first frame that cannot yet be restored from the object store.
     pub end: u64,
     /// Number of log objects uploaded.
@@ -18,9 +18,9 @@ pub struct Shipped {
     /// Backpressure threshold, in total bytes journaled. Beyond it, so much data follows the newest
     /// remote checkpoint that a failover would be slow, and writers must wait for uploads. `None`
     /// for a log that does not fail over.
-    pub backed_up_at: Option<u64>,
+    pub backpressure_at: Option<u64>,
 }
 
 /// Callback that returns the serialized catalog if it has changed since the last call, or always if
 /// the argument is `true`. It runs on a blocking thread and may be slow.
-pub type Beside = Arc<dyn Fn(bool) -> Option<Vec<u8>> + Send + Sync>;
+pub type CatalogSnapshotFn = Arc<dyn Fn(bool) -> Option<Vec<u8>> + Send + Sync>;

@@ -2,7 +2,7 @@
 //! token that it rejects.
 
 use crate::causes::with_causes;
-use crate::place::Store;
+use crate::location::RemoteStore;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -16,17 +16,17 @@ use std::sync::Arc;
 
 type Redact = Arc<dyn Fn(&str) -> String + Send + Sync>;
 
-pub(crate) struct Redacted {
-    store: Store,
+pub(crate) struct RedactingStore {
+    store: RemoteStore,
     redact: Redact,
 }
 
-impl Redacted {
+impl RedactingStore {
     pub(crate) fn new(
-        store: Store,
+        store: RemoteStore,
         redact: impl Fn(&str) -> String + Send + Sync + 'static,
-    ) -> Redacted {
-        Redacted { store, redact: Arc::new(redact) }
+    ) -> RedactingStore {
+        RedactingStore { store, redact: Arc::new(redact) }
     }
 
     /// Returns the function that redacts an error and keeps its kind.
@@ -48,20 +48,20 @@ impl Redacted {
     }
 }
 
-impl fmt::Debug for Redacted {
+impl fmt::Debug for RedactingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.store, f)
     }
 }
 
-impl fmt::Display for Redacted {
+impl fmt::Display for RedactingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(&self.store, f)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Redacted {
+impl ObjectStore for RedactingStore {
     async fn put_opts(&self, at: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
         self.store.put_opts(at, bytes, how).await.map_err(self.cleaner())
     }
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn an_error_loses_the_secret_and_keeps_its_kind() {
-        let store = Redacted::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
+        let store = RedactingStore::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
         let source = "<Token-0>t0ken</Token-0>".into();
         let error = store.cleaner()(Error::PermissionDenied { path: "log/1".into(), source });
         assert!(matches!(error, Error::PermissionDenied { .. }));

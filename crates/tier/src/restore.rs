@@ -8,16 +8,16 @@
 //! Invariant: an unfinished directory is not a log. The caller writes the marker that makes it one
 //! last.
 
-use crate::away;
-use crate::buffer::{Buffer, BufferError};
-use crate::objects::{Entry, LOGS, entry, read_entry};
-use crate::owner::{self, OwnerError, newest, newest_state};
+use crate::tiered_disk;
+use crate::buffer::{ValkeyBuffer, WriteBufferError};
+use crate::objects::{LogObject, LOGS, log_object_path, decode_log_object};
+use crate::owner::{self, OwnershipError, newest_generation, newest_checkpoint};
 use crate::pack;
-use crate::place::Store;
+use crate::location::RemoteStore;
 use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_store::disk::{Disk, OsDisk, ScratchDisk};
-use danube_store::{Rebuild, RebuildError};
+use danube_store::{LogRebuilder, RebuildError};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
@@ -27,32 +27,32 @@ use std::time::{Duration, SystemTime};
 use tokio::io::AsyncWriteExt;
 
 /// Segments downloaded concurrently when copying a log.
-const FILES: usize = 4;
+const CONCURRENT_DOWNLOADS: usize = 4;
 /// Stubs of offloaded segments created concurrently. Each reads only the first and last bytes of
 /// its segment.
-pub(crate) const NOTES: usize = 64;
+pub(crate) const CONCURRENT_STUBS: usize = 64;
 /// An owner that uploaded within this period is assumed to be still running.
-const ALIVE: Duration = Duration::from_mins(1);
+const OWNER_ALIVE_WINDOW: Duration = Duration::from_mins(1);
 
 /// How a restore treats the broker that currently owns the remote log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Owner {
+pub enum RestoreMode {
     /// Fence the owner and take over its log, but fail if it has uploaded within the last minute.
-    Gone,
+    TakeOverIfIdle,
     /// Fence the owner and take over its log, even if it is still running.
-    Ended,
+    ForceTakeOver,
     /// Fence the owner and restore into scratch files without fsync. For a successor that only
     /// reads the result and starts over after a crash.
-    Away,
+    Failover,
     /// Leave the owner running and download a full copy of its log.
-    Stays,
+    Copy,
 }
 
 /// Result of restoring a log from remote storage.
 #[derive(Debug, Clone)]
-pub struct Restored {
+pub struct RestoredLog {
     /// The newest catalog snapshot stored with the log.
-    pub beside: Bytes,
+    pub catalog_snapshot: Bytes,
     /// The highest broker incarnation that wrote to the restored log.
     pub last_start: Incarnation,
     /// Bytes downloaded from the object store.
@@ -63,14 +63,14 @@ pub struct Restored {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("there is no log at {0}; check the bucket, the prefix and the storage options")]
-    Nothing(String),
+    NoLog(String),
     #[error(
-        "the broker that owns {place} wrote to it {seconds} s ago and may be alive. Stop it \
+        "the broker that owns {location} wrote to it {seconds} s ago and may be alive. Stop it \
          and wait a minute, or pass --restore-owner ended to fence it, or --restore-owner \
          stays to make a copy"
     )]
-    Alive {
-        place: String,
+    OwnerAlive {
+        location: String,
         /// Seconds since the owner's last upload.
         seconds: u64,
     },
@@ -83,12 +83,12 @@ pub enum RestoreError {
         "{0}. Make the write buffer available, give its new address with --restore-buffer \
          URL, or restore without its messages: --restore-buffer none"
     )]
-    Buffer(#[from] BufferError),
+    Buffer(#[from] WriteBufferError),
     #[error("cannot write {}: {error}", path.display())]
     Disk { path: PathBuf, error: io::Error },
     /// The local ownership file could not be written.
     #[error(transparent)]
-    Owner(#[from] OwnerError),
+    Owner(#[from] OwnershipError),
 }
 
 /// Restores the log at `location` into `dir`, which must not contain a log. `buffer` extracts the
@@ -98,74 +98,74 @@ pub enum RestoreError {
 /// # Errors
 /// See [`RestoreError`]. After an error, `dir` does not hold a usable log.
 pub async fn restore(
-    store: &Store,
-    place: &str,
+    store: &RemoteStore,
+    location: &str,
     dir: &std::path::Path,
-    owner: Owner,
-    buffer: impl FnOnce(&[u8]) -> Option<Buffer>,
+    mode: RestoreMode,
+    buffer: impl FnOnce(&[u8]) -> Option<ValkeyBuffer>,
     mut progress: impl FnMut(u64),
-) -> Result<Restored, RestoreError> {
-    let nothing = || RestoreError::Nothing(place.to_owned());
-    let run = newest(store).await?.ok_or_else(nothing)?;
-    check_gone(store, place, owner).await?;
-    if owner != Owner::Stays {
+) -> Result<RestoredLog, RestoreError> {
+    let nothing = || RestoreError::NoLog(location.to_owned());
+    let generation = newest_generation(store).await?.ok_or_else(nothing)?;
+    check_owner_idle(store, location, mode).await?;
+    if mode != RestoreMode::Copy {
         // Fence before listing checkpoints: the owner acknowledges no write on the basis of a
         // checkpoint that it uploads after the fence.
-        owner::seal(store, run).await?;
+        owner::fence_generation(store, generation).await?;
     }
-    let (begun, _, state) = newest_state(store).await?.ok_or_else(nothing)?;
-    let taken = |at: Path| move |error| RestoreError::Object { at, error };
-    let disk: &dyn Disk = if owner == Owner::Away { &ScratchDisk } else { &OsDisk };
-    let new = Rebuild::begin(dir, &state.checkpoint);
-    let new = new.map_err(taken(crate::objects::state(begun, 0)))?;
-    let mut new = if owner == Owner::Away { new.as_scratch() } else { new };
+    let (checkpoint_generation, _, state) = newest_checkpoint(store).await?.ok_or_else(nothing)?;
+    let object_error = |at: Path| move |error| RestoreError::Object { at, error };
+    let disk: &dyn Disk = if mode == RestoreMode::Failover { &ScratchDisk } else { &OsDisk };
+    let new = LogRebuilder::begin(dir, &state.checkpoint);
+    let new = new.map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
+    let mut new = if mode == RestoreMode::Failover { new.as_scratch() } else { new };
     let mut bytes = state.checkpoint.len() as u64;
     let files = state.files.iter().map(|(number, at)| (new.path(*number), Path::from(&**at)));
     let files = futures::stream::iter(files.collect::<Vec<_>>());
-    match owner {
-        Owner::Stays => {
+    match mode {
+        RestoreMode::Copy => {
             let mut files =
-                files.map(|(path, at)| download(store, at, path)).buffer_unordered(FILES);
+                files.map(|(path, at)| download(store, at, path)).buffer_unordered(CONCURRENT_DOWNLOADS);
             while let Some(len) = files.try_next().await? {
                 bytes += len;
                 progress(bytes);
             }
         }
-        Owner::Gone | Owner::Ended | Owner::Away => {
+        RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver | RestoreMode::Failover => {
             let files =
-                files.map(|(path, at)| leave(store, at, path, disk)).buffer_unordered(NOTES);
+                files.map(|(path, at)| write_stub(store, at, path, disk)).buffer_unordered(CONCURRENT_STUBS);
             files.try_collect::<()>().await?;
         }
     }
-    let mut beside = state.beside;
-    let mut entries = pack::objects(store, begun, state.from).await?;
+    let mut catalog_snapshot = state.catalog_snapshot;
+    let mut entries = pack::objects(store, checkpoint_generation, state.from).await?;
     while let Some(found) = entries.next().await {
         let (number, found) = match found {
             // A copy does not fence, so it ends at the owner's latest object.
-            Err(Error::NotFound { .. }) if owner == Owner::Stays => break,
+            Err(Error::NotFound { .. }) if mode == RestoreMode::Copy => break,
             found => found?,
         };
         bytes += found.len() as u64;
-        match read_entry(found) {
-            Entry::Fence => break,
-            Entry::Beside(newer) => beside = newer,
-            Entry::Cut(cut) => {
-                new.take(&cut).map_err(|error| taken(entry(begun, number))(error))?
+        match decode_log_object(found) {
+            LogObject::Fence => break,
+            LogObject::CatalogSnapshot(newer) => catalog_snapshot = newer,
+            LogObject::WalChunk(chunk) => {
+                new.append_chunk(&chunk).map_err(|error| object_error(log_object_path(checkpoint_generation, number))(error))?
             }
         }
         progress(bytes);
     }
     // A copy skips the write buffer, because reading it would fence the owner.
-    if owner != Owner::Stays
-        && let Some(buffer) = buffer(&beside)
+    if mode != RestoreMode::Copy
+        && let Some(buffer) = buffer(&catalog_snapshot)
     {
-        beside = buffer.recover(place, begun, &mut new).await?.unwrap_or(beside);
+        catalog_snapshot = buffer.recover(location, checkpoint_generation, &mut new).await?.unwrap_or(catalog_snapshot);
     }
-    let last_start = new.finish().map_err(taken(crate::objects::log(begun)))?;
-    if matches!(owner, Owner::Gone | Owner::Ended) {
-        owner::inherit(store, place, dir, run).await?;
+    let last_start = new.finish().map_err(object_error(crate::objects::generation_prefix(checkpoint_generation)))?;
+    if matches!(mode, RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver) {
+        owner::take_ownership(store, location, dir, generation).await?;
     }
-    Ok(Restored { beside, last_start, bytes })
+    Ok(RestoredLog { catalog_snapshot, last_start, bytes })
 }
 
 /// Returns the most recently uploaded catalog snapshot among `logs`, each given with its location.
@@ -173,39 +173,39 @@ pub async fn restore(
 ///
 /// # Errors
 /// See [`RestoreError`]. `OwnerAlive` occurs only with [`RestoreMode::TakeOverIfIdle`].
-pub async fn newest_beside(
-    logs: &[(Store, String)],
-    owner: Owner,
+pub async fn newest_catalog_snapshot(
+    logs: &[(RemoteStore, String)],
+    mode: RestoreMode,
 ) -> Result<Option<Bytes>, RestoreError> {
     let mut found = Vec::new();
-    for (store, place) in logs {
-        check_gone(store, place, owner).await?;
-        let Some((run, stored, state)) = newest_state(store).await? else { continue };
-        found.push((stored, state.beside));
-        let (mut entries, mut last) = (pack::objects(store, run, state.from).await?, None);
+    for (store, location) in logs {
+        check_owner_idle(store, location, mode).await?;
+        let Some((generation, stored, state)) = newest_checkpoint(store).await? else { continue };
+        found.push((stored, state.catalog_snapshot));
+        let (mut entries, mut last) = (pack::objects(store, generation, state.from).await?, None);
         while let Some(object) = entries.next().await {
             let (number, object) = match object {
                 Err(Error::NotFound { .. }) => break,
                 object => object?,
             };
-            match read_entry(object) {
-                Entry::Fence => break,
-                Entry::Beside(beside) => last = Some((number, beside)),
-                Entry::Cut(_) => {}
+            match decode_log_object(object) {
+                LogObject::Fence => break,
+                LogObject::CatalogSnapshot(catalog_snapshot) => last = Some((number, catalog_snapshot)),
+                LogObject::WalChunk(_) => {}
             }
         }
-        if let Some((number, beside)) = last {
-            found.push((store.head(&entry(run, number)).await?.last_modified.into(), beside));
+        if let Some((number, catalog_snapshot)) = last {
+            found.push((store.head(&log_object_path(generation, number)).await?.last_modified.into(), catalog_snapshot));
         }
     }
-    Ok(found.into_iter().max_by_key(|(stored, _)| *stored).map(|(_, beside)| beside))
+    Ok(found.into_iter().max_by_key(|(stored, _)| *stored).map(|(_, catalog_snapshot)| catalog_snapshot))
 }
 
-async fn check_gone(store: &Store, place: &str, owner: Owner) -> Result<(), RestoreError> {
-    if owner == Owner::Gone
-        && let Some(seconds) = written_ago(store).await?
+async fn check_owner_idle(store: &RemoteStore, location: &str, mode: RestoreMode) -> Result<(), RestoreError> {
+    if mode == RestoreMode::TakeOverIfIdle
+        && let Some(seconds) = seconds_since_recent_upload(store).await?
     {
-        return Err(RestoreError::Alive { place: place.to_owned(), seconds });
+        return Err(RestoreError::OwnerAlive { location: location.to_owned(), seconds });
     }
     Ok(())
 }
@@ -214,38 +214,38 @@ async fn check_gone(store: &Store, place: &str, owner: Owner) -> Result<(), Rest
 ///
 /// # Errors
 /// Fails if the object store cannot be listed.
-pub async fn prefixes(store: &Store) -> Result<Vec<String>, RestoreError> {
+pub async fn prefixes(store: &RemoteStore) -> Result<Vec<String>, RestoreError> {
     let listed = store.list_with_delimiter(None).await?.common_prefixes;
     Ok(listed.iter().filter_map(|path| path.filename().map(str::to_owned)).collect())
 }
 
 /// Returns the seconds since the last log object was uploaded, if that was within
 /// [`OWNER_ALIVE_WINDOW`].
-async fn written_ago(store: &Store) -> Result<Option<u64>, Error> {
+async fn seconds_since_recent_upload(store: &RemoteStore) -> Result<Option<u64>, Error> {
     let listed = store.list(Some(&Path::from(LOGS)));
     let last = listed.try_fold(0, |last, object| async move {
         Ok(last.max(object.last_modified.timestamp_millis().try_into().unwrap_or(0)))
     });
     let last = SystemTime::UNIX_EPOCH + Duration::from_millis(last.await?);
     let ago = SystemTime::now().duration_since(last).unwrap_or_default();
-    Ok((ago < ALIVE).then_some(ago.as_secs()))
+    Ok((ago < OWNER_ALIVE_WINDOW).then_some(ago.as_secs()))
 }
 
 /// Writes a local stub for the segment at `path` that points to the object `at`, instead of
 /// downloading the segment.
-pub(crate) async fn leave(
-    store: &Store,
+pub(crate) async fn write_stub(
+    store: &RemoteStore,
     at: Path,
     path: PathBuf,
     disk: &'static dyn Disk,
 ) -> Result<(), RestoreError> {
-    let (note, path) = (away::stand_in(store, &at).await?, away::note_path(&path));
+    let (stub, path) = (tiered_disk::build_stub(store, &at).await?, tiered_disk::stub_path(&path));
     let to = path.clone();
     let written = tokio::task::spawn_blocking(move || {
         // A successor that crashed may have left a stub behind.
         let _ = disk.remove(&to);
         let file = disk.create(&to)?;
-        file.write_at(0, &mut [io::IoSlice::new(&note)]).and_then(|()| file.sync_data())
+        file.write_at(0, &mut [io::IoSlice::new(&stub)]).and_then(|()| file.sync_data())
     });
     written
         .await
@@ -253,7 +253,7 @@ pub(crate) async fn leave(
         .map_err(|error| RestoreError::Disk { path, error })
 }
 
-async fn download(store: &Store, at: Path, path: PathBuf) -> Result<u64, RestoreError> {
+async fn download(store: &RemoteStore, at: Path, path: PathBuf) -> Result<u64, RestoreError> {
     let mut pieces = store.get(&at).await?.into_stream();
     let failed = |error| RestoreError::Disk { path: path.clone(), error };
     let mut file = tokio::fs::File::create(&path).await.map_err(failed)?;

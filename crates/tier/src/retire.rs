@@ -5,9 +5,9 @@
 //! grace period. Its broker's absence from the catalog is not enough, because the log may belong to
 //! another cluster.
 
-use crate::base::{GRACE, is_kept_for_ever};
-use crate::objects::{DATA, LOGS, PACKS, STATES};
-use crate::place::Store;
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, is_fence_or_claim};
+use crate::objects::{DATA, LOGS, PACKS, CHECKPOINTS};
+use crate::location::RemoteStore;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
@@ -21,7 +21,7 @@ const RETIRED: &str = "retired";
 ///
 /// # Errors
 /// Fails if the marker cannot be written.
-pub async fn retire(store: &Store) -> Result<(), Error> {
+pub async fn retire(store: &RemoteStore) -> Result<(), Error> {
     store.put(&Path::from(RETIRED), Default::default()).await.map(drop)
 }
 
@@ -30,17 +30,17 @@ pub async fn retire(store: &Store) -> Result<(), Error> {
 ///
 /// # Errors
 /// Stops at the first object store error; the next call deletes the rest.
-pub async fn delete_retired(store: &Store, now: SystemTime) -> Result<usize, Error> {
+pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usize, Error> {
     match store.head(&Path::from(RETIRED)).await {
-        Ok(mark) if SystemTime::from(mark.last_modified) + GRACE <= now => {}
+        Ok(mark) if SystemTime::from(mark.last_modified) + GC_GRACE_PERIOD <= now => {}
         Ok(_) | Err(Error::NotFound { .. }) => return Ok(0),
         Err(error) => return Err(error),
     }
     let mut gone = 0;
     // Delete checkpoints first, so that none references a missing object.
-    for prefix in [STATES, DATA, PACKS, LOGS] {
+    for prefix in [CHECKPOINTS, DATA, PACKS, LOGS] {
         let listed: Vec<ObjectMeta> = store.list(Some(&Path::from(prefix))).try_collect().await?;
-        for object in listed.iter().filter(|it| prefix != LOGS || !is_kept_for_ever(it)) {
+        for object in listed.iter().filter(|object| prefix != LOGS || !is_fence_or_claim(object)) {
             store.delete(&object.location).await?;
             gone += 1;
         }
@@ -51,20 +51,20 @@ pub async fn delete_retired(store: &Store, now: SystemTime) -> Result<usize, Err
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::{HEAD, entry, state};
+    use crate::objects::{HEADER_BYTES, log_object_path, checkpoint_path};
     use object_store::memory::InMemory;
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn a_log_goes_once_it_was_marked_for_the_grace_but_for_claims_and_fences() {
-        let store: Store = Arc::new(InMemory::new());
-        let kept = [(entry(1, 0), 90), (entry(1, 2), HEAD), (Path::from("broker-7/data/1"), 90)];
+    async fn retired_log_is_deleted_after_the_grace_period_except_claims_and_fences() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        let kept = [(log_object_path(1, 0), 90), (log_object_path(1, 2), HEADER_BYTES), (Path::from("broker-7/data/1"), 90)];
         let others =
-            [entry(1, 1), state(1, 1), "data/1".into(), "pack/1".into()].map(|at| (at, 200));
+            [log_object_path(1, 1), checkpoint_path(1, 1), "data/1".into(), "pack/1".into()].map(|at| (at, 200));
         for (at, len) in kept.iter().chain(&others) {
             store.put(at, vec![0; *len].into()).await.expect("writes");
         }
-        let gone = async |graces| delete_retired(&store, SystemTime::now() + graces * GRACE).await;
+        let gone = async |graces| delete_retired(&store, SystemTime::now() + graces * GC_GRACE_PERIOD).await;
         assert_eq!(gone(9).await.expect("looks"), 0, "it is not marked");
         retire(&store).await.expect("marked");
         assert_eq!(gone(0).await.expect("looks"), 0, "the grace period has not passed");

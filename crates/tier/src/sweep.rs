@@ -3,23 +3,23 @@
 //!
 //! Invariant: complete objects and files modified within the grace period are never removed.
 
-use crate::base::GRACE;
-use crate::objects::{DATA, LOGS, STATES};
-use crate::place::{Backend, Place};
+use crate::remote_checkpoint::GC_GRACE_PERIOD;
+use crate::objects::{DATA, LOGS, CHECKPOINTS};
+use crate::location::{RemoteBackend, StorageLocation};
 use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Periodically removes old partial uploads from a shared directory. Does nothing for other
 /// backends, and never returns.
-pub async fn keep_sweeping(place: &Place) -> Infallible {
-    while place.backend() == Backend::Filesystem {
-        let root = PathBuf::from(place.root());
+pub async fn sweep_partial_uploads(location: &StorageLocation) -> Infallible {
+    while location.backend() == RemoteBackend::Filesystem {
+        let root = PathBuf::from(location.root());
         let _ = tokio::task::spawn_blocking(move || {
-            [DATA, LOGS, STATES].map(|dir| sweep(&root.join(dir)))
+            [DATA, LOGS, CHECKPOINTS].map(|dir| sweep(&root.join(dir)))
         })
         .await;
-        tokio::time::sleep(GRACE / 6).await;
+        tokio::time::sleep(GC_GRACE_PERIOD / 6).await;
     }
     std::future::pending().await
 }
@@ -30,7 +30,7 @@ fn sweep(dir: &Path) {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             sweep(&entry.path());
-        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(GRACE) {
+        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(GC_GRACE_PERIOD) {
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -41,12 +41,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_old_halves_go() {
+    fn only_old_partial_uploads_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("7")).expect("made");
         let paths = [("7/1", 2), ("7/2#1", 2), ("7/3#1", 0)].map(|(name, graces)| {
             let file = fs::File::create(dir.path().join(name)).expect("made");
-            file.set_modified(std::time::SystemTime::now() - graces * GRACE).expect("aged");
+            file.set_modified(std::time::SystemTime::now() - graces * GC_GRACE_PERIOD).expect("aged");
             dir.path().join(name)
         });
         sweep(dir.path());

@@ -14,7 +14,7 @@ use crate::topics::Topics;
 use crate::topics::schedules;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::{Catalog, Topic};
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use danube_core::{Delivery, NodeId, TopicId, TopicName};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -33,16 +33,16 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     topics.deps.store.retain(&|topic| !view.was_deleted(topic));
     let node = topics.deps.catalog.node();
     let ours = || view.topics().filter(|(_, topic)| topic.owner == node);
-    topics.deps.store.adopt(ours().map(|(_, topic)| topic.id));
+    topics.deps.store.register_topics(ours().map(|(_, topic)| topic.id));
     let later = ours().filter(|(_, topic)| topic.first_offset.0 > 0);
-    topics.deps.store.begin_at(later.map(|(_, topic)| (topic.id, topic.first_offset)));
+    topics.deps.store.set_min_offsets(later.map(|(_, topic)| (topic.id, topic.first_offset)));
     for (name, topic) in ours().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
         let log = topics.deps.store.topic(topic.id, topic.epoch);
         let is_subscribed = !topic.subscriptions.is_empty();
         let settings = topics.deps.catalog.settings(&view, name, topic);
         log.set_retention(retention(&settings, &log, is_subscribed));
         log.set_persistence(settings.persistence.value);
-        log.set_subscriptions(topic.subscriptions.values().map(|known| (known.id, known.start)));
+        log.set_subscriptions(topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)));
     }
     // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {
@@ -51,9 +51,9 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         }
     }
     for (_, topic) in
-        view.topics().filter(|(_, it)| it.owner != node && topics.deps.store.has(it.id))
+        view.topics().filter(|(_, topic)| topic.owner != node && topics.deps.store.has_topic(topic.id))
     {
-        tokio::spawn(let_go(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
+        tokio::spawn(release_topic(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
     }
     tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
 }
@@ -70,23 +70,23 @@ async fn run(
         let revision = *revisions.borrow_and_update();
         let view = topics.deps.catalog.view();
         let mover = mover.as_ref().and_then(Weak::upgrade);
-        Step { topics: &topics, mover, before: &before, view: &view }.take().await;
+        ReconcilePass { topics: &topics, mover, before: &before, view: &view }.apply().await;
         before = view;
         topics.deps.catalog.set_reconciled(revision);
     }
 }
 
 /// One reconciliation pass, from the catalog snapshot `before` to the later snapshot `view`.
-struct Step<'a> {
+struct ReconcilePass<'a> {
     topics: &'a Arc<Topics>,
     mover: Option<Mover>,
     before: &'a Catalog,
     view: &'a Catalog,
 }
 
-impl Step<'_> {
-    async fn take(&self) {
-        let Step { before, view, .. } = self;
+impl ReconcilePass<'_> {
+    async fn apply(&self) {
+        let ReconcilePass { before, view, .. } = self;
         let mut ending = JoinSet::new();
         for id in view.affected_since(before) {
             match view.topic_by_id(id) {
@@ -105,13 +105,13 @@ impl Step<'_> {
 
     /// Applies the catalog's changes to one topic.
     async fn follow(&self, ending: &mut JoinSet<()>, name: &TopicName, topic: &Topic) {
-        let Step { topics, mover, before, view } = self;
+        let ReconcilePass { topics, mover, before, view } = self;
         let node = topics.deps.catalog.node();
         if topic.owner != node {
-            let letting_go = let_go(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
+            let letting_go = release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
             // After a failover the topic's last writes may be stuck waiting for upload, so do not
             // wait for its actor.
-            match view.tail(node, topic.id) {
+            match view.unreplicated_suffix(node, topic.id) {
                 Some(_) => drop(tokio::spawn(letting_go)),
                 None => drop(ending.spawn(letting_go)),
             }
@@ -122,15 +122,15 @@ impl Step<'_> {
         {
             Arc::clone(mover).start_sending(topic.id);
         }
-        let known = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
-        if known.is_none()
+        let previous = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
+        if previous.is_none()
             && let Some(mover) = mover
         {
             mover.finish_receiving(topic.id);
         }
         schedules::follow(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {
-            handle.follow(view, name, topic).await;
+            handle.apply_catalog(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {
             let log = topics.deps.store.topic(topic.id, topic.epoch);
             let is_subscribed = !topic.subscriptions.is_empty();
@@ -138,9 +138,9 @@ impl Step<'_> {
             log.set_retention(retention(&settings, &log, is_subscribed));
             log.set_persistence(settings.persistence.value);
             let ids = |topic: &Topic| -> BTreeSet<_> {
-                topic.subscriptions.values().map(|known| known.id).collect()
+                topic.subscriptions.values().map(|subscription| subscription.id).collect()
             };
-            if known.is_none_or(|(_, known)| ids(known) != ids(topic)) {
+            if previous.is_none_or(|(_, previous)| ids(previous) != ids(topic)) {
                 // Load the topic: only its actor may update the log's subscription list, because
                 // consumers may attach concurrently. If the load fails, the next one updates the
                 // list.
@@ -151,9 +151,9 @@ impl Step<'_> {
 }
 
 /// Stops a topic that now belongs to the broker `owner`, and deletes its local log.
-async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: NodeId) {
+async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: NodeId) {
     topics.assign(id, owner).await;
-    topics.has_gone(id);
+    topics.notify_moved(id);
     // A standalone broker has not transferred the log to another broker, so it keeps it.
     if let Some(mover) = mover
         && let Err(fault) = mover.forget_foreign(id).await
@@ -164,10 +164,10 @@ async fn let_go(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: N
 
 /// Stops a deleted topic and deletes its local log.
 async fn delete(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId) {
-    topics.drain(id, Drain::Delete).await;
+    topics.drain(id, DrainReason::Delete).await;
     if let Some(mover) = mover {
         mover.finish_receiving(id);
     }
     topics.forget(id);
-    topics.deps.store.forget_topic(id);
+    topics.deps.store.delete_topic(id);
 }

@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 /// # Errors
 /// Fails if the log cannot be read or is closing.
 pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<ReadBatch, Fault> {
-    let (answer, batch) = oneshot::channel();
+    let (tx, batch) = oneshot::channel();
     log.read(from, limit, move |result| {
         // The send fails only if the caller was cancelled.
-        let _ = answer.send(result);
+        let _ = tx.send(result);
     });
     let batch = batch.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
     Ok(batch?)
@@ -37,10 +37,10 @@ pub async fn locate(log: &TopicLog, position: Position) -> Result<Offset, Fault>
 /// Returns the offset of the first message that the broker received at or after `at`, or the log
 /// end offset if there is none.
 async fn first_since(log: &TopicLog, at: WallMs) -> Result<Offset, Fault> {
-    let (answer, offset) = oneshot::channel();
+    let (tx, offset) = oneshot::channel();
     log.offset_at(at, move |result| {
         // The send fails only if the caller was cancelled.
-        let _ = answer.send(result);
+        let _ = tx.send(result);
     });
     let offset = offset.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
     Ok(offset?)

@@ -17,7 +17,7 @@ mod table;
 pub(crate) mod tests;
 
 use crate::cluster_hooks::{BrokerLease, RemotePublisher};
-use crate::topic::{Arrivals, Attached, Route, TopicDeps, TopicHandle, VolatileOffsets};
+use crate::topic::{ReadyQueue, AttachedClients, TopicRouter, TopicDeps, TopicHandle, VolatileOffsets};
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;
@@ -30,13 +30,13 @@ use danube_broker_telemetry::traces::Traces;
 use danube_catalog as catalog;
 use danube_catalog::change::CreateTopic;
 use danube_core::Incarnation;
-use danube_core::idle::Idle;
-use danube_core::ownership::{Drain, Event, State};
+use danube_core::idle::IdleTopics;
+use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
 use danube_core::{
     ConsumerId, Delivery, Epoch, Fault, FaultKind, Intent, NodeId, Offset, ProducerId, TopicId,
     TopicName,
 };
-use danube_store::Bounds;
+use danube_store::TopicBounds;
 use danube_store::Store;
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
@@ -44,8 +44,8 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
 pub use handover::Suspended;
 use parking_lot::Mutex;
-pub use resting::Rest;
-use resting::Resting;
+pub use resting::DormantRegistration;
+use resting::DormantConsumers;
 use schedules::Schedules;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -60,20 +60,20 @@ use tokio_util::sync::CancellationToken;
 const CLOSING_LEN_MAX: usize = 65_536;
 
 /// Number of topics checked at startup between yields to the runtime.
-const LOADED_AT_ONCE: usize = 64;
+const STARTUP_YIELD_INTERVAL: usize = 64;
 
 /// The topics that a broker serves.
 pub struct Topics {
     pub(crate) deps: Arc<TopicDeps>,
     table: Table<TopicHandle>,
     volatile: Mutex<HashMap<TopicId, VolatileOffsets>>,
-    closing: Arc<Mutex<Closing>>,
+    closing: Arc<Mutex<ClosingClients>>,
     /// Idle timers of topics that can expire. A timer starts when the topic's actor ends.
-    unused: Arc<Mutex<Idle>>,
-    resting: Arc<Resting>,
+    unused: Arc<Mutex<IdleTopics>>,
+    dormant: Arc<DormantConsumers>,
     /// Cache for finding uninitialized branches: the first topic id not yet scanned, and the
     /// candidates found before it.
-    bare: Mutex<(TopicId, Vec<TopicId>)>,
+    uninitialized_branches: Mutex<(TopicId, Vec<TopicId>)>,
     /// Topics that may not be loaded, because the last part of their log is being sent to another broker.
     suspended: Mutex<HashSet<TopicId>>,
     schedules: Schedules,
@@ -114,14 +114,14 @@ pub struct TopicsConfig {
     pub default_intent: Option<Intent>,
 }
 
-impl Route for Topics {
+impl TopicRouter for Topics {
     fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>> {
         self.get_by_id(id).boxed()
     }
 
-    fn neighbour(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
-        let id = self.known(name)?;
-        self.table.get_now(id, || self.make(id)).map_err(|why| unavailable(name, why))
+    fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+        let id = self.id_of(name)?;
+        self.table.get_now(id, || self.build_actor(id)).map_err(|why| unavailable(name, why))
     }
 
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
@@ -135,7 +135,7 @@ impl Route for Topics {
 }
 
 impl Handle for TopicHandle {
-    fn stop(&self, why: Drain) {
+    fn stop(&self, why: DrainReason) {
         TopicHandle::stop(self, why);
     }
 
@@ -146,7 +146,7 @@ impl Handle for TopicHandle {
 
 /// Converts `NotFound` into `Retry`, so that the client looks the topic up again: it may have been
 /// recreated or moved.
-pub fn look_again(fault: Fault) -> Fault {
+pub fn retry_if_not_found(fault: Fault) -> Fault {
     match fault.kind {
         FaultKind::NotFound => Fault::new(FaultKind::Retry, fault.message),
         _ => fault,
@@ -163,10 +163,10 @@ fn unavailable(name: &TopicName, why: Unavailable<Fault>) -> Fault {
         Unavailable::NotYet(_) => {
             Fault::retry(format!("topic `{name}` is being loaded or unloaded; try again"))
         }
-        Unavailable::Refused(State::Draining(Drain::Shutdown)) => {
+        Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)) => {
             Fault::retry("the broker is stopping; connect again")
         }
-        Unavailable::Refused(State::Draining(Drain::Move(node)) | State::Elsewhere(node)) => {
+        Unavailable::Refused(LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node)) => {
             served_by(name, node)
         }
         Unavailable::Refused(_) => Fault::retry(format!("topic `{name}` was deleted")),
@@ -189,14 +189,14 @@ impl Topics {
                 publish_memory: config.publish_memory,
                 lease: config.lease,
                 route: topics.clone(),
-                arrivals: Arrivals::start(config.clock),
+                ready_queue: ReadyQueue::start(config.clock),
             }),
             table: Table::new(),
             volatile: Mutex::default(),
             closing: Arc::default(),
             unused: Arc::default(),
-            resting: Arc::default(),
-            bare: Mutex::new((TopicId(0), Vec::new())),
+            dormant: Arc::default(),
+            uninitialized_branches: Mutex::new((TopicId(0), Vec::new())),
             suspended: Mutex::default(),
             schedules: Schedules::default(),
             access: config.access,
@@ -209,7 +209,7 @@ impl Topics {
     }
 
     /// Returns the id of the named topic, or `NotFound`.
-    pub fn known(&self, name: &TopicName) -> Result<TopicId, Fault> {
+    pub fn id_of(&self, name: &TopicName) -> Result<TopicId, Fault> {
         let view = self.deps.catalog.view();
         view.topic(name).map(|topic| topic.id).ok_or_else(|| {
             Fault::not_found(format!(
@@ -219,7 +219,7 @@ impl Topics {
     }
 
     /// Builds the topic's handle and actor future from the current catalog.
-    fn make(
+    fn build_actor(
         &self,
         id: TopicId,
     ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
@@ -234,19 +234,19 @@ impl Topics {
             return Err(Fault::retry(format!("topic `{name}`: {why}")));
         }
         if self.suspended.lock().contains(&id) {
-            return Err(served_by(name, topic.goes_to()));
+            return Err(served_by(name, topic.eventual_owner()));
         }
-        if self.is_bare(topic) {
+        if self.is_uninitialized_branch(topic) {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
         let (handle, life) = TopicHandle::load(&self.deps, &view, name, topic);
         let (deps, closing) = (Arc::clone(&self.deps), Arc::clone(&self.closing));
-        let resting = Arc::clone(&self.resting);
+        let dormant = Arc::clone(&self.dormant);
         let made = topic.template.clone().map(|by| (by, name.clone(), Arc::clone(&self.unused)));
-        let life = lazy(move |_| resting.wake(id)).then(|()| life).map(move |attached| {
+        let life = lazy(move |_| dormant.wake(id)).then(|()| life).map(move |attached| {
             closing.lock().add(attached);
             if let Some((template, name, unused)) = made {
-                unused.lock().rests(deps.clock.now(), &template, &name);
+                unused.lock().mark_idle(deps.clock.now(), &template, &name);
             }
         });
         Ok((handle, life))
@@ -258,9 +258,9 @@ impl Topics {
     /// `NotFound` if the catalog has no such topic. `Retry` if the broker is stopping, or an unload
     /// outlasts the call timeout.
     pub async fn get(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
-        let id = match self.known(name) {
+        let id = match self.id_of(name) {
             Ok(id) => id,
-            Err(_) => Box::pin(self.deps.catalog.learn_of(name)).map(|()| self.known(name)).await?,
+            Err(_) => Box::pin(self.deps.catalog.catch_up_if_missing(name)).map(|()| self.id_of(name)).await?,
         };
         self.load(id, name).await
     }
@@ -288,7 +288,7 @@ impl Topics {
             return Ok(handle);
         }
         self.branch(id).await?;
-        let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.make(id))).await;
+        let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.build_actor(id))).await;
         let found = found.map_err(|_| {
             Fault::retry(format!(
                 "topic `{name}` is being unloaded, and the log has not confirmed its last \
@@ -301,7 +301,7 @@ impl Topics {
 
     /// Returns whether the topic is a branch whose log does not yet include the messages that it
     /// shares with its source topic.
-    fn is_bare(&self, topic: &catalog::Topic) -> bool {
+    fn is_uninitialized_branch(&self, topic: &catalog::Topic) -> bool {
         let shares = topic.branch_of.as_ref().is_some_and(|branch| branch.end > Offset(0));
         shares
             && topic.owner == self.deps.catalog.node()
@@ -311,7 +311,7 @@ impl Topics {
     /// Initializes the logs of all branches of a topic. Call this before the source topic's log is
     /// deleted.
     pub async fn finish_branches_of(&self, id: TopicId) -> Result<(), Fault> {
-        for branch in self.bare_branches_of(id) {
+        for branch in self.uninitialized_branches_of(id) {
             self.branch(branch).await?;
         }
         Ok(())
@@ -319,14 +319,14 @@ impl Topics {
 
     /// Returns the uninitialized branches of `source`. The scan is incremental, so removing many
     /// topics does not rescan the catalog for each.
-    fn bare_branches_of(&self, source: TopicId) -> Vec<TopicId> {
-        let (next, bare) = &mut *self.bare.lock();
+    fn uninitialized_branches_of(&self, source: TopicId) -> Vec<TopicId> {
+        let (next, bare) = &mut *self.uninitialized_branches.lock();
         let view = self.deps.catalog.view();
         let topic = |id: &TopicId| view.topic_by_id(*id).map(|(_, topic)| topic);
         bare.extend(view.topics_from(std::mem::replace(next, view.next_topic())).map(|(id, _)| id));
-        bare.retain(|id| topic(id).is_some_and(|it| self.is_bare(it)));
+        bare.retain(|id| topic(id).is_some_and(|record| self.is_uninitialized_branch(record)));
         let is_of_it = |id: &TopicId| {
-            topic(id).and_then(|it| it.branch_of.as_ref()).is_some_and(|of| of.id == source)
+            topic(id).and_then(|record| record.branch_of.as_ref()).is_some_and(|of| of.id == source)
         };
         bare.iter().copied().filter(is_of_it).collect()
     }
@@ -335,7 +335,7 @@ impl Topics {
     /// nothing for other topics, or if already done.
     pub async fn branch(&self, id: TopicId) -> Result<(), Fault> {
         let view = self.deps.catalog.view();
-        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, it)| self.is_bare(it)) else {
+        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record)) else {
             return Ok(());
         };
         let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
@@ -346,15 +346,15 @@ impl Topics {
         }
         let log = self.deps.store.topic(id, topic.epoch);
         log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
-        let (deps, (tell, told)) = (Arc::clone(&self.deps), oneshot::channel());
+        let (deps, (tx, rx)) = (Arc::clone(&self.deps), oneshot::channel());
         // Branching blocks on disk I/O.
         let branch = move || {
             let from = deps.store.topic(from, Epoch(0));
-            deps.store.branch(&from, &log, end, move |outcome| drop(tell.send(outcome)));
+            deps.store.branch(&from, &log, end, move |outcome| drop(tx.send(outcome)));
         };
         let branched = async {
             let _ = tokio::task::spawn_blocking(branch).await;
-            told.await
+            rx.await
         };
         let unclear =
             |_| Fault::retry(format!("topic `{name}` is still being branched; try again"));
@@ -367,7 +367,7 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::get`], or the catalog's error if creation is rejected.
-    pub async fn get_or_make(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+    pub async fn get_or_create_from_template(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         match self.get(name).await {
             Err(fault) if fault.kind == FaultKind::NotFound && self.has_template(name) => {
                 self.get_or_create(name, Delivery::NonReliable).await
@@ -431,23 +431,23 @@ impl Topics {
             }
             Err(fault) => return Err(fault),
         }
-        self.get(name).await.map_err(look_again)
+        self.get(name).await.map_err(retry_if_not_found)
     }
 
     /// Stops the topic's actor, if any, and waits for its last log write. Its consumers and
     /// producers receive "close" at their next health check.
-    pub async fn drain(&self, id: TopicId, why: Drain) {
-        self.table.tell(id, Event::Drain(why)).await;
+    pub async fn drain(&self, id: TopicId, why: DrainReason) {
+        self.table.tell(id, LifecycleEvent::Drain(why)).await;
     }
 
     /// Like [`drain`](Self::drain), for a topic that has been reassigned to the broker `to`.
     pub async fn assign(&self, id: TopicId, to: NodeId) {
-        self.table.tell(id, Event::Assigned(Some(to))).await;
+        self.table.tell(id, LifecycleEvent::Assigned(Some(to))).await;
     }
 
     /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
     /// their metrics exist before any client connects.
-    pub async fn load_waiting(self: &Arc<Topics>) {
+    pub async fn load_backlogged(self: &Arc<Topics>) {
         let catalog = self.deps.catalog.view();
         let node = self.deps.catalog.node();
         for (index, (name, topic)) in catalog.topics().enumerate() {
@@ -456,14 +456,14 @@ impl Topics {
             }
             if topic.delivery == Delivery::Reliable
                 && topic.owner == node
-                && (self.is_bare(topic) || self.has_waiting(name, topic))
+                && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))
             {
                 // Ignore errors: a deleted topic or a stopping broker needs no metrics.
                 if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
                     handle.log_grew();
                 }
             }
-            if index % LOADED_AT_ONCE == 0 {
+            if index % STARTUP_YIELD_INTERVAL == 0 {
                 tokio::task::yield_now().await;
             }
         }
@@ -503,11 +503,11 @@ impl Topics {
 
     /// Returns whether a subscription of the topic has a backlog, or the topic is a non-empty
     /// dead-letter topic.
-    pub fn has_waiting(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
+    pub fn has_backlog(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
-        let behind = |known: &catalog::Subscription| {
-            log.subscription(known.id, known.start).backlog(bounds.next) > 0
+        let behind = |subscription: &catalog::Subscription| {
+            log.subscription(subscription.id, subscription.start).backlog(bounds.next) > 0
         };
         bounds.next > bounds.start
             && (name.is_dead_letter() || topic.subscriptions.values().any(behind))
@@ -518,8 +518,8 @@ impl Topics {
     pub fn start(&self, name: &TopicName) -> Option<Offset> {
         let view = self.deps.catalog.view();
         let topic = view.topic(name).filter(|topic| topic.delivery == Delivery::Reliable)?;
-        let Bounds { start, next } = self.deps.store.topic(topic.id, topic.epoch).bounds();
-        Some(view.start(name, topic, start..next))
+        let TopicBounds { start, next } = self.deps.store.topic(topic.id, topic.epoch).bounds();
+        Some(view.default_start_offset(name, topic, start..next))
     }
 
     /// Returns the log of a reliable topic that this broker owns.
@@ -540,28 +540,28 @@ impl Topics {
     }
 
     /// Wakes the dormant consumers of a topic that has moved to another broker.
-    pub fn has_gone(&self, id: TopicId) {
-        self.resting.wake(id);
+    pub fn notify_moved(&self, id: TopicId) {
+        self.dormant.wake(id);
     }
 
     /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
     pub(crate) fn forget(&self, id: TopicId) {
         self.volatile.lock().remove(&id);
 
-        self.resting.wake(id);
+        self.dormant.wake(id);
     }
 }
 
 /// Ids of producers and consumers whose next health check returns "close". When the set is full the
 /// oldest ids are dropped; those clients get "not found", which also ends their health checks.
 #[derive(Default)]
-struct Closing {
+struct ClosingClients {
     ids: HashSet<u64>,
     order: VecDeque<u64>,
 }
 
-impl Closing {
-    fn add(&mut self, attached: Attached) {
+impl ClosingClients {
+    fn add(&mut self, attached: AttachedClients) {
         attached.consumers.into_iter().for_each(|ConsumerId(id)| self.insert(id));
         attached.producers.into_iter().for_each(|ProducerId(id)| self.insert(id));
     }

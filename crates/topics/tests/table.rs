@@ -34,7 +34,7 @@ mod sync {
 }
 
 use danube_core::TopicId;
-use danube_core::ownership::{Drain, Event, State};
+use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
 use shuttle::future::{self, JoinHandle};
 use shuttle::sync::Mutex;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ struct Topic {
 }
 
 impl Handle for Actor {
-    fn stop(&self, _: Drain) {
+    fn stop(&self, _: DrainReason) {
         self.mailbox.lock().expect("whole").is_told_to_end = true;
         self.bell.notify_one();
     }
@@ -147,7 +147,7 @@ impl World {
                     }
                 }
                 Err(Unavailable::NotYet(_)) => panic!("`get` waits by itself"),
-                Err(Unavailable::Refused(State::Draining(_)) | Unavailable::Failed(())) => {
+                Err(Unavailable::Refused(LifecycleState::Draining(_)) | Unavailable::Failed(())) => {
                     return false;
                 }
                 Err(Unavailable::Refused(state)) => panic!("refused while {state:?}"),
@@ -167,7 +167,7 @@ impl World {
         let world = Arc::clone(self);
         future::spawn(async move {
             for id in [KEPT, DELETED, KEPT] {
-                world.table.tell(id, Event::Drain(Drain::Unload)).await;
+                world.table.tell(id, LifecycleEvent::Drain(DrainReason::Unload)).await;
                 world.table.unload_idle(|_| true);
             }
         })
@@ -177,7 +177,7 @@ impl World {
         let world = Arc::clone(self);
         future::spawn(async move {
             world.topics[DELETED.0 as usize].lock().expect("whole").is_deleted = true;
-            world.table.tell(DELETED, Event::Drain(Drain::Delete)).await;
+            world.table.tell(DELETED, LifecycleEvent::Drain(DrainReason::Delete)).await;
             // From the end of this call on nobody serves it.
             assert_eq!(world.topics[DELETED.0 as usize].lock().expect("whole").actors, 0);
         })

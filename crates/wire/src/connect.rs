@@ -169,7 +169,7 @@ impl Connector {
         if !is_encrypted {
             return Ok(endpoint);
         }
-        self.credentials.secure(endpoint, self.connect_timeout)
+        self.credentials.enable_tls(endpoint, self.connect_timeout)
     }
 }
 
@@ -185,9 +185,9 @@ impl Credentials {
     /// Parses `address` and chooses its scheme. Refuses to send credentials unencrypted to a remote
     /// host.
     fn uri(&self, address: &str) -> Result<Uri, ConnectError> {
-        let wrong =
+        let invalid_address =
             |why| ConnectError::Address { address: address.escape_debug().to_string(), why };
-        let malformed = || wrong("is not a URL; use the form `https://127.0.0.1:6650`");
+        let malformed = || invalid_address("is not a URL; use the form `https://127.0.0.1:6650`");
         let is_secret = self.ca.is_some() || self.identity.is_some() || self.token.is_some();
         let (scheme, rest) = match address.split_once("://") {
             None if self.tls || is_secret => ("https", address),
@@ -199,7 +199,7 @@ impl Credentials {
         let uri = Uri::try_from(format!("{scheme}://{rest}")).map_err(|_| malformed())?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(malformed)?;
         if is_secret && scheme == "http" && !is_loopback(host) {
-            return Err(wrong(
+            return Err(invalid_address(
                 "would receive the credentials in the clear; use `https://`, or omit the \
                  credentials",
             ));
@@ -212,11 +212,11 @@ impl Credentials {
     /// # Errors
     /// [`ConnectError::Credentials`].
     pub fn check(&self) -> Result<(), ConnectError> {
-        self.secure(Endpoint::from_static("https://localhost"), Duration::MAX).map(drop)
+        self.enable_tls(Endpoint::from_static("https://localhost"), Duration::MAX).map(drop)
     }
 
     /// Enables TLS on `endpoint`, with `limit` as the handshake timeout.
-    fn secure(&self, endpoint: Endpoint, limit: Duration) -> Result<Endpoint, ConnectError> {
+    fn enable_tls(&self, endpoint: Endpoint, limit: Duration) -> Result<Endpoint, ConnectError> {
         endpoint.tls_config(self.tls_config()?.timeout(limit)).map_err(|error| {
             let (Cause::Untrusted(why) | Cause::Broken(why)) = Cause::of(&error);
             ConnectError::Credentials(format!("the certificates or the key cannot be used: {why}"))
@@ -329,7 +329,7 @@ impl Cause {
         let mut cause = error;
         loop {
             if let Some(of_tls) = cause.downcast_ref() {
-                return Cause::Untrusted(untrusted(of_tls));
+                return Cause::Untrusted(describe_tls_error(of_tls));
             }
             // `io::Error::source` skips the error that it wraps, so unwrap it explicitly.
             let wrapped = cause.downcast_ref().and_then(io::Error::get_ref);
@@ -342,7 +342,7 @@ impl Cause {
 }
 
 /// Describes a TLS error for the user, with a remedy where one is known.
-fn untrusted(error: &rustls::Error) -> String {
+fn describe_tls_error(error: &rustls::Error) -> String {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext,
         NotValidYet, NotValidYetContext, UnknownIssuer,

@@ -70,7 +70,7 @@ pub fn stream_position(position: Option<stream::Position>) -> Option<Position> {
 ///
 /// # Errors
 /// [`Invalid`](danube_core::FaultKind::Invalid) for any other string.
-pub fn delivery_word(word: &str) -> Result<Delivery, Fault> {
+pub fn parse_delivery(word: &str) -> Result<Delivery, Fault> {
     Delivery::parse(word)
 }
 
@@ -188,20 +188,20 @@ pub fn to_control_failure_policy(policy: &FailurePolicy) -> control::FailurePoli
 /// [`Invalid`](danube_core::FaultKind::Invalid) for an unknown backoff strategy or poison policy,
 /// or an invalid topic name.
 pub fn control_failure_policy(wire: &control::FailurePolicy) -> Result<FailurePolicy, Fault> {
-    let word = |what: &str, word: &str| {
+    let unknown_value = |what: &str, word: &str| {
         Fault::invalid(format!("unknown {what} `{word}`; this version does not support it"))
     };
     let backoff_strategy = match wire.backoff_strategy.as_str() {
         "fixed" => Backoff::Fixed,
         "exponential" => Backoff::Exponential,
-        other => return Err(word("backoff strategy", other)),
+        other => return Err(unknown_value("backoff strategy", other)),
     };
-    let known =
+    let policies =
         [PoisonPolicy::None, PoisonPolicy::DeadLetter, PoisonPolicy::Block, PoisonPolicy::Drop];
-    let poison_policy = known
+    let poison_policy = policies
         .into_iter()
-        .find(|known| known.as_str() == wire.poison_policy)
-        .ok_or_else(|| word("poison policy", &wire.poison_policy))?;
+        .find(|policy| policy.as_str() == wire.poison_policy)
+        .ok_or_else(|| unknown_value("poison policy", &wire.poison_policy))?;
     Ok(FailurePolicy {
         max_redelivery_count: wire.max_redelivery_count,
         ack_timeout_ms: wire.ack_timeout_ms,
@@ -219,7 +219,7 @@ mod tests {
     use danube_core::{FaultKind, Intent};
 
     #[test]
-    fn known_numbers_come_back_and_others_are_refused_by_number() {
+    fn known_enum_numbers_round_trip_and_others_are_rejected() {
         for number in 0..4 {
             let kind = subscription_type(number).expect("known");
             assert_eq!(subscription_type_number(kind), number);
@@ -232,18 +232,18 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_is_taken_in_any_spelling() {
+    fn delivery_mode_parses_in_any_spelling() {
         for word in ["NonReliable", "non_reliable", "NON-RELIABLE"] {
-            assert_eq!(delivery_word(word), Ok(Delivery::NonReliable), "{word}");
+            assert_eq!(parse_delivery(word), Ok(Delivery::NonReliable), "{word}");
         }
         for delivery in [Delivery::NonReliable, Delivery::Reliable] {
-            assert_eq!(delivery_word(delivery.as_str()), Ok(delivery));
+            assert_eq!(parse_delivery(delivery.as_str()), Ok(delivery));
         }
-        assert_eq!(delivery_word("fast").expect_err("unknown").kind, FaultKind::Invalid);
+        assert_eq!(parse_delivery("fast").expect_err("unknown").kind, FaultKind::Invalid);
     }
 
     #[test]
-    fn a_failure_policy_goes_there_and_back() {
+    fn failure_policy_round_trips() {
         let jobs = TopicName::parse("/default/jobs").expect("well formed");
         for intent in [Intent::EventStream, Intent::TaskQueue, Intent::AuditLog] {
             let policy = intent.expand(&jobs).failure_policy(&jobs).expect("reliable");

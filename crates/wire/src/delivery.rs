@@ -26,7 +26,7 @@ const TOPIC_OFFSET: u32 = 5;
 #[derive(Debug)]
 pub struct Envelope {
     /// The encoded fields `MsgID.topic_name` and `MsgID.broker_addr`.
-    place: Box<[u8]>,
+    topic_and_broker: Box<[u8]>,
     /// The encoded field `StreamMessage.subscription_name`.
     subscription: Box<[u8]>,
 }
@@ -35,12 +35,12 @@ impl Envelope {
     /// Encodes the shared fields for deliveries from `topic` to `subscription`. `broker_addr` is
     /// this broker's URL.
     pub fn new(topic: &TopicName, broker_addr: &str, subscription: &SubscriptionName) -> Envelope {
-        let mut place = Vec::new();
-        protobuf::put_delimited(&mut place, TOPIC_NAME, topic.as_str().as_bytes());
-        protobuf::put_delimited(&mut place, BROKER_ADDR, broker_addr.as_bytes());
+        let mut topic_and_broker = Vec::new();
+        protobuf::put_delimited(&mut topic_and_broker, TOPIC_NAME, topic.as_str().as_bytes());
+        protobuf::put_delimited(&mut topic_and_broker, BROKER_ADDR, broker_addr.as_bytes());
         let mut name = Vec::new();
         protobuf::put_delimited(&mut name, SUBSCRIPTION_NAME, subscription.as_str().as_bytes());
-        Envelope { place: place.into(), subscription: name.into() }
+        Envelope { topic_and_broker: topic_and_broker.into(), subscription: name.into() }
     }
 }
 
@@ -76,7 +76,7 @@ impl Delivery {
 
     fn msg_id_len(&self) -> usize {
         protobuf::number_len(PRODUCER_ID, self.record.producer_id().0)
-            + self.envelope.place.len()
+            + self.envelope.topic_and_broker.len()
             + protobuf::number_len(TOPIC_OFFSET, self.offset.0)
     }
 
@@ -84,7 +84,7 @@ impl Delivery {
         out.put_slice(self.record.body());
         protobuf::put_delimiter(out, MSG_ID, self.msg_id_len());
         protobuf::put_number(out, PRODUCER_ID, self.record.producer_id().0);
-        out.put_slice(&self.envelope.place);
+        out.put_slice(&self.envelope.topic_and_broker);
         protobuf::put_number(out, TOPIC_OFFSET, self.offset.0);
         out.put_slice(&self.envelope.subscription);
     }

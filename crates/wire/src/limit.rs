@@ -7,7 +7,7 @@
 //! Invariant: every client can receive any accepted message, even after it becomes a dead letter.
 
 use crate::proto::danube::StreamMessage;
-use crate::record::native::Checked;
+use crate::record::native::ValidatedMessage;
 use crate::record::{self, Record, header};
 use bytes::Bytes;
 use danube_core::{Fault, TopicName, text};
@@ -95,7 +95,7 @@ pub fn check_encoded_fields(
     topic: &TopicName,
     bytes: &Bytes,
     range: Range<usize>,
-    checked: &Checked,
+    checked: &ValidatedMessage,
 ) -> Result<(), Fault> {
     if range.len() - checked.payload.len() <= UNCHECKED_LEN_MAX {
         return Ok(());
@@ -150,7 +150,7 @@ pub fn too_long(topic: &TopicName, len: usize, max_message_size: u32) -> Fault {
 }
 
 /// Truncates a failure reason to [`REASON_LEN_MAX`] bytes, at a character boundary.
-pub fn cut_reason(reason: &str) -> &str {
+pub fn truncate_reason(reason: &str) -> &str {
     &reason[..reason.floor_char_boundary(REASON_LEN_MAX)]
 }
 
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn both_wires_hold_keys_and_attributes_to_the_same_limits() {
+    fn both_protocols_apply_the_same_key_and_attribute_limits() {
         let topic = TopicName::parse("/default/t").expect("well formed");
         let with = |attributes: Vec<(String, String)>| StreamMessage {
             attributes: attributes.into_iter().collect(),
@@ -247,9 +247,9 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_is_cut_between_characters() {
-        assert_eq!(cut_reason("short"), "short");
+    fn reason_is_truncated_at_a_character_boundary() {
+        assert_eq!(truncate_reason("short"), "short");
         let long = format!("{}ä", "r".repeat(REASON_LEN_MAX - 1));
-        assert_eq!(cut_reason(&long).len(), REASON_LEN_MAX - 1);
+        assert_eq!(truncate_reason(&long).len(), REASON_LEN_MAX - 1);
     }
 }

@@ -73,7 +73,7 @@ pub(crate) enum Value {
 
 /// The part of a protobuf field that follows its tag and determines the length of its content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Front {
+pub(crate) enum FieldHeader {
     /// The value of a varint field, which has no further content.
     Number(u64),
     /// The length in bytes of the string, bytes or embedded message that follows.
@@ -83,18 +83,18 @@ pub(crate) enum Front {
 }
 
 /// Maximum encoded size of a field's tag and its [`FieldHeader`], in bytes.
-pub(crate) const FRONT_LEN_MAX: usize = 2 * VARINT_LEN_MAX;
+pub(crate) const FIELD_HEADER_LEN_MAX: usize = 2 * VARINT_LEN_MAX;
 
 /// Parses the start of the first field in `bytes`. Returns the field number, the header and the
 /// number of bytes consumed.
-pub(crate) fn front(bytes: &[u8]) -> Result<(u32, Front, usize), Broken> {
+pub(crate) fn parse_field_header(bytes: &[u8]) -> Result<(u32, FieldHeader, usize), MalformedProtobuf> {
     let mut fields = Fields::within(bytes, 0..bytes.len());
-    fields.front().map(|(number, front)| (number, front, fields.at))
+    fields.read_header().map(|(number, front)| (number, front, fields.at))
 }
 
 /// A protobuf decoding error: the byte position and a description of the problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Broken {
+pub(crate) struct MalformedProtobuf {
     pub(crate) at: usize,
     pub(crate) what: &'static str,
 }
@@ -120,7 +120,7 @@ impl<'a> Fields<'a> {
     }
 
     #[inline]
-    fn varint(&mut self) -> Result<u64, Broken> {
+    fn varint(&mut self) -> Result<u64, MalformedProtobuf> {
         // Fast path: tags and most values fit in one byte.
         match self.bytes[..self.end].get(self.at) {
             Some(byte) if *byte < 0x80 => {
@@ -131,13 +131,13 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn long_varint(&mut self) -> Result<u64, Broken> {
+    fn long_varint(&mut self) -> Result<u64, MalformedProtobuf> {
         let start = self.at;
         let mut value = 0_u64;
         for (index, byte) in self.bytes[start..self.end].iter().take(VARINT_LEN_MAX).enumerate() {
             // Only the lowest bit of the tenth byte fits in a `u64`.
             if index == VARINT_LEN_MAX - 1 && *byte > 1 {
-                return Err(Broken { at: start, what: "a varint that exceeds 64 bits" });
+                return Err(MalformedProtobuf { at: start, what: "a varint that exceeds 64 bits" });
             }
             value |= u64::from(byte & 0x7f) << (7 * index);
             if *byte < 0x80 {
@@ -145,53 +145,53 @@ impl<'a> Fields<'a> {
                 return Ok(value);
             }
         }
-        Err(Broken { at: start, what: "a truncated varint" })
+        Err(MalformedProtobuf { at: start, what: "a truncated varint" })
     }
 
-    fn skip(&mut self, len: u64) -> Result<Range<usize>, Broken> {
+    fn skip(&mut self, len: u64) -> Result<Range<usize>, MalformedProtobuf> {
         let start = self.at;
         match usize::try_from(len).ok().and_then(|len| start.checked_add(len)) {
             Some(end) if end <= self.end => {
                 self.at = end;
                 Ok(start..end)
             }
-            _ => Err(Broken { at: start, what: "a truncated field" }),
+            _ => Err(MalformedProtobuf { at: start, what: "a truncated field" }),
         }
     }
 
     /// Reads the number and header of the next field, and advances to its content.
     #[inline]
-    fn front(&mut self) -> Result<(u32, Front), Broken> {
+    fn read_header(&mut self) -> Result<(u32, FieldHeader), MalformedProtobuf> {
         let start = self.at;
         let tag = self.varint()?;
         let number = match u32::try_from(tag >> 3) {
             Ok(number) if (1..1 << 29).contains(&number) => number,
-            _ => return Err(Broken { at: start, what: "an invalid field number" }),
+            _ => return Err(MalformedProtobuf { at: start, what: "an invalid field number" }),
         };
         let front = match tag & 7 {
-            VARINT => Front::Number(self.varint()?),
-            DELIMITED => Front::Delimited(self.varint()?),
-            FIXED_64 => Front::Fixed(8),
-            FIXED_32 => Front::Fixed(4),
-            _ => return Err(Broken { at: start, what: "an invalid wire type" }),
+            VARINT => FieldHeader::Number(self.varint()?),
+            DELIMITED => FieldHeader::Delimited(self.varint()?),
+            FIXED_64 => FieldHeader::Fixed(8),
+            FIXED_32 => FieldHeader::Fixed(4),
+            _ => return Err(MalformedProtobuf { at: start, what: "an invalid wire type" }),
         };
         Ok((number, front))
     }
 
     #[inline]
-    fn field(&mut self) -> Result<(u32, Value), Broken> {
-        let (number, front) = self.front()?;
+    fn field(&mut self) -> Result<(u32, Value), MalformedProtobuf> {
+        let (number, front) = self.read_header()?;
         let value = match front {
-            Front::Number(value) => Value::Number(value),
-            Front::Delimited(len) => Value::Delimited(self.skip(len)?),
-            Front::Fixed(len) => self.skip(len).map(|_| Value::Fixed)?,
+            FieldHeader::Number(value) => Value::Number(value),
+            FieldHeader::Delimited(len) => Value::Delimited(self.skip(len)?),
+            FieldHeader::Fixed(len) => self.skip(len).map(|_| Value::Fixed)?,
         };
         Ok((number, value))
     }
 }
 
 impl Iterator for Fields<'_> {
-    type Item = Result<(u32, Value), Broken>;
+    type Item = Result<(u32, Value), MalformedProtobuf>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -212,13 +212,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn walk(bytes: &[u8]) -> Vec<Result<(u32, Value), Broken>> {
+    fn walk(bytes: &[u8]) -> Vec<Result<(u32, Value), MalformedProtobuf>> {
         Fields::within(bytes, 0..bytes.len()).collect()
     }
 
     proptest! {
         #[test]
-        fn a_number_comes_back(value in any::<u64>(), shift in 0_u32..64, field in 1_u32..1 << 29) {
+        fn varint_field_round_trips(value in any::<u64>(), shift in 0_u32..64, field in 1_u32..1 << 29) {
             let value = value >> shift;
             let mut bytes = Vec::new();
             put_number(&mut bytes, field, value);
@@ -227,7 +227,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_walked_to_an_end(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn iteration_terminates_on_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let steps = walk(&bytes);
             prop_assert!(steps.len() <= bytes.len());
             for (number, value) in steps.into_iter().flatten() {
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_encodings_are_named() {
+    fn malformed_encodings_are_described() {
         for (bytes, what) in [
             (&[0x08][..], "a truncated varint"),
             (&[0x08, 0x80], "a truncated varint"),

@@ -9,7 +9,7 @@
 //! a panic.
 
 use crate::proto::danube::{MsgId, StreamMessage};
-use crate::protobuf::{Broken, Fields, Value};
+use crate::protobuf::{MalformedProtobuf, Fields, Value};
 use bytes::Bytes;
 use danube_core::task::attribute::PREFIX;
 use danube_core::{Offset, ProducerId, SubscriptionName, TopicName, WallMs};
@@ -71,8 +71,8 @@ pub enum RecordError {
     DeliveryField(u32),
 }
 
-impl From<Broken> for RecordError {
-    fn from(broken: Broken) -> RecordError {
+impl From<MalformedProtobuf> for RecordError {
+    fn from(broken: MalformedProtobuf) -> RecordError {
         RecordError::Broken { at: broken.at, what: broken.what }
     }
 }
@@ -130,7 +130,7 @@ impl Record {
         if version != VERSION {
             return Err(RecordError::Version(version));
         }
-        Record::walk(bytes, HEADER_LEN, ProducerId(u64::from_le_bytes(id)))
+        Record::parse_fields(bytes, HEADER_LEN, ProducerId(u64::from_le_bytes(id)))
     }
 
     /// Parses a message without the record header, as clients of the native protocol receive it.
@@ -139,10 +139,10 @@ impl Record {
     /// # Errors
     /// As [`Record::parse`].
     pub fn parse_body(bytes: Bytes) -> Result<Record, RecordError> {
-        Record::walk(bytes, 0, ProducerId(0))
+        Record::parse_fields(bytes, 0, ProducerId(0))
     }
 
-    fn walk(bytes: Bytes, body: usize, producer_id: ProducerId) -> Result<Record, RecordError> {
+    fn parse_fields(bytes: Bytes, body: usize, producer_id: ProducerId) -> Result<Record, RecordError> {
         if u32::try_from(bytes.len()).is_err() {
             return Err(RecordError::Broken { at: 0, what: "a record of 4 GiB or more" });
         }
@@ -160,7 +160,7 @@ impl Record {
         };
         for field in Fields::within(&bytes, body..bytes.len()) {
             let (number, value) = field?;
-            record.take(&bytes, number, value)?;
+            record.read_field(&bytes, number, value)?;
         }
         record.bytes = bytes;
         Ok(record)
@@ -168,7 +168,7 @@ impl Record {
 
     /// Validates and records one field. If a field occurs twice the last value wins, as usual in
     /// protobuf.
-    fn take(&mut self, bytes: &[u8], number: u32, value: Value) -> Result<(), RecordError> {
+    fn read_field(&mut self, bytes: &[u8], number: u32, value: Value) -> Result<(), RecordError> {
         match (number, value) {
             (REQUEST_ID, Value::Number(_)) => {}
             (SCHEMA_ID, Value::Number(id)) => self.schema_id = Some(id),

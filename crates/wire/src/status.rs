@@ -113,7 +113,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_fault_has_its_code_and_comes_back() {
+    fn every_fault_kind_round_trips() {
         for (kind, code) in KINDS {
             let fault = Fault::new(kind, "topic `/default/t` said so");
             let status = to_status(&fault);
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_says_when_to_come_back() {
+    fn exhausted_status_has_a_retry_hint() {
         let status = to_status(&Fault::exhausted("publishes of topic `/default/t` wait for disk"));
         assert_eq!(
             status.message(),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_codes_keep_their_remedy() {
+    fn other_codes_map_to_the_closest_kind() {
         for (code, kind) in [
             (Code::DeadlineExceeded, FaultKind::Retry),
             (Code::Cancelled, FaultKind::Retry),

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_exactly_one_is_none() {
+    fn invalid_traceparents_are_rejected() {
         for bad in [
             "",
             "00",

@@ -48,7 +48,7 @@ impl<T: Message> Outgoing for T {
 }
 
 type Boxed = Box<dyn Outgoing>;
-type Answer<T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send>>;
+type ResponseFuture<T> = Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send>>;
 
 /// A codec that encodes any [`Outgoing`] message and leaves received messages undecoded.
 #[derive(Debug, Default, Clone, Copy)]
@@ -154,8 +154,8 @@ where
     {
         let request = with_method(path, request.map(|message| Box::new(message) as Boxed));
         // Box the future to keep the callers' futures small.
-        let answer = Box::pin(self.forward(path, request)).await?;
-        let (metadata, bytes, extensions) = answer.into_parts();
+        let response = Box::pin(self.forward(path, request)).await?;
+        let (metadata, bytes, extensions) = response.into_parts();
         Ok(Response::from_parts(metadata, decode(bytes)?, extensions))
     }
 
@@ -241,10 +241,10 @@ fn with_method<T>(path: &'static str, mut request: Request<T>) -> Request<T> {
 }
 
 /// A type-erased handler for a single unary call.
-pub struct Handler(Box<dyn FnOnce(Request<Bytes>) -> Answer<Boxed> + Send>);
+pub struct Handler(Box<dyn FnOnce(Request<Bytes>) -> ResponseFuture<Boxed> + Send>);
 
 /// Wraps a typed async function as a [`Handler`] that decodes the request and encodes the response.
-pub fn handler<R, T, F>(answer: impl FnOnce(Request<R>) -> F + Send + 'static) -> Handler
+pub fn handler<R, T, F>(handle: impl FnOnce(Request<R>) -> F + Send + 'static) -> Handler
 where
     R: Message + Default + 'static,
     T: Message + 'static,
@@ -254,8 +254,8 @@ where
         let (metadata, extensions, bytes) = request.into_parts();
         match decode(bytes) {
             Ok(message) => {
-                let answer = answer(Request::from_parts(metadata, extensions, message));
-                Box::pin(async move { Ok(answer.await?.map(|message| Box::new(message) as Boxed)) })
+                let response = handle(Request::from_parts(metadata, extensions, message));
+                Box::pin(async move { Ok(response.await?.map(|message| Box::new(message) as Boxed)) })
             }
             Err(status) => Box::pin(ready(Err(status))),
         }
@@ -263,13 +263,13 @@ where
 }
 
 /// Adapts a [`Handler`] to tonic's `UnaryService`, which tonic calls exactly once.
-struct Once(Option<Handler>);
+struct OneShotService(Option<Handler>);
 
-impl UnaryService<Bytes> for Once {
+impl UnaryService<Bytes> for OneShotService {
     type Response = Boxed;
-    type Future = Answer<Boxed>;
+    type Future = ResponseFuture<Boxed>;
 
-    fn call(&mut self, request: Request<Bytes>) -> Answer<Boxed> {
+    fn call(&mut self, request: Request<Bytes>) -> ResponseFuture<Boxed> {
         match self.0.take() {
             Some(Handler(handle)) => handle(request),
             None => Box::pin(ready(Err(Status::internal(
@@ -313,7 +313,7 @@ impl ServerOptions {
     {
         Box::pin(async move {
             let Some(handler) = handler else { return Ok(Status::unimplemented("").into_http()) };
-            Ok(self.grpc(BytesCodec).unary(Once(Some(handler)), request).await)
+            Ok(self.grpc(BytesCodec).unary(OneShotService(Some(handler)), request).await)
         })
     }
 
@@ -377,7 +377,7 @@ where
 pub async fn serve_duplex<R, T, S>(
     request: HttpRequest<Body>,
     limit: usize,
-    mut answer: impl FnMut(Request<Streaming<R>>) -> S + Send,
+    mut handle: impl FnMut(Request<Streaming<R>>) -> S + Send,
 ) -> HttpResponse<Body>
 where
     R: Message + Default + 'static,
@@ -385,6 +385,6 @@ where
     S: Stream<Item = Result<T, Status>> + Send + 'static,
 {
     let grpc = tonic::server::Grpc::new(ProstCodec::<T, R>::default());
-    let method = Method(move |request| ready(Ok(Response::new(answer(request)))));
+    let method = Method(move |request| ready(Ok(Response::new(handle(request)))));
     grpc.max_decoding_message_size(limit).streaming(method, request).await
 }

@@ -3,9 +3,9 @@
 //! The first byte distinguishes TLS from plaintext. Plaintext connections are accepted too, so that
 //! the client can receive an error that tells it to use TLS.
 
-use super::{Arrived, GREETING_TIMEOUT, Seated, Seats};
+use super::{PendingConnection, PREFACE_TIMEOUT, AcceptedConnection, ConnectionSlots};
 use crate::peer::Peer;
-use danube_broker_telemetry::metrics::FAILURES;
+use danube_broker_telemetry::metrics::HANDSHAKE_FAILURE_LABELS;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 /// normally lasts milliseconds.
 const HANDSHAKES_MAX: usize = 4_096;
 /// Concurrent TLS handshakes are limited to a listener's connection slots divided by this number.
-const PART: usize = 4;
+const HANDSHAKE_DIVISOR: usize = 4;
 /// Size of the socket read buffer in bytes. Unbuffered, TLS would make one system call per 4 KiB.
 const READ_LEN: usize = 64 << 10;
 /// First byte of a TLS connection: the content type of a handshake record.
@@ -28,7 +28,7 @@ const TLS: u8 = 22;
 
 /// The reason for a failed handshake. The discriminant is an index into [`FAILURES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum HandshakeFailure {
     /// Too many handshakes were pending on the listener or from the client's network.
     TooMany,
     /// The handshake timed out.
@@ -43,14 +43,14 @@ pub(super) enum Failure {
 
 /// Counts of failed handshakes by reason.
 #[derive(Debug, Default)]
-pub(super) struct Failures([AtomicU64; FAILURES.len()]);
+pub(super) struct Failures([AtomicU64; HANDSHAKE_FAILURE_LABELS.len()]);
 
 impl Failures {
-    pub(super) fn count(&self, failure: Failure) {
+    pub(super) fn count(&self, failure: HandshakeFailure) {
         self.0[failure as usize].fetch_add(1, Relaxed);
     }
 
-    pub(super) fn counts(&self) -> [u64; FAILURES.len()] {
+    pub(super) fn counts(&self) -> [u64; HANDSHAKE_FAILURE_LABELS.len()] {
         self.0.each_ref().map(|count| count.load(Relaxed))
     }
 }
@@ -58,70 +58,70 @@ impl Failures {
 /// The pending TLS handshakes of one listener.
 pub(super) struct Handshakes {
     acceptor: TlsAcceptor,
-    seats: Arc<Seats>,
+    slots: Arc<ConnectionSlots>,
     max: usize,
-    under_way: JoinSet<Result<Seated, Failure>>,
+    pending: JoinSet<Result<AcceptedConnection, HandshakeFailure>>,
 }
 
 impl Handshakes {
-    pub(super) fn new(tls: Arc<ServerConfig>, seats: &Arc<Seats>) -> Handshakes {
+    pub(super) fn new(tls: Arc<ServerConfig>, slots: &Arc<ConnectionSlots>) -> Handshakes {
         Handshakes {
             acceptor: tls.into(),
-            max: (seats.max / PART).clamp(PART, HANDSHAKES_MAX),
-            seats: Arc::clone(seats),
-            under_way: JoinSet::new(),
+            max: (slots.max / HANDSHAKE_DIVISOR).clamp(HANDSHAKE_DIVISOR, HANDSHAKES_MAX),
+            slots: Arc::clone(slots),
+            pending: JoinSet::new(),
         }
     }
 
     /// Starts a handshake, or closes the connection if too many are pending.
-    pub(super) fn begin(&mut self, arrived: Arrived) {
-        if self.under_way.len() >= self.max {
-            return self.seats.failures.count(Failure::TooMany);
+    pub(super) fn begin(&mut self, connection: PendingConnection) {
+        if self.pending.len() >= self.max {
+            return self.slots.failures.count(HandshakeFailure::TooMany);
         }
-        let (from, acceptor) = (arrived.from, self.acceptor.clone());
-        self.under_way.spawn(async move {
-            let greeted = tokio::time::timeout(GREETING_TIMEOUT, greet(acceptor, arrived));
-            let greeted = greeted.await.unwrap_or(Err(Failure::Timeout));
-            if let Err(failure) = greeted {
-                tracing::debug!(%from, reason = FAILURES[failure as usize], "no TLS came about");
+        let (from, acceptor) = (connection.from, self.acceptor.clone());
+        self.pending.spawn(async move {
+            let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection));
+            let result = result.await.unwrap_or(Err(HandshakeFailure::Timeout));
+            if let Err(failure) = result {
+                tracing::debug!(%from, reason = HANDSHAKE_FAILURE_LABELS[failure as usize], "no TLS came about");
             }
-            greeted
+            result
         });
     }
 
     /// Waits for the next successful handshake. Returns `None` if none is pending.
-    pub(super) async fn next(&mut self) -> Option<Seated> {
+    pub(super) async fn next(&mut self) -> Option<AcceptedConnection> {
         loop {
             // A panicked task was already reported by the panic hook.
-            match self.under_way.join_next().await? {
-                Ok(Ok(seated)) => return Some(seated),
-                Ok(Err(failure)) => self.seats.failures.count(failure),
+            match self.pending.join_next().await? {
+                Ok(Ok(connection)) => return Some(connection),
+                Ok(Err(failure)) => self.slots.failures.count(failure),
                 Err(_) => {}
             }
         }
     }
 }
 
-async fn greet(acceptor: TlsAcceptor, arrived: Arrived) -> Result<Seated, Failure> {
-    let Arrived { stream, from, stranger, seat } = arrived;
+async fn handshake(acceptor: TlsAcceptor, connection: PendingConnection) -> Result<AcceptedConnection, HandshakeFailure> {
+    let PendingConnection { stream, from, unauthenticated, slot } = connection;
     let mut first = [0];
     let (pipe, peer) = match stream.peek(&mut first).await {
         Ok(1..) if first[0] != TLS => (Either::Left(stream), Peer::new(from, true, Vec::new())),
         Ok(1..) => {
             let stream = BufReader::with_capacity(READ_LEN, stream);
             let encrypted = acceptor.accept(stream).await.map_err(|error| reason(&error))?;
-            let shown = encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            (Either::Right(Box::new(encrypted)), Peer::new(from, false, shown))
+            let certificates = encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            (Either::Right(Box::new(encrypted)), Peer::new(from, false, certificates))
         }
-        _ => return Err(Failure::Closed),
+        _ => return Err(HandshakeFailure::Closed),
     };
-    Ok(Seated::new(pipe, peer, stranger, seat))
+    Ok(AcceptedConnection::new(pipe, peer, unauthenticated, slot))
 }
 
-fn reason(error: &io::Error) -> Failure {
+fn reason(error: &io::Error) -> HandshakeFailure {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(rustls::Error::AlertReceived(_)) => Failure::Refused,
-        Some(_) => Failure::Protocol,
-        None => Failure::Closed,
+        Some(rustls::Error::AlertReceived(_)) => HandshakeFailure::Refused,
+        Some(_) => HandshakeFailure::Protocol,
+        None => HandshakeFailure::Closed,
     }
 }

@@ -193,14 +193,14 @@ fn on(
 
 /// Returns the dead-letter topic that a replay request reads from.
 fn letters(it: &control::ReplayDeadLettersRequest, view: &Catalog) -> Option<TopicName> {
-    letters_named(view, &it.name, it.subscription.as_deref(), it.dead_letter_topic.as_deref())
+    dead_letter_topic_of(view, &it.name, it.subscription.as_deref(), it.dead_letter_topic.as_deref())
 }
 
 fn official_letters(it: &admin::ReplayDlqRequest, view: &Catalog) -> Option<TopicName> {
-    letters_named(view, &it.topic, Some(&it.subscription), it.dlq_topic.as_deref())
+    dead_letter_topic_of(view, &it.topic, Some(&it.subscription), it.dlq_topic.as_deref())
 }
 
-fn letters_named(
+fn dead_letter_topic_of(
     view: &Catalog,
     topic: &str,
     subscription: Option<&str>,
@@ -209,7 +209,7 @@ fn letters_named(
     let subscription = subscription.and_then(|name| SubscriptionName::parse(name).ok());
     match given {
         Some(given) => TopicName::parse(given).ok(),
-        None => Some(view.letters_of(&TopicName::parse(topic).ok()?, subscription.as_ref())),
+        None => Some(view.resolve_dead_letter_topic(&TopicName::parse(topic).ok()?, subscription.as_ref())),
     }
 }
 

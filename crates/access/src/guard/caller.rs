@@ -4,14 +4,14 @@
 //! a token is authenticated.
 
 use super::AccessControl;
-use super::Pass;
+use super::StreamAuthorization;
 use super::about::About;
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_core::NodeId;
 use danube_core::{Fault, NamespaceName, TopicName};
-use danube_keys::TokenOf;
+use danube_keys::TokenClaims;
 use danube_wire::peer::CLIENT_CONNECTION;
 use std::sync::Arc;
 use tonic::Request;
@@ -26,10 +26,10 @@ const ACTOR_LEN_MAX: usize = 64;
 /// The identity and connection of the client that made a call.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    who: Option<TokenOf>,
+    who: Option<TokenClaims>,
     name: Option<String>,
     /// Brokers that did not respond, whose topics this broker reports on in their place.
-    pub answers_for: Option<AnswersFor>,
+    pub answers_for: Option<UnresponsiveBrokers>,
     /// Whether the client uses the native protocol and so follows redirects to a topic's owner.
     pub is_native: bool,
     /// The connection that the call arrived on; `None` for an in-process call.
@@ -40,25 +40,25 @@ pub struct Caller {
 
 impl Caller {
     /// Extracts the caller of `request`; `who` is its verified token.
-    pub fn of<T>(request: &Request<T>, who: Option<TokenOf>) -> Caller {
-        let said = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
+    pub fn of<T>(request: &Request<T>, who: Option<TokenClaims>) -> Caller {
+        let actor = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
         let name = match &who {
             Some(who) => Some(who.principal.to_string()),
-            None => said.and_then(cleaned),
+            None => actor.and_then(cleaned),
         };
         let is_native = request.metadata().contains_key(NATIVE_HEADER);
         let answers_for = request.extensions().get().cloned();
         let peer: Option<Peer> = request.extensions().get().cloned();
-        let told =
-            request.metadata().get(CLIENT_CONNECTION).and_then(|it| it.to_str().ok()?.parse().ok());
-        let connection = told.map(Connection).or(peer.as_ref().map(Peer::connection));
+        let forwarded =
+            request.metadata().get(CLIENT_CONNECTION).and_then(|value| value.to_str().ok()?.parse().ok());
+        let connection = forwarded.map(Connection).or(peer.as_ref().map(Peer::connection));
         Caller { who, name, is_native, answers_for, peer, connection }
     }
 
     /// Formats the caller for a history entry as "name from address". Uses `claimed_name` if the
     /// caller has no name.
-    pub fn by(&self, says: &str) -> String {
-        let name = self.name.clone().or_else(|| cleaned(says));
+    pub fn by(&self, claimed_name: &str) -> String {
+        let name = self.name.clone().or_else(|| cleaned(claimed_name));
         match (name, self.peer.as_ref().map(|peer| peer.address().ip())) {
             (Some(name), Some(address)) => format!("{name} from {address}"),
             (Some(name), None) => name,
@@ -68,7 +68,7 @@ impl Caller {
     }
 
     /// Returns the caller's verified token; `None` if authentication is off.
-    pub fn token(&self) -> Option<&TokenOf> {
+    pub fn token(&self) -> Option<&TokenClaims> {
         self.who.as_ref()
     }
 
@@ -85,7 +85,7 @@ impl Caller {
         view: &Catalog,
         namespace: &NamespaceName,
     ) -> bool {
-        let sees = |who: &TokenOf| {
+        let sees = |who: &TokenClaims| {
             control.is_super_admin(who) || view.may_see_namespace(&who.principal, namespace)
         };
         self.who.as_ref().is_none_or(sees)
@@ -107,8 +107,8 @@ impl Caller {
     }
 
     /// Converts the caller into the authorization state of a long-lived stream.
-    pub fn pass(self) -> Pass {
-        Pass::new(self.who, self.peer)
+    pub fn pass(self) -> StreamAuthorization {
+        StreamAuthorization::new(self.who, self.peer)
     }
 }
 
@@ -121,7 +121,7 @@ fn cleaned(name: &str) -> Option<String> {
 /// Request extension that lists unresponsive brokers, whose topics the receiving broker reports on
 /// in their place. It is never forwarded.
 #[derive(Debug, Clone)]
-pub struct AnswersFor(pub Arc<[NodeId]>);
+pub struct UnresponsiveBrokers(pub Arc<[NodeId]>);
 
 #[cfg(test)]
 mod tests {

@@ -9,9 +9,9 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::change::Outcome;
 use danube_catalog::change::{ATTRIBUTION_LEVEL, Change, Command};
-use danube_catalog::security::{Creator, Place, Requirement};
+use danube_catalog::security::{Creator, OwnedTarget, Requirement};
 use danube_core::{Fault, FaultKind};
-use danube_keys::TokenOf;
+use danube_keys::TokenClaims;
 
 impl Caller {
     /// Checks the [requirements](Catalog::requirements) of `change`.
@@ -29,9 +29,9 @@ impl Caller {
             Requirement::Subject(subject) => control.authorize_subject(view, Some(who), &subject),
             Requirement::Permission(permission, place) => {
                 let about = match place {
-                    Place::Cluster => About::Cluster,
-                    Place::Namespace(name) => About::Namespace(name),
-                    Place::Topic(name) => About::Topic(name),
+                    OwnedTarget::Cluster => About::Cluster,
+                    OwnedTarget::Namespace(name) => About::Namespace(name),
+                    OwnedTarget::Topic(name) => About::Topic(name),
                 };
                 control.authorize(view, who, permission, &about)
             }
@@ -104,7 +104,7 @@ impl AccessControl {
     pub fn authorize_subject(
         &self,
         view: &Catalog,
-        who: Option<&TokenOf>,
+        who: Option<&TokenClaims>,
         subject: &str,
     ) -> Result<(), Fault> {
         let Some(who) = who.filter(|who| !self.is_super_admin(who)) else { return Ok(()) };

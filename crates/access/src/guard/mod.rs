@@ -12,8 +12,8 @@ mod caller;
 mod changes;
 mod pass;
 
-pub use caller::{AnswersFor, Caller};
-pub use pass::Pass;
+pub use caller::{UnresponsiveBrokers, Caller};
+pub use pass::StreamAuthorization;
 
 use crate::audit::Audit;
 use crate::broker_auth::{BrokerAuth, no_broker};
@@ -30,7 +30,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::{self, Access, Permission, Resource};
 use danube_core::{Fault, FaultKind, TopicName};
-use danube_keys::{AuditEntry, NoBroker, TokenOf};
+use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
 use danube_wire::status::{code_name, to_status};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub struct AccessControl {
 #[derive(Default)]
 pub struct Admitted {
     /// The caller's verified token; `None` if authentication is off.
-    pub who: Option<TokenOf>,
+    pub who: Option<TokenClaims>,
     /// The audit entry to write when the call completes; only for administrative calls.
     entry: Option<AuditEntry>,
 }
@@ -149,7 +149,7 @@ pub async fn admit(
 ///
 /// # Errors
 /// As [`admit`].
-pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<Pass, Fault> {
+pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<StreamAuthorization, Fault> {
     let peer = request.extensions.get::<Peer>();
     let who = control.identify(&request.headers, peer);
     let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| match who {
@@ -158,7 +158,7 @@ pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<Pass, F
         }
         None => Ok(()),
     });
-    let pass = Pass::new(who.unwrap_or_default(), peer.cloned());
+    let pass = StreamAuthorization::new(who.unwrap_or_default(), peer.cloned());
     match allowed {
         Ok(()) => Ok(pass),
         Err(fault) => Err(pass.refused(control, &About::Unknown, fault)),
@@ -176,15 +176,15 @@ pub async fn noted<T>(
     call: impl Future<Output = Result<T, Fault>>,
 ) -> Result<T, Fault> {
     let Some(entry) = admitted.entry else { return call.await };
-    begun(control, &entry).await?;
+    audit_start(control, &entry).await?;
     let result = call.await;
-    done(control, entry, result.as_ref().err()).await?;
+    audit_completion(control, entry, result.as_ref().err()).await?;
     result
 }
 
 /// If the last audit write failed, writes a "begun" entry first, so that the call runs only if the
 /// audit log works again.
-async fn begun(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault> {
+async fn audit_start(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault> {
     if !control.audit.is_failing() {
         return Ok(());
     }
@@ -194,7 +194,7 @@ async fn begun(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault>
     })
 }
 
-async fn done(
+async fn audit_completion(
     control: &AccessControl,
     entry: AuditEntry,
     refused: Option<&Fault>,
@@ -215,7 +215,7 @@ async fn denied(control: &AccessControl, entry: AuditEntry, fault: Fault) -> Fau
 fn entry(
     control: &AccessControl,
     call: &str,
-    who: Option<&TokenOf>,
+    who: Option<&TokenClaims>,
     from: Option<String>,
     on: &About,
 ) -> AuditEntry {
@@ -259,38 +259,38 @@ pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
 }
 
 /// Returns whether the call has a valid token or authentication is off.
-pub fn is_known(control: &AccessControl, metadata: &MetadataMap, extensions: &Extensions) -> bool {
+pub fn is_authenticated(control: &AccessControl, metadata: &MetadataMap, extensions: &Extensions) -> bool {
     control.identify(metadata.as_ref(), extensions.get()).is_ok()
 }
 
 /// Returns whether the caller has `permission` on `topic`. This is a check before forwarding; the
 /// topic's owner authorizes the call again.
-pub fn may_ask(
+pub fn may_forward(
     control: &AccessControl,
     view: &Catalog,
     (metadata, extensions): (&MetadataMap, &Extensions),
     permission: Permission,
     topic: &TopicName,
 ) -> bool {
-    let may = |who: TokenOf| control.may(view, &who, permission, &About::Topic(topic.clone()));
+    let may = |who: TokenClaims| control.may(view, &who, permission, &About::Topic(topic.clone()));
     control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|who| who.is_none_or(may))
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.
-pub fn turned_away(control: &AccessControl, call: &str, peer: Option<&Peer>, fault: &Fault) {
+pub fn audit_rejected_peer(control: &AccessControl, call: &str, peer: Option<&Peer>, fault: &Fault) {
     let from = peer.map(|peer| peer.address().ip().to_string());
     control
         .audit
-        .denied_meanwhile(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
+        .denied_without_waiting(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
 }
 
 /// Returns the client's IP address. The forwarded-address header is trusted only from an
 /// authenticated broker.
 fn origin(headers: &HeaderMap, peer: Option<&Peer>) -> Option<String> {
     let peer = peer?;
-    let told = headers.get(CLIENT_ADDRESS).filter(|_| peer.is_broker());
-    let told = told.and_then(|address| address.to_str().ok()?.parse().ok());
-    Some(told.unwrap_or(peer.address().ip()).to_string())
+    let forwarded = headers.get(CLIENT_ADDRESS).filter(|_| peer.is_broker());
+    let forwarded = forwarded.and_then(|address| address.to_str().ok()?.parse().ok());
+    Some(forwarded.unwrap_or(peer.address().ip()).to_string())
 }
 
 impl AccessControl {
@@ -318,16 +318,16 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Unauthenticated` with the reason, or `Exhausted` over the connection quota.
-    fn identify(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<Option<TokenOf>, Fault> {
+    fn identify(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<Option<TokenClaims>, Fault> {
         let Some(key) = &self.security.tokens else { return Ok(None) };
         if headers.contains_key(HANDED_ON) {
             let brokers =
-                self.brokers.as_ref().ok_or_else(|| no_broker(NoBroker::NoCertificate))?;
+                self.brokers.as_ref().ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
             brokers.admit(headers, peer)?;
         }
         let who = key.verify(bearer(headers)?, Clock::wall());
         let who = who.map_err(|why| refused(&format!("the token is refused: {why}")))?;
-        self.still_known(&self.catalog.view(), &who)?;
+        self.check_token_valid(&self.catalog.view(), &who)?;
         peer.map_or(Ok(()), |peer| peer.calls_as(&self.quotas, &who.principal))?;
         Ok(Some(who))
     }
@@ -336,7 +336,7 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Unauthenticated`, with the reason.
-    fn still_known(&self, view: &Catalog, who: &TokenOf) -> Result<(), Fault> {
+    fn check_token_valid(&self, view: &Catalog, who: &TokenClaims) -> Result<(), Fault> {
         if Clock::wall() >= who.expires_at {
             return Err(refused("the token has expired"));
         }
@@ -346,7 +346,7 @@ impl AccessControl {
         Ok(())
     }
 
-    fn is_super_admin(&self, who: &TokenOf) -> bool {
+    fn is_super_admin(&self, who: &TokenClaims) -> bool {
         self.security.super_admins.contains(&who.subject)
     }
 
@@ -354,7 +354,7 @@ impl AccessControl {
     pub(crate) fn may(
         &self,
         view: &Catalog,
-        who: &TokenOf,
+        who: &TokenClaims,
         permission: Permission,
         about: &About,
     ) -> bool {
@@ -372,7 +372,7 @@ impl AccessControl {
     fn authorize(
         &self,
         view: &Catalog,
-        who: &TokenOf,
+        who: &TokenClaims,
         permission: Permission,
         about: &About,
     ) -> Result<(), Fault> {

@@ -10,39 +10,39 @@ use crate::peer::Peer;
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
-use danube_keys::TokenOf;
+use danube_keys::TokenClaims;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Maximum interval between checks of token expiry, because the wall clock may be adjusted.
-const LOOK_MS: u64 = 60_000;
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 60_000;
 
 /// The token of an open stream and the authorization decisions made for it.
 #[derive(Debug, Default)]
-pub struct Pass {
-    who: Option<TokenOf>,
+pub struct StreamAuthorization {
+    who: Option<TokenClaims>,
     peer: Option<Peer>,
     /// Whether each permission checked so far was granted on its topic.
-    answers: Mutex<BTreeMap<(Permission, TopicName), bool>>,
+    decisions: Mutex<BTreeMap<(Permission, TopicName), bool>>,
 }
 
-impl Pass {
+impl StreamAuthorization {
     /// Creates the authorization state of a stream that was admitted with the token `who`.
-    pub(crate) fn new(who: Option<TokenOf>, peer: Option<Peer>) -> Pass {
-        Pass { who, peer, answers: Mutex::default() }
+    pub(crate) fn new(who: Option<TokenClaims>, peer: Option<Peer>) -> StreamAuthorization {
+        StreamAuthorization { who, peer, decisions: Mutex::default() }
     }
 
     /// Queues a denial for the audit log without blocking the stream, and returns `fault`.
     pub(super) fn refused(&self, control: &AccessControl, on: &About, fault: Fault) -> Fault {
         let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
         let entry = super::entry(control, SESSION.call, self.who.as_ref(), from, on);
-        control.audit.denied_meanwhile(super::ended(entry, Some(&fault)));
+        control.audit.denied_without_waiting(super::ended(entry, Some(&fault)));
         fault
     }
 
     /// Returns the token of the stream; `None` on a broker without authentication.
-    pub fn token(&self) -> Option<&TokenOf> {
+    pub fn token(&self) -> Option<&TokenClaims> {
         self.who.as_ref()
     }
 
@@ -65,10 +65,10 @@ impl Pass {
         let on = About::Topic(topic.clone());
         // Hold the lock while reading the catalog, so that the recheck after a later change sees
         // this decision.
-        let mut answers = self.answers.lock();
+        let mut decisions = self.decisions.lock();
         let allowed = control.authorize(&control.catalog.view(), who, permission, &on);
         allowed.map_err(|fault| self.refused(control, &on, fault))?;
-        answers.insert((permission, topic.clone()), true);
+        decisions.insert((permission, topic.clone()), true);
         Ok(())
     }
 
@@ -76,10 +76,10 @@ impl Pass {
     /// A denial is not audited.
     pub fn may(&self, control: &AccessControl, permission: Permission, topic: &TopicName) -> bool {
         let Some(who) = &self.who else { return true };
-        let mut answers = self.answers.lock();
+        let mut decisions = self.decisions.lock();
         let may =
             control.may(&control.catalog.view(), who, permission, &About::Topic(topic.clone()));
-        answers.insert((permission, topic.clone()), may);
+        decisions.insert((permission, topic.clone()), may);
         may
     }
 
@@ -101,7 +101,7 @@ impl Pass {
             if let Err(fault) = self.check(control, who) {
                 return Fault::retry(format!("{}; connect again", fault.message));
             }
-            let left = who.expires_at.0.saturating_sub(Clock::wall().0).min(LOOK_MS);
+            let left = who.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
             tokio::select! {
                 Ok(()) = changes.changed() => {}
                 () = tokio::time::sleep(Duration::from_millis(left)) => {}
@@ -109,14 +109,14 @@ impl Pass {
         }
     }
 
-    fn check(&self, control: &AccessControl, who: &TokenOf) -> Result<(), Fault> {
-        let answers = self.answers.lock();
+    fn check(&self, control: &AccessControl, who: &TokenClaims) -> Result<(), Fault> {
+        let decisions = self.decisions.lock();
         let view = control.catalog.view();
-        control.still_known(&view, who)?;
+        control.check_token_valid(&view, who)?;
         let is_other = |((permission, topic), may): (&(Permission, TopicName), &bool)| {
             control.may(&view, who, *permission, &About::Topic(topic.clone())) != *may
         };
-        if answers.iter().any(is_other) {
+        if decisions.iter().any(is_other) {
             return Err(Fault::retry("this client's permissions have changed"));
         }
         Ok(())

@@ -16,7 +16,7 @@ use danube_catalog::change::{
     Outcome, StepResult,
 };
 use danube_catalog::manifest::{
-    Action, Item, Manifest, Mark, Options, Plan, Problem, candidates, revision,
+    Action, PlanItem, Manifest, SourceLocation, PlanOptions, Plan, Problem, candidates, revision,
 };
 use danube_catalog::{Catalog, ObjectKey};
 use danube_core::{Fault, Position, TopicName};
@@ -47,7 +47,7 @@ pub(super) async fn call(
         }
     };
     options.check(&manifest)?;
-    let _turn = match is_dry_run {
+    let _permit = match is_dry_run {
         true => None,
         false => Some(deps.state.applying.try_acquire().map_err(|_| {
             Fault::precondition(
@@ -61,15 +61,15 @@ pub(super) async fn call(
     let view = deps.catalog.view();
     changes(&plan).try_for_each(|change| caller.authorize_change(&deps.access, &view, change))?;
     if !is_dry_run && !refused {
-        try_stores(deps, &plan).await?;
+        verify_storage(deps, &plan).await?;
     }
     let owner = plan.owner.clone();
     let undeclared = plan.undeclared.iter().map(ToString::to_string).collect();
     let results = match is_dry_run || refused {
-        true => vec![End::Nothing; plan.items.len()],
-        false => carry_out(deps, &caller, &manifest, &options, &plan).await,
+        true => vec![ApplyItemResult::NotRun; plan.items.len()],
+        false => execute_plan(deps, &caller, &manifest, &options, &plan).await,
     };
-    let items = plan.items.into_iter().zip(results).map(|(item, done)| line(item, done)).collect();
+    let items = plan.items.into_iter().zip(results).map(|(item, done)| to_plan_item(item, done)).collect();
     Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
 }
 
@@ -78,17 +78,17 @@ fn changes(plan: &Plan) -> impl Iterator<Item = &Change> {
 }
 
 /// Verifies any object store or write buffer that the plan configures, before anything is changed.
-async fn try_stores(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
+async fn verify_storage(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
     for change in changes(plan) {
         match change {
             Change::ConfigureStorage(ConfigureStorage { storage, .. }) => {
                 if let Some(storage) = storage {
-                    storage::try_out(storage).await?;
+                    storage::verify(storage).await?;
                 }
-                storage::check_moves(deps, storage.as_ref()).await?;
+                storage::check_location_change(deps, storage.as_ref()).await?;
             }
             Change::ConfigureWriteBuffer(ConfigureWriteBuffer { buffer: Some(buffer) }) => {
-                write_buffer::try_out(buffer).await?;
+                write_buffer::verify(buffer).await?;
             }
             _ => {}
         }
@@ -98,9 +98,9 @@ async fn try_stores(deps: &AdminDeps, plan: &Plan) -> Result<(), Fault> {
 
 /// The result of applying one plan item.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum End {
+enum ApplyItemResult {
     /// No step was needed, or the plan was not executed.
-    Nothing,
+    NotRun,
     Done,
     /// The object was changed concurrently.
     Conflict,
@@ -114,8 +114,8 @@ fn options(
     deps: &AdminDeps,
     request: &control::ApplyManifestRequest,
     caller: &Caller,
-) -> Result<Options, Fault> {
-    Ok(Options {
+) -> Result<PlanOptions, Fault> {
+    Ok(PlanOptions {
         prune: request.prune,
         prune_kinds: request.prune_kinds.iter().cloned().collect(),
         replace: request
@@ -137,26 +137,26 @@ fn parse(request: &control::ApplyManifestRequest) -> Result<Manifest, Vec<Proble
 }
 
 fn problem(problem: Problem) -> control::ManifestProblem {
-    let (file, line) = place(problem.at);
+    let (file, line) = file_and_line(problem.at);
     control::ManifestProblem { file, line, entry: problem.entry, why: problem.why }
 }
 
-fn place(at: Option<Mark>) -> (Option<String>, Option<u32>) {
+fn file_and_line(at: Option<SourceLocation>) -> (Option<String>, Option<u32>) {
     at.map_or((None, None), |at| (Some(at.file.to_string()), Some(at.line)))
 }
 
-fn line(item: Item, done: End) -> control::PlanItem {
-    let (file, line) = place(item.at);
+fn to_plan_item(item: PlanItem, done: ApplyItemResult) -> control::PlanItem {
+    let (file, line) = file_and_line(item.at);
     let (result, error) = match done {
-        End::Nothing => ("", String::new()),
-        End::Done => ("done", String::new()),
-        End::Conflict => (
+        ApplyItemResult::NotRun => ("", String::new()),
+        ApplyItemResult::Done => ("done", String::new()),
+        ApplyItemResult::Conflict => (
             "conflict",
             "somebody else changed it meanwhile, in another way; look at it and apply again"
                 .to_owned(),
         ),
-        End::Failed(why) => ("failed", why),
-        End::Skipped => ("skipped", "an earlier step was not done".to_owned()),
+        ApplyItemResult::Failed(why) => ("failed", why),
+        ApplyItemResult::Skipped => ("skipped", "an earlier step was not done".to_owned()),
     };
     // Do not report bookkeeping-only steps, such as recording the owner, as work done.
     let result = if item.action == Action::Unchanged && result == "done" { "" } else { result };
@@ -178,16 +178,16 @@ fn line(item: Item, done: End) -> control::PlanItem {
 async fn plan(
     deps: &Arc<AdminDeps>,
     manifest: &Manifest,
-    options: &Options,
+    options: &PlanOptions,
 ) -> Result<Plan, Fault> {
     let view = deps.catalog.view();
-    let busy = busy(deps, &view, candidates(&view, manifest, options)).await?;
+    let busy = objects_in_use(deps, &view, candidates(&view, manifest, options)).await?;
     let (manifest, options) = (manifest.clone(), options.clone());
     deps.schemas.plan(view, manifest, options, busy).await
 }
 
 /// Returns the objects that have messages or clients, each with a description of that usage.
-async fn busy(
+async fn objects_in_use(
     deps: &Arc<AdminDeps>,
     view: &Catalog,
     objects: Vec<ObjectKey>,
@@ -203,7 +203,7 @@ async fn busy(
                     consumers += found.consumers.values().sum::<u64>();
                     producers = producers.max(found.producers);
                 }
-                tell([
+                describe_usage([
                     (messages, "message"),
                     (producers, "producer"),
                     (consumers, "connected consumer"),
@@ -216,7 +216,7 @@ async fn busy(
                     backlog += found.backlog.get(name.as_str()).unwrap_or(&0);
                     consumers += found.consumers.get(name.as_str()).unwrap_or(&0);
                 }
-                tell([(backlog, "unfinished message"), (consumers, "connected consumer")])
+                describe_usage([(backlog, "unfinished message"), (consumers, "connected consumer")])
             }
             ObjectKey::Namespace(_)
             | ObjectKey::Schema(_)
@@ -235,23 +235,23 @@ async fn busy(
 }
 
 /// Formats the non-zero counts as a phrase, or returns `None` if all are zero.
-fn tell<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
-    let there = found.into_iter().filter(|(count, _)| *count > 0);
-    let told =
-        there.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
-    let told: Vec<String> = told.collect();
-    (!told.is_empty()).then(|| format!("it has {}", told.join(" and ")))
+fn describe_usage<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
+    let non_zero = found.into_iter().filter(|(count, _)| *count > 0);
+    let phrases =
+        non_zero.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
+    let phrases: Vec<String> = phrases.collect();
+    (!phrases.is_empty()).then(|| format!("it has {}", phrases.join(" and ")))
 }
 
 /// Proposes the plan's steps in order, in batches, and returns one result per plan item.
-async fn carry_out(
+async fn execute_plan(
     deps: &Arc<AdminDeps>,
     caller: &Caller,
     manifest: &Manifest,
-    options: &Options,
+    options: &PlanOptions,
     plan: &Plan,
-) -> Vec<End> {
-    let mut results = vec![End::Nothing; plan.items.len()];
+) -> Vec<ApplyItemResult> {
+    let mut results = vec![ApplyItemResult::NotRun; plan.items.len()];
     let work: Vec<(usize, &ApplyStep, Option<Position>)> = plan
         .items
         .iter()
@@ -261,16 +261,16 @@ async fn carry_out(
     let (mut failed, replaced, mut unchanged) = (false, plan.replaced(), BTreeSet::new());
     for batch in work.chunks(APPLY_STEPS_MAX) {
         if failed {
-            batch.iter().for_each(|(index, ..)| results[*index] = End::Skipped);
+            batch.iter().for_each(|(index, ..)| results[*index] = ApplyItemResult::Skipped);
             continue;
         }
         let ends = propose(deps, caller, &plan.owner, &replaced, batch).await;
         for ((index, step, _), end) in batch.iter().zip(ends) {
-            let is_met = end == End::Conflict && !failed;
+            let is_first_conflict = end == ApplyItemResult::Conflict && !failed;
             let is_done =
-                is_met && is_done_meanwhile(deps, manifest, options, step, &mut unchanged).await;
-            results[*index] = if is_done { End::Done } else { end };
-            failed |= results[*index] != End::Done;
+                is_first_conflict && is_already_applied(deps, manifest, options, step, &mut unchanged).await;
+            results[*index] = if is_done { ApplyItemResult::Done } else { end };
+            failed |= results[*index] != ApplyItemResult::Done;
         }
     }
     tracing::info!(owner = plan.owner, by = options.by, steps = work.len(), failed, "applied");
@@ -284,7 +284,7 @@ async fn propose(
     owner: &str,
     replaced: &BTreeSet<&TopicName>,
     batch: &[(usize, &ApplyStep, Option<Position>)],
-) -> Vec<End> {
+) -> Vec<ApplyItemResult> {
     let mut steps = Vec::with_capacity(batch.len());
     for (_, step, start) in batch {
         let mut step = (*step).clone();
@@ -292,7 +292,7 @@ async fn propose(
         let is_of_replaced =
             matches!(&step.object, ObjectKey::Subscription(topic, _) if replaced.contains(topic));
         if !is_of_replaced && let Err(fault) = fill_starts(deps, &mut step, *start).await {
-            return vec![End::Failed(fault.message); batch.len()];
+            return vec![ApplyItemResult::Failed(fault.message); batch.len()];
         }
         steps.push(step);
     }
@@ -300,14 +300,14 @@ async fn propose(
     match deps.access.commit_and_wait_for(change, caller).await {
         Ok(Outcome::StepsApplied { results }) => {
             let ends = results.iter().map(|result| match result {
-                StepResult::Done(_) => End::Done,
-                StepResult::Conflict => End::Conflict,
-                StepResult::Refused(fault) => End::Failed(fault.message.clone()),
+                StepResult::Done(_) => ApplyItemResult::Done,
+                StepResult::Conflict => ApplyItemResult::Conflict,
+                StepResult::Refused(fault) => ApplyItemResult::Failed(fault.message.clone()),
             });
             ends.collect()
         }
-        Ok(other) => vec![End::Failed(format!("unexpected catalog response to manifest steps: {other:?}")); batch.len()],
-        Err(fault) => vec![End::Failed(fault.message); batch.len()],
+        Ok(other) => vec![ApplyItemResult::Failed(format!("unexpected catalog response to manifest steps: {other:?}")); batch.len()],
+        Err(fault) => vec![ApplyItemResult::Failed(fault.message); batch.len()],
     }
 }
 
@@ -323,10 +323,10 @@ async fn fill_starts(
             Change::CreateSubscription(create)
                 if !deps.catalog.view().partitions(&create.topic).is_empty() =>
             {
-                create.starts = super::starts(deps, &create.topic, start).await?;
+                create.starts = super::start_offsets(deps, &create.topic, start).await?;
             }
             Change::DeleteSubscription(delete) => {
-                delete.ends = super::ends(deps, &delete.topic).await?
+                delete.ends = super::end_offsets(deps, &delete.topic).await?
             }
             _ => {}
         }
@@ -337,10 +337,10 @@ async fn fill_starts(
 /// Checks whether a concurrent change has already brought the step's object to the declared state.
 /// `unchanged` caches the matching objects from the last re-plan, to avoid planning once per
 /// object.
-async fn is_done_meanwhile(
+async fn is_already_applied(
     deps: &Arc<AdminDeps>,
     manifest: &Manifest,
-    options: &Options,
+    options: &PlanOptions,
     step: &ApplyStep,
     unchanged: &mut BTreeSet<ObjectKey>,
 ) -> bool {

@@ -1,10 +1,10 @@
 //! Admin RPCs that report load balance, trigger a rebalance and configure the load manager.
 
-use super::cluster::clustered;
+use super::cluster::require_cluster_mode;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::LoadManager;
-use danube_catalog::balance::Scales;
+use danube_catalog::balance::LoadModel;
 use danube_catalog::change::ConfigureLoadManager;
 use danube_core::Fault;
 use danube_wire::proto::danube_admin as proto;
@@ -16,10 +16,10 @@ pub(super) async fn show(
     deps: &AdminDeps,
     _: proto::ClusterBalanceRequest,
 ) -> Result<proto::ClusterBalanceResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let (reports, view) = (deps.load.reports().await, deps.load.view());
-    let scales = Scales::new(&view, &reports);
-    let (mean, deviation) = scales.spread();
+    let scales = LoadModel::new(&view, &reports);
+    let (mean, deviation) = scales.mean_and_deviation();
     let scores = || scales.loads.values().map(|load| load.score);
     let brokers = scales.loads.iter().map(|(node, load)| proto::BrokerLoadInfo {
         broker_id: node.0,
@@ -44,18 +44,18 @@ pub(super) async fn trigger(
     deps: &AdminDeps,
     request: proto::RebalanceRequest,
 ) -> Result<proto::RebalanceResponse, Fault> {
-    clustered(deps)?;
-    let most = request.max_moves.map_or(MOVES_MAX, |most| (most as usize).min(MOVES_MAX));
+    require_cluster_mode(deps)?;
+    let moves_max = request.max_moves.map_or(MOVES_MAX, |moves_max| (moves_max as usize).min(MOVES_MAX));
     let reports = deps.load.reports().await;
-    let plan = Scales::new(&deps.load.view(), &reports).plan(most, |_| true);
-    let begun = if request.dry_run { 0 } else { deps.load.begin(&plan).await };
-    let proposed = plan.iter().flat_map(|it| {
-        it.topics.iter().map(|(name, assign)| proto::ProposedMove {
+    let plan = LoadModel::new(&deps.load.view(), &reports).plan(moves_max, |_| true);
+    let begun = if request.dry_run { 0 } else { deps.load.start_moves(&plan).await };
+    let proposed = plan.iter().flat_map(|planned| {
+        planned.topics.iter().map(|(name, assign)| proto::ProposedMove {
             topic_name: name.to_string(),
-            from_broker: it.from.0,
+            from_broker: planned.from.0,
             to_broker: assign.to.0,
-            estimated_load: it.weight / it.topics.len() as f64,
-            reason: it.reason.clone(),
+            estimated_load: planned.weight / planned.topics.len() as f64,
+            reason: planned.reason.clone(),
         })
     });
     Ok(proto::RebalanceResponse {
@@ -73,26 +73,26 @@ pub(super) async fn configure(
     caller: Caller,
     given: proto::ConfigureLoadManagerRequest,
 ) -> Result<proto::ConfigureLoadManagerResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let view = deps.catalog.view();
-    let now = view.load_manager().clone();
+    let current = view.load_manager().clone();
     let mut blacklist_topics =
-        if given.replace_blacklist { Vec::new() } else { now.blacklist_topics };
-    blacklist_topics.retain(|known| !given.blacklist_topics.contains(known));
+        if given.replace_blacklist { Vec::new() } else { current.blacklist_topics };
+    blacklist_topics.retain(|topic| !given.blacklist_topics.contains(topic));
     blacklist_topics.extend(given.blacklist_topics);
     let set = LoadManager {
-        assignment_strategy: given.assignment_strategy.or(now.assignment_strategy),
+        assignment_strategy: given.assignment_strategy.or(current.assignment_strategy),
         load_report_interval_seconds: given
             .load_report_interval_seconds
-            .or(now.load_report_interval_seconds),
-        rebalance: given.rebalancing_enabled.or(now.rebalance),
-        profile: given.rebalancing_profile.or(now.profile),
-        check_interval_seconds: given.check_interval_seconds.or(now.check_interval_seconds),
-        max_moves_per_hour: given.max_moves_per_hour.or(now.max_moves_per_hour),
-        cooldown_seconds: given.cooldown_seconds.or(now.cooldown_seconds),
-        min_brokers: given.min_brokers_for_rebalance.or(now.min_brokers),
-        min_topic_age_seconds: given.min_topic_age_seconds.or(now.min_topic_age_seconds),
-        topic_move_cooldown_seconds: now.topic_move_cooldown_seconds,
+            .or(current.load_report_interval_seconds),
+        rebalance: given.rebalancing_enabled.or(current.rebalance),
+        profile: given.rebalancing_profile.or(current.profile),
+        check_interval_seconds: given.check_interval_seconds.or(current.check_interval_seconds),
+        max_moves_per_hour: given.max_moves_per_hour.or(current.max_moves_per_hour),
+        cooldown_seconds: given.cooldown_seconds.or(current.cooldown_seconds),
+        min_brokers: given.min_brokers_for_rebalance.or(current.min_brokers),
+        min_topic_age_seconds: given.min_topic_age_seconds.or(current.min_topic_age_seconds),
+        topic_move_cooldown_seconds: current.topic_move_cooldown_seconds,
         blacklist_topics,
     };
     let message = serde_json::json!(set.rules()).to_string();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// The last message of the source topic that a branch includes.
 #[derive(Clone, Copy)]
-enum Until {
+enum BranchPoint {
     Now,
     Offset(u64),
     Time(WallMs),
@@ -29,10 +29,10 @@ pub(super) async fn call(
     let source = TopicName::parse(&request.source_topic)?;
     let target = TopicName::parse(&request.target_topic)?;
     let until = match (request.at_offset, request.at_timestamp_ns) {
-        (None, None) => Until::Now,
-        (Some(offset), None) => Until::Offset(offset),
+        (None, None) => BranchPoint::Now,
+        (Some(offset), None) => BranchPoint::Offset(offset),
         // The log has millisecond resolution, so the whole millisecond is included.
-        (None, Some(ns)) => Until::Time(WallMs(ns / 1_000_000)),
+        (None, Some(ns)) => BranchPoint::Time(WallMs(ns / 1_000_000)),
         (Some(_), Some(_)) => {
             return Err(Fault::invalid(format!(
                 "topic `{source}` can be branched at an offset or at a time; give one of at_offset and at_timestamp_ns"
@@ -41,7 +41,7 @@ pub(super) async fn call(
     };
     let view = deps.catalog.view();
     let partitions = deps.catalog.partitions(&source)?;
-    if let (Until::Offset(_), true) = (until, partitions.len() > 1) {
+    if let (BranchPoint::Offset(_), true) = (until, partitions.len() > 1) {
         return Err(Fault::invalid(format!(
             "topic `{source}` has {} partitions, each with offsets of its own; branch it at a time, or as it is now",
             partitions.len()
@@ -51,7 +51,7 @@ pub(super) async fn call(
     for partition in partitions {
         let Some(topic) = view.topic(&partition) else { continue };
         let log = deps.topics.log_of(&partition, topic)?;
-        ends.push(end(&partition, &log, until).await?);
+        ends.push(branch_end(&partition, &log, until).await?);
     }
     let last = ends.iter().map(|end| end.0.saturating_sub(1)).max().unwrap_or(0);
     let change = BranchTopic { source: source.clone(), target: target.clone(), ends };
@@ -61,7 +61,7 @@ pub(super) async fn call(
         // Loading completes only after the branch's log has the shared messages.
         deps.topics.get(&partition).await?;
         if let Some(topic) = deps.catalog.view().topic(&partition) {
-            let (segments, messages) = deps.topics.log_of(&partition, topic)?.parts();
+            let (segments, messages) = deps.topics.log_of(&partition, topic)?.storage_counts();
             shared = (shared.0 + segments, shared.1 + messages);
         }
     }
@@ -77,21 +77,21 @@ pub(super) async fn call(
 }
 
 /// Returns the offset after the last message that the branch shares with its source.
-async fn end(name: &TopicName, log: &TopicLog, until: Until) -> Result<Offset, Fault> {
+async fn branch_end(name: &TopicName, log: &TopicLog, until: BranchPoint) -> Result<Offset, Fault> {
     let bounds = log.bounds();
     match until {
-        Until::Now => Ok(bounds.next),
-        Until::Offset(offset) if (bounds.start.0..bounds.next.0).contains(&offset) => {
+        BranchPoint::Now => Ok(bounds.next),
+        BranchPoint::Offset(offset) if (bounds.start.0..bounds.next.0).contains(&offset) => {
             Ok(Offset(offset + 1))
         }
-        Until::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(format!(
+        BranchPoint::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(format!(
             "topic `{name}` has no message at offset {offset}; it is empty"
         ))),
-        Until::Offset(offset) => Err(Fault::precondition(format!(
+        BranchPoint::Offset(offset) => Err(Fault::precondition(format!(
             "topic `{name}` has no message at offset {offset}; its offsets range from {} to {}",
             bounds.start,
             bounds.next.0 - 1
         ))),
-        Until::Time(at) => scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await,
+        BranchPoint::Time(at) => scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await,
     }
 }

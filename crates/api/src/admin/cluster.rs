@@ -9,25 +9,25 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::{FinalizeUpgrade, ForceMove, Outcome, RemoveBroker, SetBrokerState};
 use danube_catalog::{Broker, BrokerState, Catalog, is_audit_topic};
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
-use danube_meta::{Enrol, Member};
+use danube_meta::{MembershipChange, RaftMember};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// Default maximum number of Raft voters. Five voters tolerate two failures.
-const VOTERS: usize = 5;
+const DEFAULT_VOTERS_MAX: usize = 5;
 /// Time allowed for a joining broker to catch up with the Raft log before promotion to voter.
-const CATCH_UP: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(250);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
+const PROMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Default timeout for moving topics off a broker that is being unloaded.
-const UNLOAD_SECONDS: u32 = 60;
+const DEFAULT_UNLOAD_TIMEOUT_SECONDS: u32 = 60;
 /// Maximum number of topics that an unload response lists as failed to move.
-const NAMED_MAX: usize = 100;
+const FAILED_TOPICS_MAX: usize = 100;
 /// How long an RPC without its own timeout waits for topic moves. The moves continue afterwards.
-const ANSWER: Duration = Duration::from_secs(10);
+const MOVE_WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) fn clustered(deps: &AdminDeps) -> Result<(), Fault> {
+pub(super) fn require_cluster_mode(deps: &AdminDeps) -> Result<(), Fault> {
     match deps.catalog.in_cluster() {
         true => Ok(()),
         false => Err(Fault::new(
@@ -43,11 +43,11 @@ pub(super) async fn status(
     deps: &AdminDeps,
     _: proto::Empty,
 ) -> Result<proto::ClusterStatusResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let members = deps.catalog.meta().members().await?;
     let stats = deps.catalog.meta().stats();
     let node = deps.catalog.node();
-    let of = |votes| members.iter().filter(move |it| it.votes == votes).map(|it| it.node.0);
+    let of = |votes| members.iter().filter(move |entry| entry.is_voter == votes).map(|entry| entry.node.0);
     let address = members.iter().find(|member| member.node == node);
     Ok(proto::ClusterStatusResponse {
         leader_id: stats.leader.map_or(0, |leader| leader.0),
@@ -65,13 +65,13 @@ pub(super) async fn add(
     deps: &AdminDeps,
     request: proto::AddNodeRequest,
 ) -> Result<proto::AddNodeResponse, Fault> {
-    clustered(deps)?;
-    let address = bare(&request.addr).to_owned();
+    require_cluster_mode(deps)?;
+    let address = host_and_port(&request.addr).to_owned();
     let node = match request.node_id {
-        0 => deps.catalog.meta().who_is(&address).await?.0,
+        0 => deps.catalog.meta().node_id_at(&address).await?.0,
         node => node,
     };
-    deps.catalog.meta().enrol(Enrol::Add { node, address }).await?;
+    deps.catalog.meta().change_membership(MembershipChange::Add { node, address }).await?;
     let message = format!(
         "broker {node} belongs to the cluster; danube ctl cluster promote-node --node-id {node} gives it a vote, danube \
          ctl brokers activate --broker-id {node} has it take topics"
@@ -84,9 +84,9 @@ pub(super) async fn promote(
     deps: &AdminDeps,
     request: proto::PromoteNodeRequest,
 ) -> Result<proto::PromoteNodeResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let node = request.node_id;
-    deps.catalog.meta().enrol(Enrol::Promote { node, voters_max: VOTERS }).await?;
+    deps.catalog.meta().change_membership(MembershipChange::Promote { node, voters_max: DEFAULT_VOTERS_MAX }).await?;
     Ok(proto::PromoteNodeResponse { success: true, message: format!("broker {node} has a vote") })
 }
 
@@ -96,21 +96,21 @@ pub(super) async fn join(
     deps: &AdminDeps,
     request: proto::JoinClusterRequest,
 ) -> Result<proto::JoinClusterResponse, Fault> {
-    clustered(deps)?;
-    let (node, address) = (request.node_id, bare(&request.raft_addr).to_owned());
-    deps.catalog.meta().enrol(Enrol::Add { node, address }).await?;
+    require_cluster_mode(deps)?;
+    let (node, address) = (request.node_id, host_and_port(&request.raft_addr).to_owned());
+    deps.catalog.meta().change_membership(MembershipChange::Add { node, address }).await?;
     let voters_max = match request.target_voter_count {
-        0 => VOTERS,
+        0 => DEFAULT_VOTERS_MAX,
         count => count as usize,
     };
-    let until = Instant::now() + CATCH_UP;
+    let until = Instant::now() + CATCH_UP_TIMEOUT;
     let promoted = loop {
-        match deps.catalog.meta().enrol(Enrol::Promote { node, voters_max }).await {
+        match deps.catalog.meta().change_membership(MembershipChange::Promote { node, voters_max }).await {
             Ok(()) => break true,
             // The cluster already has the maximum number of voters.
             Err(fault) if fault.kind == FaultKind::Precondition => break false,
             Err(fault) if fault.kind == FaultKind::Retry && Instant::now() < until => {
-                sleep_until(Instant::now() + PAUSE).await;
+                sleep_until(Instant::now() + PROMOTE_RETRY_INTERVAL).await;
             }
             Err(fault) => return Err(fault),
         }
@@ -129,9 +129,9 @@ pub(super) async fn remove(
     deps: &AdminDeps,
     request: proto::RemoveNodeRequest,
 ) -> Result<proto::RemoveNodeResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let broker = NodeId(request.node_id);
-    give_audit_log(deps, broker).await?;
+    move_audit_log(deps, broker).await?;
     let view = deps.catalog.view();
     // Try the removal on a copy of the catalog first, so that a broker that still owns topics keeps
     // its Raft membership too.
@@ -140,7 +140,7 @@ pub(super) async fn remove(
             danube_catalog::change::Command::new(RemoveBroker { broker }.into(), Clock::wall());
         Catalog::clone(&view).apply(&change)?;
     }
-    deps.catalog.meta().enrol(Enrol::Remove { node: broker.0 }).await?;
+    deps.catalog.meta().change_membership(MembershipChange::Remove { node: broker.0 }).await?;
     let mut message = format!(
         "broker {broker} does not belong to the cluster any more; stop it, and remove its data directory before it may \
          come back"
@@ -155,22 +155,22 @@ pub(super) async fn remove(
 
 /// Moves the audit log of a broker that is being removed to another broker, provided that it owns
 /// no other topics. If the broker is unreachable, only the part in remote storage is kept.
-async fn give_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
+async fn move_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
     let view = deps.catalog.view();
-    let theirs = view.topics().filter(|(_, topic)| topic.owner == broker);
-    let theirs: Vec<&TopicName> = theirs.map(|(name, _)| name).collect();
-    if !theirs.iter().all(|name| is_audit_topic(name)) {
+    let owned = view.topics().filter(|(_, topic)| topic.owner == broker);
+    let owned: Vec<&TopicName> = owned.map(|(name, _)| name).collect();
+    if !owned.iter().all(|name| is_audit_topic(name)) {
         return Ok(());
     }
-    if view.broker(broker).is_some_and(|known| known.away_since.is_none()) {
-        drain::run(&deps.catalog, drain::plan(&view, broker, |_| true)?, 1, ANSWER).await;
+    if view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none()) {
+        drain::run(&deps.catalog, drain::plan(&view, broker, |_| true)?, 1, MOVE_WAIT_TIMEOUT).await;
         return Ok(());
     }
-    for name in theirs {
+    for name in owned {
         deps.catalog.commit_and_wait(ForceMove { broker, topic: Some(name.clone()) }).await?;
     }
     // After a timeout the broker still owns the topics, and the removal reports that.
-    let _ = timeout(ANSWER, deps.catalog.until(|view| view.topics_owned(broker) == 0)).await;
+    let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| view.topics_owned(broker) == 0)).await;
     Ok(())
 }
 
@@ -180,14 +180,14 @@ pub(super) async fn force_move(
     caller: Caller,
     request: control::ForceMoveRequest,
 ) -> Result<control::ForceMoveResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     let topic = request.topic.as_deref().map(TopicName::parse).transpose()?;
     let broker = match (&topic, request.broker_id) {
         (None, Some(broker)) => NodeId(broker),
         (Some(name), None) => {
             let (partitions, view) = (deps.catalog.partitions(name)?, deps.catalog.view());
-            let owners = partitions.iter().filter_map(|name| view.topic(name)).map(|it| it.owner);
-            let away = owners.max_by_key(|owner| view.broker(*owner).and_then(|it| it.away_since));
+            let owners = partitions.iter().filter_map(|name| view.topic(name)).map(|entry| entry.owner);
+            let away = owners.max_by_key(|owner| view.broker(*owner).and_then(|entry| entry.unreachable_since));
             away.unwrap_or(deps.catalog.node())
         }
         _ => return Err(Fault::invalid("specify either a topic or a broker, not both")),
@@ -195,9 +195,9 @@ pub(super) async fn force_move(
     let outcome = deps.access.commit_and_wait_as(ForceMove { broker, topic }, &caller).await?;
     let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
     let pending = |view: &Catalog| {
-        view.topics().filter(|(_, it)| it.owner == broker && it.failover.is_some()).count() as u64
+        view.topics().filter(|(_, entry)| entry.owner == broker && entry.failover.is_some()).count() as u64
     };
-    let _ = timeout(ANSWER, deps.catalog.until(|view| pending(view) == 0)).await;
+    let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| pending(view) == 0)).await;
     let pending = pending(&deps.catalog.view());
     Ok(control::ForceMoveResponse { broker_id: broker.0, topics, pending })
 }
@@ -207,7 +207,7 @@ pub(super) async fn finalize_upgrade(
     deps: &AdminDeps,
     _: control::FinalizeUpgradeRequest,
 ) -> Result<control::FinalizeUpgradeResponse, Fault> {
-    clustered(deps)?;
+    require_cluster_mode(deps)?;
     deps.catalog.commit_and_wait(FinalizeUpgrade {}).await?;
     Ok(control::FinalizeUpgradeResponse { level: deps.catalog.view().level() })
 }
@@ -218,8 +218,8 @@ pub(super) async fn activate(
     caller: Caller,
     request: proto::ActivateBrokerRequest,
 ) -> Result<proto::ActivateBrokerResponse, Fault> {
-    clustered(deps)?;
-    let (broker, state) = (parse(&request.broker_id)?, BrokerState::Active);
+    require_cluster_mode(deps)?;
+    let (broker, state) = (parse_broker_id(&request.broker_id)?, BrokerState::Active);
     let change = SetBrokerState { broker, state, reason: request.reason };
     deps.access.commit_and_wait_as(change, &caller).await?;
     Ok(proto::ActivateBrokerResponse { success: true })
@@ -231,13 +231,13 @@ pub(super) async fn unload(
     caller: Caller,
     request: proto::UnloadBrokerRequest,
 ) -> Result<proto::UnloadBrokerResponse, Fault> {
-    clustered(deps)?;
-    let broker = parse(&request.broker_id)?;
+    require_cluster_mode(deps)?;
+    let broker = parse_broker_id(&request.broker_id)?;
     let view = deps.catalog.view();
-    let is_meant = |name: &TopicName| {
+    let is_selected = |name: &TopicName| {
         let namespace = name.namespace();
         let named = |list: &[String]| {
-            list.iter().any(|known| known.trim_start_matches('/') == namespace.as_str())
+            list.iter().any(|entry| entry.trim_start_matches('/') == namespace.as_str())
         };
         (request.namespaces_include.is_empty() || named(&request.namespaces_include))
             && !named(&request.namespaces_exclude)
@@ -245,30 +245,30 @@ pub(super) async fn unload(
             && !is_audit_topic(name)
     };
     // Plan first, so that a planning error leaves the broker's state unchanged.
-    let moves = drain::plan(&view, broker, is_meant)?;
+    let moves = drain::plan(&view, broker, is_selected)?;
     let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
     let (started, total) = (!request.dry_run, count(moves.len()));
-    let mut answer =
+    let mut response =
         proto::UnloadBrokerResponse { started, total, pending: total, ..Default::default() };
     if request.dry_run {
-        return Ok(answer);
+        return Ok(response);
     }
     let reason = "it is unloaded".to_owned();
     let drain = SetBrokerState { broker, state: BrokerState::Draining, reason: reason.clone() };
     deps.access.commit_and_wait_as(drain, &caller).await?;
     let seconds =
-        if request.timeout_seconds == 0 { UNLOAD_SECONDS } else { request.timeout_seconds };
-    let patience = Duration::from_secs(seconds.into());
-    let stayed = drain::run(&deps.catalog, moves, request.max_parallel as usize, patience).await;
-    (answer.pending, answer.succeeded) = (count(stayed.len()), total - count(stayed.len()));
-    answer.failed_topics = stayed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+        if request.timeout_seconds == 0 { DEFAULT_UNLOAD_TIMEOUT_SECONDS } else { request.timeout_seconds };
+    let move_timeout = Duration::from_secs(seconds.into());
+    let stayed = drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
+    (response.pending, response.succeeded) = (count(stayed.len()), total - count(stayed.len()));
+    response.failed_topics = stayed.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
     let view = deps.catalog.view();
-    let has_more = view.topics().any(|(name, it)| it.owner == broker && !is_audit_topic(name));
+    let has_more = view.topics().any(|(name, entry)| entry.owner == broker && !is_audit_topic(name));
     if !has_more {
         let drained = SetBrokerState { broker, state: BrokerState::Drained, reason };
         deps.catalog.commit_and_wait(drained).await?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Lists all brokers. A standalone broker lists itself.
@@ -277,7 +277,7 @@ pub(super) async fn list(
     _: proto::Empty,
 ) -> Result<proto::BrokerListResponse, Fault> {
     if !deps.catalog.in_cluster() {
-        return Ok(proto::BrokerListResponse { brokers: vec![alone(deps)] });
+        return Ok(proto::BrokerListResponse { brokers: vec![standalone_info(deps)] });
     }
     let members = deps.catalog.meta().members().await?;
     let view = deps.catalog.view();
@@ -297,23 +297,23 @@ pub(super) async fn list(
 
 /// Returns a broker's status label: `away` (unreachable), `silent` (not responding to Raft), or its
 /// state in the catalog.
-pub(super) fn state(broker: &Broker, member: Option<&Member>) -> &'static str {
+pub(super) fn state(broker: &Broker, member: Option<&RaftMember>) -> &'static str {
     match member {
-        _ if broker.away_since.is_some() => "away",
+        _ if broker.unreachable_since.is_some() => "away",
         Some(member) if !member.is_alive() => "silent",
         _ => broker.state.as_str(),
     }
 }
 
-fn role(member: Option<&Member>) -> &'static str {
+fn role(member: Option<&RaftMember>) -> &'static str {
     match member {
-        Some(member) if member.leads => "Cluster_Leader",
+        Some(member) if member.is_leader => "Cluster_Leader",
         Some(_) => "Cluster_Follower",
         None => "None",
     }
 }
 
-fn alone(deps: &AdminDeps) -> proto::BrokerInfo {
+fn standalone_info(deps: &AdminDeps) -> proto::BrokerInfo {
     let addresses = deps.addresses;
     proto::BrokerInfo {
         broker_id: deps.catalog.node().to_string(),
@@ -337,7 +337,7 @@ pub(super) async fn leader(
     }
 }
 
-fn parse(broker: &str) -> Result<NodeId, Fault> {
+fn parse_broker_id(broker: &str) -> Result<NodeId, Fault> {
     let malformed = |_| {
         let broker = broker.escape_debug();
         Fault::invalid(format!(
@@ -348,6 +348,6 @@ fn parse(broker: &str) -> Result<NodeId, Fault> {
 }
 
 /// Strips the scheme and trailing slash from an address, leaving `host:port`.
-fn bare(address: &str) -> &str {
+fn host_and_port(address: &str) -> &str {
     address.rsplit("://").next().unwrap_or_default().trim_end_matches('/')
 }

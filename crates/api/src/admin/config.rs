@@ -16,39 +16,39 @@ pub(super) async fn wal(
     request: proto::ConfigureWalRetentionRequest,
 ) -> Result<proto::ConfigureWalRetentionResponse, Fault> {
     let view = deps.catalog.view();
-    let now = view.wal();
-    let next = |given: Option<u64>, now: Option<u64>| given.or(now).filter(|value| *value > 0);
-    let retained = |given, now: Option<u64>| next(given, now.filter(|_| !request.clear_retention));
+    let current = view.wal();
+    let next = |given: Option<u64>, current: Option<u64>| given.or(current).filter(|value| *value > 0);
+    let retained = |given, current: Option<u64>| next(given, current.filter(|_| !request.clear_retention));
     let set = Wal {
         retention_time_minutes: retained(
             request.retention_time_minutes,
-            now.retention_time_minutes,
+            current.retention_time_minutes,
         ),
-        retention_size_mb: retained(request.retention_size_mb, now.retention_size_mb),
+        retention_size_mb: retained(request.retention_size_mb, current.retention_size_mb),
         check_interval_minutes: retained(
             request.check_interval_minutes,
-            now.check_interval_minutes,
+            current.check_interval_minutes,
         ),
-        rotate_max_bytes: next(request.rotate_max_bytes, now.rotate_max_bytes),
-        rotate_max_hours: next(request.rotate_max_hours, now.rotate_max_hours),
-        flush_interval_ms: next(request.flush_interval_ms, now.flush_interval_ms),
-        flush_max_batch_bytes: next(request.flush_max_batch_bytes, now.flush_max_batch_bytes),
+        rotate_max_bytes: next(request.rotate_max_bytes, current.rotate_max_bytes),
+        rotate_max_hours: next(request.rotate_max_hours, current.rotate_max_hours),
+        flush_interval_ms: next(request.flush_interval_ms, current.flush_interval_ms),
+        flush_max_batch_bytes: next(request.flush_max_batch_bytes, current.flush_max_batch_bytes),
     };
-    if set != now {
+    if set != current {
         deps.access.commit_and_wait_as(ConfigureWal { set }, &caller).await?;
     }
-    let mut told = json!(set);
+    let mut summary = json!(set);
     if view.storage().is_none() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
-        told["note"] = json!(
+        summary["note"] = json!(
             "only what a shared store has leaves a disk, and there is none; how long messages are kept is \
              said per topic: danube ctl topics configure TOPIC --retention-time 7d"
         );
     }
     if request.cache_capacity.is_some() {
-        told["cache_capacity"] =
+        summary["cache_capacity"] =
             json!("without effect: all topics share one cache, of storage.cache_bytes");
     }
-    Ok(proto::ConfigureWalRetentionResponse { success: true, message: told.to_string() })
+    Ok(proto::ConfigureWalRetentionResponse { success: true, message: summary.to_string() })
 }
 
 pub(super) async fn export(
@@ -56,7 +56,7 @@ pub(super) async fn export(
     request: proto::ExportClusterConfigRequest,
 ) -> Result<proto::ExportClusterConfigResponse, Fault> {
     let own = deps.catalog.node().0;
-    if let Some(other) = request.broker_id.filter(|asked| *asked != own) {
+    if let Some(other) = request.broker_id.filter(|requested| *requested != own) {
         return Err(Fault::precondition(format!(
             "this is broker {own}, and only broker {other} can report its own configuration; \
              connect to it with --endpoint: danube ctl brokers list has the addresses"

@@ -13,24 +13,24 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Maximum number of connections in one response.
-const LEN_MAX: u32 = 1_000;
+const CONNECTIONS_MAX: u32 = 1_000;
 /// Maximum number of topics, and of subscriptions, listed per connection.
-const NAMED_MAX: usize = 5;
+const NAMES_PER_CONNECTION_MAX: usize = 5;
 /// Maximum number of topic actors queried concurrently.
-const ASKED_MAX: usize = 64;
+const CONCURRENT_QUERIES_MAX: usize = 64;
 
 pub(super) async fn list(
     deps: &Arc<AdminDeps>,
     request: control::ListConnectionsRequest,
 ) -> Result<control::ListConnectionsResponse, Fault> {
-    if !(1..=LEN_MAX).contains(&request.limit) {
+    if !(1..=CONNECTIONS_MAX).contains(&request.limit) {
         return Err(Fault::invalid(format!(
-            "cannot list `{}` connections in one request; ask for 1 to {LEN_MAX}",
+            "cannot list `{}` connections in one request; ask for 1 to {CONNECTIONS_MAX}",
             request.limit
         )));
     }
     let view = deps.catalog.view();
-    let wanted = match &request.topic {
+    let topic_filter = match &request.topic {
         Some(name) => {
             let partitions = deps.catalog.partitions(&TopicName::parse(name)?)?;
             let ids = partitions.iter().filter_map(|name| view.topic(name).map(|topic| topic.id));
@@ -45,27 +45,27 @@ pub(super) async fn list(
     let mut found: Vec<(u64, Peer, Vec<Role>)> = Vec::new();
     for peer in deps.connections.peers() {
         let mut roles = peer.roles(lives);
-        if let Some(wanted) = &wanted {
-            roles.retain(|role| wanted.contains(&role.topic()));
+        if let Some(topic_filter) = &topic_filter {
+            roles.retain(|role| topic_filter.contains(&role.topic()));
             if roles.is_empty() {
                 continue;
             }
         }
         found.push((0, peer, roles));
     }
-    let held = held(deps, found.iter().flat_map(|(_, _, roles)| roles)).await;
+    let held = in_flight_by_consumer(deps, found.iter().flat_map(|(_, _, roles)| roles)).await;
     for (in_flight, _, roles) in &mut found {
         *in_flight = roles.iter().filter_map(|role| held.get(&role.consumer()?)).sum();
     }
     found.sort_by_key(|(in_flight, peer, _)| (Reverse(*in_flight), peer.since()));
     let total = found.len() as u64;
-    let told = found.iter().take(request.limit as usize);
-    let connections = told.map(|(in_flight, peer, roles)| tell(&view, *in_flight, peer, roles));
+    let page = found.iter().take(request.limit as usize);
+    let connections = page.map(|(in_flight, peer, roles)| to_connection(&view, *in_flight, peer, roles));
     Ok(control::ListConnectionsResponse { connections: connections.collect(), total })
 }
 
 /// Returns the number of in-flight messages per consumer, for topics that have any.
-async fn held(
+async fn in_flight_by_consumer(
     deps: &Arc<AdminDeps>,
     roles: impl Iterator<Item = &Role>,
 ) -> HashMap<ConsumerId, u64> {
@@ -76,15 +76,15 @@ async fn held(
         let handle = deps.topics.if_loaded(topic)?;
         (handle.vitals().read(now).sums.in_flight > 0).then_some(handle)
     });
-    let asked = stream::iter(holding).map(async |topic| topic.describe().await);
-    let told = asked.buffer_unordered(ASKED_MAX).collect::<Vec<_>>().await;
+    let queries = stream::iter(holding).map(async |topic| topic.describe().await);
+    let descriptions = queries.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await;
     // A topic that does not respond is unloading, and its in-flight messages will be redelivered.
-    let subscriptions = told.into_iter().flatten().flat_map(|topic| topic.subscriptions);
+    let subscriptions = descriptions.into_iter().flatten().flat_map(|topic| topic.subscriptions);
     let consumers = subscriptions.flat_map(|subscription| subscription.consumers);
     consumers.map(|consumer| (consumer.id, consumer.in_flight)).collect()
 }
 
-fn tell(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connection {
+fn to_connection(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connection {
     let (mut publishes, mut consumes) = (BTreeSet::new(), BTreeSet::new());
     for role in roles {
         // Skip a topic that has just been deleted.
@@ -104,10 +104,10 @@ fn tell(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) -> Connecti
         in_flight,
         publishes_total: publishes.len() as u64,
         consumes_total: consumes.len() as u64,
-        publishes: publishes.iter().take(NAMED_MAX).map(TopicName::to_string).collect(),
+        publishes: publishes.iter().take(NAMES_PER_CONNECTION_MAX).map(TopicName::to_string).collect(),
         consumes: consumes
             .iter()
-            .take(NAMED_MAX)
+            .take(NAMES_PER_CONNECTION_MAX)
             .map(|(topic, subscription)| Consumed {
                 topic: topic.to_string(),
                 subscription: subscription.to_string(),

@@ -58,29 +58,29 @@ fn strategy(
     intent: Option<String>,
     strategy: i32,
 ) -> Result<(Option<Intent>, Delivery), Fault> {
-    let asked = convert::delivery(strategy)?;
-    let asked = Some(asked).filter(|asked| intent.is_none() || *asked == Delivery::Reliable);
-    settle(name, intent.as_deref().map(Intent::parse).transpose()?, asked)
+    let requested = convert::delivery(strategy)?;
+    let requested = Some(requested).filter(|requested| intent.is_none() || *requested == Delivery::Reliable);
+    resolve_delivery(name, intent.as_deref().map(Intent::parse).transpose()?, requested)
 }
 
 /// Resolves a topic's delivery mode from its intent and the requested mode. Fails if the two
 /// conflict.
-fn settle(
+fn resolve_delivery(
     name: &TopicName,
     intent: Option<Intent>,
-    asked: Option<Delivery>,
+    requested: Option<Delivery>,
 ) -> Result<(Option<Intent>, Delivery), Fault> {
     let own = intent.map(|intent| intent.expand(name).delivery);
-    if let (Some(intent), Some(own), Some(asked)) = (intent, own, asked)
-        && own != asked
+    if let (Some(intent), Some(own), Some(requested)) = (intent, own, requested)
+        && own != requested
     {
         return Err(Fault::invalid(format!(
             "intent `{intent}` means delivery {}, but {} was asked for; leave one of them out",
             own.as_str(),
-            asked.as_str()
+            requested.as_str()
         )));
     }
-    Ok((intent, own.or(asked).unwrap_or(Delivery::NonReliable)))
+    Ok((intent, own.or(requested).unwrap_or(Delivery::NonReliable)))
 }
 
 pub(super) async fn with_intent(
@@ -89,11 +89,11 @@ pub(super) async fn with_intent(
     request: control::CreateTopicRequest,
 ) -> Result<control::CreateTopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
-    let asked = request.delivery.as_deref().map(convert::delivery_word).transpose()?;
+    let requested = request.delivery.as_deref().map(convert::parse_delivery).transpose()?;
     // An explicit delivery mode suppresses the default intent.
-    let default = deps.default_intent.filter(|_| asked.is_none());
+    let default = deps.default_intent.filter(|_| requested.is_none());
     let intent = request.intent.as_deref().map(Intent::parse).transpose()?.or(default);
-    let (intent, delivery) = settle(&name, intent, asked)?;
+    let (intent, delivery) = resolve_delivery(&name, intent, requested)?;
     let level = request.persistence.as_deref().map(Persistence::parse).transpose()?;
     if let Some(level) = level {
         deps.catalog.view().check_persistence(level, delivery)?;

@@ -21,20 +21,20 @@ pub(super) async fn call(
     if was_deleted_with_source(deps, &name) {
         return Ok(proto::TopicResponse { success: true });
     }
-    let letters = own_letters(&deps.catalog.view(), &name);
+    let dlq = dedicated_dead_letter_topic(&deps.catalog.view(), &name);
     let change = DeleteTopic { name: name.clone() };
     // After the commit the topic cannot be loaded again, and its owner unloads it.
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(topic = %name, "deleted");
-    if let Some(letters) = letters
-        && deps.topics.remove_if_empty(&letters, caller.by("")).await?
+    if let Some(dlq) = dlq
+        && deps.topics.remove_if_empty(&dlq, caller.by("")).await?
     {
-        tracing::info!(topic = %letters, "deleted the empty dead-letter topic");
+        tracing::info!(topic = %dlq, "deleted the empty dead-letter topic");
         let mut deleted = deps.state.deleted_with_source.lock();
         if deleted.len() == REMEMBERED_MAX {
             deleted.pop_front();
         }
-        deleted.push_back(letters);
+        deleted.push_back(dlq);
     }
     Ok(proto::TopicResponse { success: true })
 }
@@ -46,15 +46,15 @@ fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
         return false;
     }
     let mut deleted = deps.state.deleted_with_source.lock();
-    let at = deleted.iter().rposition(|known| known == name);
+    let at = deleted.iter().rposition(|entry| entry == name);
     at.and_then(|at| deleted.remove(at)).is_some()
 }
 
 /// Returns the topic's dedicated dead-letter topic, or `None` if it has none or uses a custom one.
-fn own_letters(view: &Catalog, name: &TopicName) -> Option<TopicName> {
+fn dedicated_dead_letter_topic(view: &Catalog, name: &TopicName) -> Option<TopicName> {
     let partitions = view.partitions(name);
     let first = view.topic(partitions.first()?)?;
     first
         .dead_letter_topic(name)
-        .filter(|letters| name.dead_letter().is_ok_and(|own| own == *letters))
+        .filter(|dlq| name.dead_letter().is_ok_and(|own| own == *dlq))
 }

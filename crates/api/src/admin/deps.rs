@@ -56,7 +56,7 @@ pub struct AdminState {
     /// Allows one manifest to be applied at a time.
     pub(super) applying: Semaphore,
     /// Cache of the publish times of the oldest unacknowledged messages, for overviews.
-    pub(super) ages: Mutex<Ages>,
+    pub(super) ages: Mutex<PublishTimeCache>,
     /// Empty dead-letter topics that were deleted along with their topic, oldest first.
     pub(super) deleted_with_source: Mutex<VecDeque<TopicName>>,
 }
@@ -73,4 +73,4 @@ impl Default for AdminState {
 }
 
 /// Maps a subscription to its first unacknowledged offset and that message's publish time.
-pub(crate) type Ages = HashMap<(TopicId, SubscriptionId), (Offset, u64)>;
+pub(crate) type PublishTimeCache = HashMap<(TopicId, SubscriptionId), (Offset, u64)>;

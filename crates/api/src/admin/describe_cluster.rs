@@ -5,9 +5,9 @@ use super::cluster::state;
 use crate::admin::deps::AdminDeps;
 use danube_broker_telemetry::Clock;
 use danube_catalog::change::LEVEL;
-use danube_catalog::{Catalog, Diagnosis, Finding, Presence, Topic};
+use danube_catalog::{Catalog, Diagnosis, Finding, RaftMemberStatus, Topic};
 use danube_core::{Fault, NodeId, TopicName};
-use danube_meta::Member;
+use danube_meta::RaftMember;
 use danube_wire::proto::control::{self, ClusterFinding, ClusterMember, TopicMove};
 
 /// Maximum number of topic moves listed in a response.
@@ -20,18 +20,18 @@ pub(super) async fn call(
     let members = deps.catalog.meta().members().await?;
     let view = deps.catalog.view();
     let presence =
-        |it: &Member| Presence { node: it.node, votes: it.votes, is_alive: it.is_alive() };
-    let present: Vec<Presence> = members.iter().map(presence).collect();
+        |entry: &RaftMember| RaftMemberStatus { node: entry.node, is_voter: entry.is_voter, is_alive: entry.is_alive() };
+    let present: Vec<RaftMemberStatus> = members.iter().map(presence).collect();
     let checks = deps.storage_checks.check_all_folders(&present).await;
     let Diagnosis { health, findings } =
         view.diagnose_with_folders(&present, &checks, Clock::wall());
-    let findings = findings.into_iter().map(|Finding { what, next }| ClusterFinding { what, next });
+    let findings = findings.into_iter().map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
     let mut moving = view.topics().filter_map(|(name, topic)| moving(&view, name, topic));
     let moves: Vec<TopicMove> = moving.by_ref().take(MOVES_MAX).collect();
     Ok(control::DescribeClusterResponse {
         health: health.to_owned(),
         findings: findings.collect(),
-        members: members.iter().filter_map(|it| member(deps, &view, it)).collect(),
+        members: members.iter().filter_map(|entry| member(deps, &view, entry)).collect(),
         moves_total: (moves.len() + moving.count()) as u64,
         moves,
         // A standalone broker always uses the newest format level that it supports.
@@ -41,13 +41,13 @@ pub(super) async fn call(
 
 /// Describes a cluster member. Returns `None` for a new member that has not registered its
 /// addresses yet.
-fn member(deps: &AdminDeps, view: &Catalog, member: &Member) -> Option<ClusterMember> {
+fn member(deps: &AdminDeps, view: &Catalog, member: &RaftMember) -> Option<ClusterMember> {
     let (address, state, reason, level) = match view.broker(member.node) {
-        Some(it) => (&*it.at.broker, state(it, Some(member)), &*it.reason, it.level),
+        Some(entry) => (&*entry.at.broker, state(entry, Some(member)), &*entry.reason, entry.level),
         None if !deps.catalog.in_cluster() => (deps.broker_url.as_str(), "active", "", LEVEL),
         None => return None,
     };
-    let role = match (member.leads && member.is_alive(), member.votes) {
+    let role = match (member.is_leader && member.is_alive(), member.is_voter) {
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
@@ -59,21 +59,21 @@ fn member(deps: &AdminDeps, view: &Catalog, member: &Member) -> Option<ClusterMe
         reason: reason.to_owned(),
         role: role.to_owned(),
         topics: view.topics_owned(member.node),
-        pinned: view.pinned(member.node).count() as u64,
+        pinned: view.pinned_topics(member.node).count() as u64,
         level,
     })
 }
 
 fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> {
-    let is_away = |node: NodeId| view.broker(node).is_some_and(|it| it.away_since.is_some());
+    let is_away = |node: NodeId| view.broker(node).is_some_and(|entry| entry.unreachable_since.is_some());
     let (to, waits_for) = match (topic.failover, topic.moving_to) {
-        (Some(failover), _) => (failover.heir, "its copy from shared storage"),
+        (Some(failover), _) => (failover.successor, "its copy from shared storage"),
         (None, Some(to)) if is_away(topic.owner) => (to, "its owner, who is away"),
         (None, to) => (to?, "its copy from its owner"),
     };
     let waits_for = waits_for.to_owned();
     let since = match topic.failover {
-        Some(_) => view.broker(topic.owner).and_then(|it| it.away_since),
+        Some(_) => view.broker(topic.owner).and_then(|entry| entry.unreachable_since),
         None => topic.assigned_at,
     };
     Some(TopicMove {

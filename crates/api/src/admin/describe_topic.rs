@@ -5,8 +5,8 @@ use danube_broker_registry as schema;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::topic::{SubscriptionDescription, TopicDescription};
 use danube_catalog as catalog;
-use danube_catalog::settings::Unheard;
-use danube_core::delivery::Failing;
+use danube_catalog::settings::UnsubscribedOutcome;
+use danube_core::delivery::FailingMessage;
 use danube_core::{Fault, SubscriptionType, TopicName};
 use danube_wire::convert;
 use danube_wire::proto::{control, danube_admin as proto};
@@ -59,7 +59,7 @@ pub(super) async fn whole(
     let first = names.first().and_then(|first| view.topic(first)).ok_or_else(|| deleted(&name))?;
     let subject = schema::describe(&view, first);
     let latest = subject.and_then(|subject| subject.latest());
-    let mut answer = control::DescribeTopicResponse {
+    let mut response = control::DescribeTopicResponse {
         name: name.to_string(),
         broker_id: first.owner.to_string(),
         delivery: first.delivery.as_str().to_owned(),
@@ -84,14 +84,14 @@ pub(super) async fn whole(
             let last = last.map_or("empty then".to_owned(), |last| format!("up to offset {last}"));
             format!("{} {last}", branch.source)
         }),
-        unheard: Unheard::of(&view, &name, first).map(|unheard| unheard.tell(&name)),
+        unheard: UnsubscribedOutcome::of(&view, &name, first).map(|unheard| unheard.describe(&name)),
     };
     for partition in &names {
         let Some(topic) = view.topic(partition) else { continue };
         let state = deps.topics.describe(partition).await?;
         let log = deps.topics.log_of(partition, topic).ok();
         let gaps = log.iter().flat_map(|log| log.gaps()).filter(|gap| gap.end > state.start);
-        answer.partitions.push(control::Partition {
+        response.partitions.push(control::Partition {
             name: partition.to_string(),
             topic_id: topic.id.0,
             start_offset: state.start.0,
@@ -100,11 +100,11 @@ pub(super) async fn whole(
             broker_id: topic.owner.to_string(),
         });
         let TopicDescription { subscriptions, .. } = state;
-        answer
+        response
             .subscriptions
-            .extend(subscriptions.into_iter().map(|known| subscription(partition, topic, known)));
+            .extend(subscriptions.into_iter().map(|described| subscription(partition, topic, described)));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn deleted(name: &TopicName) -> Fault {
@@ -134,23 +134,23 @@ fn intent(
 fn subscription(
     partition: &TopicName,
     topic: &catalog::Topic,
-    known: SubscriptionDescription,
+    described: SubscriptionDescription,
 ) -> control::Subscription {
     control::Subscription {
         topic: partition.to_string(),
-        r#type: match known.kind {
+        r#type: match described.kind {
             SubscriptionType::Exclusive => "exclusive",
             SubscriptionType::Shared => "shared",
             SubscriptionType::Failover => "failover",
             SubscriptionType::KeyShared => "key_shared",
         }
         .to_owned(),
-        cursor: known.cursor.0,
-        backlog: known.backlog,
-        in_flight: known.in_flight,
-        waiting: known.waiting_redelivery,
-        blocked: known.blocked,
-        consumers: known
+        cursor: described.cursor.0,
+        backlog: described.backlog,
+        in_flight: described.in_flight,
+        waiting: described.waiting_redelivery,
+        blocked: described.blocked,
+        consumers: described
             .consumers
             .into_iter()
             .map(|consumer| control::Consumer {
@@ -162,26 +162,26 @@ fn subscription(
                 pattern: consumer.pattern.map(|pattern| pattern.to_string()),
             })
             .collect(),
-        failure_policy: topic.failure_policy(&known.name).map(convert::to_control_failure_policy),
-        why: known.why,
-        why_code: known.why_code.to_owned(),
-        failing: known.failing.into_iter().map(failing).collect(),
-        unmatched: known.unmatched,
-        dropped: known.dropped,
-        max_unacked_messages: known.window_max,
-        name: known.name.to_string(),
+        failure_policy: topic.failure_policy(&described.name).map(convert::to_control_failure_policy),
+        why: described.why,
+        why_code: described.why_code.to_owned(),
+        failing: described.failing.into_iter().map(failing).collect(),
+        unmatched: described.unmatched,
+        dropped: described.dropped,
+        max_unacked_messages: described.window_max,
+        name: described.name.to_string(),
     }
 }
 
-fn failing(known: Failing) -> control::FailingMessage {
+fn failing(described: FailingMessage) -> control::FailingMessage {
     let now = Clock::wall().0;
     control::FailingMessage {
-        offset: known.offset.0,
-        key: known.key.map(|key| key.to_string()),
-        attempts: known.attempts,
-        reason: known.reason,
-        blocked: known.blocked,
-        blocked_since: known.for_ms.map(|for_ms| now.saturating_sub(for_ms)),
-        due_at: known.in_ms.map(|in_ms| now.saturating_add(in_ms)),
+        offset: described.offset.0,
+        key: described.key.map(|key| key.to_string()),
+        attempts: described.attempts,
+        reason: described.reason,
+        blocked: described.blocked,
+        blocked_since: described.for_ms.map(|for_ms| now.saturating_sub(for_ms)),
+        due_at: described.in_ms.map(|in_ms| now.saturating_add(in_ms)),
     }
 }

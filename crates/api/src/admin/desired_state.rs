@@ -16,12 +16,12 @@ pub(super) async fn plan(
     caller: Caller,
     request: proto::PlanDesiredStateRequest,
 ) -> Result<proto::PlanDesiredStateResponse, Fault> {
-    let whole = whole(request.manifest, request.prune, request.force_delete_non_empty);
+    let whole = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
     let whole = ApplyManifestRequest { dry_run: true, ..whole };
-    let answer = accepted(apply::call(deps, caller, whole).await?)?;
+    let response = require_accepted(apply::call(deps, caller, whole).await?)?;
     Ok(proto::PlanDesiredStateResponse {
-        has_destructive_changes: answer.items.iter().any(|item| item.action == "prune"),
-        actions: answer.items.iter().filter_map(action).collect(),
+        has_destructive_changes: response.items.iter().any(|item| item.action == "prune"),
+        actions: response.items.iter().filter_map(action).collect(),
     })
 }
 
@@ -30,11 +30,11 @@ pub(super) async fn apply(
     caller: Caller,
     request: proto::ApplyDesiredStateRequest,
 ) -> Result<proto::ApplyDesiredStateResponse, Fault> {
-    let whole = whole(request.manifest, request.prune, request.force_delete_non_empty);
-    let answer = accepted(apply::call(deps, caller, whole).await?)?;
-    let done = answer.items.iter().filter(|item| item.result == "done");
+    let whole = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
+    let response = require_accepted(apply::call(deps, caller, whole).await?)?;
+    let done = response.items.iter().filter(|item| item.result == "done");
     let applied: Vec<_> = done.filter_map(action).collect();
-    let undone = answer.items.iter().find(|item| !item.error.is_empty());
+    let undone = response.items.iter().find(|item| !item.error.is_empty());
     let message = match undone {
         None => format!("{} changes made", applied.len()),
         Some(item) => format!(
@@ -48,28 +48,28 @@ pub(super) async fn apply(
     Ok(proto::ApplyDesiredStateResponse { success: undone.is_none(), applied, message })
 }
 
-fn whole(text: String, prune: bool, force: bool) -> ApplyManifestRequest {
+fn manifest_request(text: String, prune: bool, force: bool) -> ApplyManifestRequest {
     let files = vec![ManifestFile { name: "manifest".to_owned(), text }];
     ApplyManifestRequest { files, prune, force, ..ApplyManifestRequest::default() }
 }
 
 /// Returns the response unchanged, or an error if the manifest is invalid or its plan was refused.
-fn accepted(answer: ApplyManifestResponse) -> Result<ApplyManifestResponse, Fault> {
-    if !answer.problems.is_empty() {
-        let problems = answer.problems.iter().map(|problem| {
+fn require_accepted(response: ApplyManifestResponse) -> Result<ApplyManifestResponse, Fault> {
+    if !response.problems.is_empty() {
+        let problems = response.problems.iter().map(|problem| {
             let line = problem.line.map_or(String::new(), |line| format!("line {line}: "));
             format!("{line}{} {}", problem.entry, problem.why)
         });
         let problems = problems.collect::<Vec<_>>().join("; ");
         return Err(Fault::invalid(format!("the manifest cannot be applied: {problems}")));
     }
-    if answer.refused {
-        let held = answer.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
+    if response.refused {
+        let held = response.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
         let held = held.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
         let held = held.collect::<Vec<_>>().join("; ");
         return Err(Fault::precondition(format!("nothing was changed: {held}")));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Converts a plan item to a desired-state action. Returns `None` for an unchanged object.

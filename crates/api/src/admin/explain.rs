@@ -1,7 +1,7 @@
 //! Every effective setting of a topic, and where each comes from.
 
 use crate::admin::deps::AdminDeps;
-use danube_catalog::settings::{Explained, Unheard, explain};
+use danube_catalog::settings::{SettingExplanation, UnsubscribedOutcome, explain};
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::control;
 
@@ -26,13 +26,13 @@ pub(super) async fn call(
         settings: found.settings.into_iter().map(setting).collect(),
         publish: found.publish,
         ack: found.ack,
-        unheard: Unheard::of(&view, first, topic).map(|unheard| unheard.tell(&name)),
-        awaited: topic.policies_ahead.iter().map(|(name, _)| name.to_string()).collect(),
+        unheard: UnsubscribedOutcome::of(&view, first, topic).map(|unheard| unheard.describe(&name)),
+        awaited: topic.pending_policies.iter().map(|(name, _)| name.to_string()).collect(),
         failures: found.failures.into_iter().map(|(name, says)| (name.to_string(), says)).collect(),
     })
 }
 
-pub(super) fn setting(found: Explained) -> control::ExplainedSetting {
+pub(super) fn setting(found: SettingExplanation) -> control::ExplainedSetting {
     control::ExplainedSetting {
         subscription: found.subscription.map(|name| name.to_string()),
         name: found.name.to_owned(),

@@ -12,7 +12,7 @@ pub(super) async fn call(
 ) -> Result<proto::ExplainConsumerStallResponse, Fault> {
     let topic = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
-    let mut answer = proto::ExplainConsumerStallResponse {
+    let mut response = proto::ExplainConsumerStallResponse {
         topic: request.topic,
         subscription: request.subscription,
         status: "subscription_not_found".to_owned(),
@@ -23,33 +23,33 @@ pub(super) async fn call(
     let mut parts = Vec::new();
     for partition in deps.catalog.partitions(&topic)? {
         let found = deps.topics.describe(&partition).await?;
-        let own = found.subscriptions.into_iter().find(|known| known.name == subscription);
+        let own = found.subscriptions.into_iter().find(|described| described.name == subscription);
         parts.extend(own.map(|own| (partition, own)));
     }
     // Diagnose the partition with the largest backlog.
     let Some((partition, worst)) = parts.iter().max_by_key(|(_, part)| part.backlog) else {
-        return Ok(answer);
+        return Ok(response);
     };
     for (_, part) in &parts {
         let consumers = part.consumers.iter().filter(|consumer| consumer.connected);
         // A consumer attaches to every partition, so take the maximum instead of the sum.
-        answer.consumer_count = answer.consumer_count.max(consumers.count() as u64);
-        answer.backlog += part.backlog;
-        answer.in_flight_count += part.in_flight;
+        response.consumer_count = response.consumer_count.max(consumers.count() as u64);
+        response.backlog += part.backlog;
+        response.in_flight_count += part.in_flight;
     }
-    answer.ack_timeout_pending = matches!(worst.why_code, "awaiting_ack" | "window_full");
-    let (status, diagnosis) = match (answer.backlog, answer.consumer_count) {
+    response.ack_timeout_pending = matches!(worst.why_code, "awaiting_ack" | "window_full");
+    let (status, diagnosis) = match (response.backlog, response.consumer_count) {
         (0, _) => ("caught_up", "nothing waits for it".to_owned()),
         (_, 0) => ("no_active_consumers", format!("{partition}: {}", worst.why)),
         _ if worst.why.is_empty() => ("backlogged_or_stalled", format!("{partition}: it moves")),
         _ => ("backlogged_or_stalled", format!("{partition}: {}", worst.why)),
     };
-    answer.suggestions = match answer.backlog {
+    response.suggestions = match response.backlog {
         0 => Vec::new(),
         _ => suggest(worst.why_code, &topic, &subscription).into_iter().collect(),
     };
-    (answer.status, answer.diagnosis) = (status.to_owned(), diagnosis);
-    Ok(answer)
+    (response.status, response.diagnosis) = (status.to_owned(), diagnosis);
+    Ok(response)
 }
 
 /// Returns the suggested remedy for a stall reason code, if there is one.

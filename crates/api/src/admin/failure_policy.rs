@@ -48,7 +48,7 @@ pub(super) async fn explain(
     let mut found = control::ExplainFailurePolicyResponse::default();
     for (name, topic) in topics {
         found.is_there |= topic.subscriptions.contains_key(&subscription);
-        let own = topic.own_policy(name);
+        let own = topic.default_failure_policy(name);
         found.inherited = own.as_ref().map(convert::to_control_failure_policy);
         if let (Some(policy), Some(own)) = (topic.failure_policy(&subscription), own) {
             found.policy = Some(convert::to_control_failure_policy(policy));
@@ -84,11 +84,11 @@ pub(super) async fn get(
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let view = deps.catalog.view();
     let partitions = deps.catalog.partitions(&topic)?;
-    let known = partitions
+    let entry = partitions
         .iter()
         .filter_map(|partition| view.topic(partition))
         .find_map(|topic| {
-            let kind = topic.subscriptions.get(&subscription).map(|known| known.kind);
+            let kind = topic.subscriptions.get(&subscription).map(|entry| entry.kind);
             let policy = topic.failure_policy(&subscription);
             (kind.is_some() || policy.is_some()).then_some((kind, policy))
         })
@@ -97,7 +97,7 @@ pub(super) async fn get(
                 "topic `{topic}` has no subscription `{subscription}` and no policy was set for one"
             ))
         })?;
-    let (kind, policy) = known;
+    let (kind, policy) = entry;
     Ok(proto::GetSubscriptionFailurePolicyResponse {
         failure_policy: policy.map(convert::to_admin_failure_policy).transpose()?,
         subscription_type: convert::subscription_type_number(

@@ -27,8 +27,8 @@ pub(super) async fn of_broker(
 /// Resolves a broker ID, and fails with a not-found error if no such broker exists.
 pub(super) fn check_broker(deps: &AdminDeps, id: &str) -> Result<NodeId, Fault> {
     let (node, view) = (deps.catalog.node(), deps.catalog.view());
-    let known = view.brokers().map(|(known, _)| known).chain([node]);
-    known.into_iter().find(|known| known.to_string() == id).ok_or_else(|| {
+    let candidate = view.brokers().map(|(candidate, _)| candidate).chain([node]);
+    candidate.into_iter().find(|candidate| candidate.to_string() == id).ok_or_else(|| {
         let id = id.escape_debug();
         Fault::not_found(format!(
             "broker `{id}` not found; `danube ctl brokers list` shows the broker IDs, such \

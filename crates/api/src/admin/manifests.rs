@@ -1,7 +1,7 @@
 //! Exports the catalog as a manifest and lists drift from applied manifests.
 
 use crate::admin::deps::AdminDeps;
-use danube_catalog::manifest::{self, Drifted, FieldChange};
+use danube_catalog::manifest::{self, DriftKind, FieldChange};
 use danube_core::secret::redact_url;
 use danube_core::{Fault, NamespaceName};
 use danube_wire::proto::control;
@@ -30,17 +30,17 @@ pub(super) async fn drift(
         && view.applied_by(owner).is_none()
     {
         let owners: Vec<&str> = view.owners().map(|(owner, _)| owner).collect();
-        let known = if owners.is_empty() { "nobody has".to_owned() } else { owners.join(", ") };
+        let owner_list = if owners.is_empty() { "nobody has".to_owned() } else { owners.join(", ") };
         return Err(Fault::not_found(format!(
-            "owner `{}` has applied no manifest; known owners: {known}",
+            "owner `{}` has applied no manifest; known owners: {owner_list}",
             owner.escape_debug()
         )));
     }
     let drift = manifest::drift(&view, request.owner.as_deref()).into_iter().map(|found| {
         let (how, fields) = match found.how {
-            Drifted::Changed(fields) => ("changed", fields),
-            Drifted::Missing => ("missing", Vec::new()),
-            Drifted::Unmanaged => ("unmanaged", Vec::new()),
+            DriftKind::Changed(fields) => ("changed", fields),
+            DriftKind::Missing => ("missing", Vec::new()),
+            DriftKind::Unmanaged => ("unmanaged", Vec::new()),
         };
         control::Drift {
             owner: found.owner,

@@ -196,16 +196,16 @@ fn existing_namespace(deps: &AdminDeps, name: &str) -> Result<NamespaceName, Fau
 
 /// Returns the current end offset of each `Reliable` partition of `topic`. The map is empty if the
 /// topic does not exist.
-async fn ends(deps: &AdminDeps, topic: &TopicName) -> Result<BTreeMap<TopicName, Offset>, Fault> {
+async fn end_offsets(deps: &AdminDeps, topic: &TopicName) -> Result<BTreeMap<TopicName, Offset>, Fault> {
     match deps.catalog.view().partitions(topic).is_empty() {
         true => Ok(BTreeMap::new()),
-        false => starts(deps, topic, Some(Position::Latest)).await,
+        false => start_offsets(deps, topic, Some(Position::Latest)).await,
     }
 }
 
 /// Returns the start offset per partition for a new subscription of `topic`: at `position`, or at
 /// the topic's default start. `NonReliable` partitions have no offsets and are omitted.
-async fn starts(
+async fn start_offsets(
     deps: &AdminDeps,
     topic: &TopicName,
     position: Option<Position>,
@@ -213,7 +213,7 @@ async fn starts(
     let view = deps.catalog.view();
     let mut starts = BTreeMap::new();
     for partition in deps.catalog.partitions(topic)? {
-        if view.topic(&partition).is_some_and(|known| known.delivery == Delivery::Reliable) {
+        if view.topic(&partition).is_some_and(|entry| entry.delivery == Delivery::Reliable) {
             let offset = deps.inspector.offset(&partition, position).await?;
             starts.insert(partition, offset);
         }

@@ -13,7 +13,7 @@ pub(super) async fn get(
     request: control::GetNamespacePoliciesRequest,
 ) -> Result<control::GetNamespacePoliciesResponse, Fault> {
     let namespace = super::existing_namespace(deps, &request.namespace)?;
-    Ok(answer(deps, &namespace))
+    Ok(policies_response(deps, &namespace))
 }
 
 pub(super) async fn set(
@@ -30,10 +30,10 @@ pub(super) async fn set(
     };
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(%namespace, "policies set");
-    Ok(answer(deps, &namespace))
+    Ok(policies_response(deps, &namespace))
 }
 
-fn answer(deps: &AdminDeps, namespace: &NamespaceName) -> control::GetNamespacePoliciesResponse {
+fn policies_response(deps: &AdminDeps, namespace: &NamespaceName) -> control::GetNamespacePoliciesResponse {
     let policies = effective(deps, namespace).into_iter();
     let policies = policies.map(|(limit, setting)| control::ExplainedSetting {
         subscription: None,

@@ -2,27 +2,27 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_telemetry::Clock;
-use danube_broker_telemetry::logs::{self, LogLine, Wanted};
-use danube_broker_telemetry::metrics::{Selector, Told};
+use danube_broker_telemetry::logs::{self, LogLine, LogLineFilter};
+use danube_broker_telemetry::metrics::{Selector, SeriesHistory};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::danube_admin as proto;
 
 /// Number of log lines returned when the request sets no limit.
-const LINES: u32 = 100;
+const DEFAULT_LOG_LINES: u32 = 100;
 
 pub(super) async fn logs(
     deps: &AdminDeps,
     request: proto::GetBrokerLogsRequest,
 ) -> Result<proto::GetBrokerLogsResponse, Fault> {
-    let limit = if request.limit == 0 { LINES } else { request.limit };
-    let wanted = Wanted {
-        level: logs::level(&request.level)?,
+    let limit = if request.limit == 0 { DEFAULT_LOG_LINES } else { request.limit };
+    let filter = LogLineFilter {
+        level: logs::parse_level(&request.level)?,
         target: request.target,
         contains: request.contains.to_lowercase(),
         since: WallMs(request.since_ms),
         limit: limit as usize,
     };
-    let (lines, total) = deps.logs.find(&wanted);
+    let (lines, total) = deps.logs.find(&filter);
     Ok(proto::GetBrokerLogsResponse {
         broker_id: deps.catalog.node().0,
         entries: lines.into_iter().map(entry).collect(),
@@ -59,8 +59,8 @@ pub(super) async fn metrics(
     })
 }
 
-fn series_of(told: Told) -> proto::MetricSeries {
-    let Told { series, kind, value, history } = told;
+fn series_of(recorded: SeriesHistory) -> proto::MetricSeries {
+    let SeriesHistory { series, kind, value, history } = recorded;
     let labels = series.labels.into_iter().map(|(name, value)| (name.to_owned(), value));
     let point = |(timestamp_ms, value)| proto::MetricPoint { timestamp_ms, value };
     proto::MetricSeries {

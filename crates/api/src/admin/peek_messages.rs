@@ -32,10 +32,10 @@ pub(super) async fn call(
             request.limit
         )));
     }
-    let from = From::parse(&request)?;
-    let heads = heads(deps, &name, &from, request.limit).await?;
+    let from = PeekStart::parse(&request)?;
+    let heads = read_partitions(deps, &name, &from, request.limit).await?;
     match &from {
-        From::Cursor(subscription) if heads.is_empty() => Err(Fault::not_found(format!(
+        PeekStart::Cursor(subscription) if heads.is_empty() => Err(Fault::not_found(format!(
             "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
              {name}` shows what it has"
         ))),
@@ -75,50 +75,50 @@ pub(super) async fn latest(
     name: &TopicName,
     count: u32,
 ) -> Result<control::PeekMessagesResponse, Fault> {
-    let heads = heads(deps, name, &From::Last(count), count).await?;
-    let mut answer = merge(heads, usize::MAX);
-    let others = answer.messages.len().saturating_sub(count as usize);
-    answer.messages.drain(..others);
-    Ok(answer)
+    let heads = read_partitions(deps, name, &PeekStart::Last(count), count).await?;
+    let mut response = merge(heads, usize::MAX);
+    let others = response.messages.len().saturating_sub(count as usize);
+    response.messages.drain(..others);
+    Ok(response)
 }
 
 /// Reads up to `limit` messages from each partition, starting at `from`. Skips partitions that lack
 /// the subscription named by `from`.
-async fn heads(
+async fn read_partitions(
     deps: &Arc<AdminDeps>,
     name: &TopicName,
-    from: &From,
+    from: &PeekStart,
     limit: u32,
-) -> Result<Vec<Head>, Fault> {
+) -> Result<Vec<PeekedPartition>, Fault> {
     let view = deps.catalog.view();
     let mut heads = Vec::new();
     for partition in deps.catalog.partitions(name)? {
         let Some(topic) = view.topic(&partition) else { continue };
         let log = deps.topics.log_of(&partition, topic)?;
         if let Some(at) = from.offset(&log, topic).await? {
-            heads.push(Head::read(partition, &log, at, limit).await?);
+            heads.push(PeekedPartition::read(partition, &log, at, limit).await?);
         }
     }
     Ok(heads)
 }
 
 /// The position at which a peek starts reading.
-enum From {
+enum PeekStart {
     Position(Position),
     Cursor(SubscriptionName),
     /// Starts this many messages before the end of the log.
     Last(u32),
 }
 
-impl From {
-    fn parse(request: &control::PeekMessagesRequest) -> Result<From, Fault> {
+impl PeekStart {
+    fn parse(request: &control::PeekMessagesRequest) -> Result<PeekStart, Fault> {
         match (&request.position, &request.subscription) {
             (Some(_), Some(_)) => Err(Fault::invalid(
                 "specify either a start position or a subscription, not both",
             )),
-            (Some(position), None) => Position::parse(position).map(From::Position),
-            (None, Some(name)) => SubscriptionName::parse(name).map(From::Cursor),
-            (None, None) => Ok(From::Position(Position::Earliest)),
+            (Some(position), None) => Position::parse(position).map(PeekStart::Position),
+            (None, Some(name)) => SubscriptionName::parse(name).map(PeekStart::Cursor),
+            (None, None) => Ok(PeekStart::Position(Position::Earliest)),
         }
     }
 
@@ -130,32 +130,32 @@ impl From {
         topic: &catalog::Topic,
     ) -> Result<Option<Offset>, Fault> {
         match self {
-            From::Position(position) => scan::locate(log, *position).await.map(Some),
-            From::Cursor(name) => Ok(topic
+            PeekStart::Position(position) => scan::locate(log, *position).await.map(Some),
+            PeekStart::Cursor(name) => Ok(topic
                 .subscriptions
                 .get(name)
-                .map(|known| log.subscription(known.id, known.start).cursor())),
-            From::Last(count) => Ok(Some(log.last((*count).into()))),
+                .map(|subscription| log.subscription(subscription.id, subscription.start).cursor())),
+            PeekStart::Last(count) => Ok(Some(log.last((*count).into()))),
         }
     }
 }
 
 /// The messages that a peek has read from one partition.
-struct Head {
+struct PeekedPartition {
     partition: TopicName,
     messages: VecDeque<(Offset, Record)>,
     /// Whether the byte limit stopped the read before the message limit was reached.
-    cut: bool,
+    truncated: bool,
 }
 
-impl Head {
+impl PeekedPartition {
     async fn read(
         partition: TopicName,
         log: &TopicLog,
         from: Offset,
         limit: u32,
-    ) -> Result<Head, Fault> {
-        let mut head = Head { partition, messages: VecDeque::new(), cut: false };
+    ) -> Result<PeekedPartition, Fault> {
+        let mut head = PeekedPartition { partition, messages: VecDeque::new(), truncated: false };
         let (mut next, mut bytes) = (from, 0);
         while head.messages.len() < limit as usize {
             let records_max = limit as usize - head.messages.len();
@@ -167,7 +167,7 @@ impl Head {
             for (offset, stored) in batch.records {
                 bytes += stored.len();
                 if bytes > BYTES_MAX && !head.messages.is_empty() {
-                    head.cut = true;
+                    head.truncated = true;
                     return Ok(head);
                 }
                 let record = Record::parse(stored).map_err(|error| {
@@ -189,24 +189,24 @@ impl Head {
 }
 
 /// Merges the partitions' messages by publish time, preserving the order within each partition.
-fn merge(mut heads: Vec<Head>, limit: usize) -> control::PeekMessagesResponse {
-    let mut answer = control::PeekMessagesResponse::default();
+fn merge(mut heads: Vec<PeekedPartition>, limit: usize) -> control::PeekMessagesResponse {
+    let mut response = control::PeekMessagesResponse::default();
     let mut bytes = 0;
-    while answer.messages.len() < limit {
+    while response.messages.len() < limit {
         let earliest = heads.iter_mut().filter(|head| !head.messages.is_empty());
         let Some(head) = earliest.min_by_key(|head| head.published()) else {
-            answer.cut = heads.iter().any(|head| head.cut);
-            return answer;
+            response.cut = heads.iter().any(|head| head.truncated);
+            return response;
         };
-        let Some((offset, record)) = head.messages.pop_front() else { return answer };
+        let Some((offset, record)) = head.messages.pop_front() else { return response };
         bytes += record.bytes().len();
-        if bytes > BYTES_MAX && !answer.messages.is_empty() {
-            answer.cut = true;
-            return answer;
+        if bytes > BYTES_MAX && !response.messages.is_empty() {
+            response.cut = true;
+            return response;
         }
-        answer.messages.push(message(&head.partition, offset, &record));
+        response.messages.push(message(&head.partition, offset, &record));
     }
-    answer
+    response
 }
 
 fn message(partition: &TopicName, offset: Offset, record: &Record) -> control::PeekedMessage {
@@ -233,7 +233,7 @@ mod tests {
     use danube_wire::proto::danube::StreamMessage;
     use danube_wire::record;
 
-    fn head(partition: &str, published: &[u64], len: usize) -> Head {
+    fn head(partition: &str, published: &[u64], len: usize) -> PeekedPartition {
         let record = |at: &u64| {
             let payload = vec![b'x'; len].into();
             let message = StreamMessage { publish_time: *at, payload, ..Default::default() };
@@ -241,12 +241,12 @@ mod tests {
         };
         let messages = (0..).map(Offset).zip(published.iter().map(record)).collect();
         let partition = TopicName::parse(partition).expect("well formed");
-        Head { partition, messages, cut: false }
+        PeekedPartition { partition, messages, truncated: false }
     }
 
-    fn order(answer: &control::PeekMessagesResponse) -> Vec<(char, u64)> {
+    fn order(response: &control::PeekMessagesResponse) -> Vec<(char, u64)> {
         let last = |topic: &str| topic.chars().last().expect("not empty");
-        answer.messages.iter().map(|m| (last(&m.topic), m.offset)).collect()
+        response.messages.iter().map(|m| (last(&m.topic), m.offset)).collect()
     }
 
     #[test]
@@ -261,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_full_at_some_size_and_says_so() {
+    fn response_is_truncated_at_the_byte_limit_and_flagged() {
         let heads = vec![head("/n/a", &[1, 2, 3], BYTES_MAX / 2)];
-        let answer = merge(heads, 9);
-        assert_eq!((answer.messages.len(), answer.cut), (1, true));
+        let response = merge(heads, 9);
+        assert_eq!((response.messages.len(), response.cut), (1, true));
     }
 }

@@ -17,13 +17,13 @@ use bytes::Bytes;
 use danube_broker_access::guard::Caller;
 use danube_broker_topics::scan;
 use danube_catalog::access::Permission;
-use danube_core::delivery::{Progress, ProgressRecord, Step};
+use danube_core::delivery::{Progress, ProgressRecord, ProgressStep};
 use danube_core::ids::partition_of;
 use danube_core::{
     Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
     WalSyncMode,
 };
-use danube_store::{Bounds, ReadLimit, TopicLog};
+use danube_store::{TopicBounds, ReadLimit, TopicLog};
 use danube_wire::peer::Copies;
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header};
@@ -41,7 +41,7 @@ const SCAN_LEN_MAX: u64 = 10_000;
 /// Longest wait for the caller's publish quota, in milliseconds.
 const QUOTA_WAIT_MS_MAX: u64 = 2_000;
 /// Limits of one log read while scanning dead letters.
-const READ: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
+const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 256, bytes_max: 1 << 20 };
 /// The reserved subscription whose progress records which dead letters have been replayed.
 const REPLAY: SubscriptionId = SubscriptionId::REPLAY;
 /// The reserved subscription whose cursor holds the end offset of an unfinished replay, or 0 if
@@ -51,23 +51,23 @@ const REPLAY_END: SubscriptionId = SubscriptionId::REPLAY_END;
 const PRODUCER: &str = "danube-replay";
 
 /// A guard that excludes concurrent replays of one dead-letter topic until it is dropped.
-struct Claim {
+struct ReplayGuard {
     deps: Arc<AdminDeps>,
     topic: TopicId,
 }
 
-impl Claim {
-    fn take(deps: &Arc<AdminDeps>, name: &TopicName, topic: TopicId) -> Result<Claim, Fault> {
+impl ReplayGuard {
+    fn acquire(deps: &Arc<AdminDeps>, name: &TopicName, topic: TopicId) -> Result<ReplayGuard, Fault> {
         if !deps.state.replaying.lock().insert(topic) {
             return Err(Fault::retry(format!(
                 "another replay of `{name}` is in progress; try again in a moment"
             )));
         }
-        Ok(Claim { deps: Arc::clone(deps), topic })
+        Ok(ReplayGuard { deps: Arc::clone(deps), topic })
     }
 }
 
-impl Drop for Claim {
+impl Drop for ReplayGuard {
     fn drop(&mut self) {
         self.deps.state.replaying.lock().remove(&self.topic);
     }
@@ -78,7 +78,7 @@ pub(super) async fn call(
     caller: Caller,
     request: control::ReplayDeadLettersRequest,
 ) -> Result<control::ReplayDeadLettersResponse, Fault> {
-    let plan = Plan::parse(deps, caller, request)?;
+    let plan = ReplayPlan::parse(deps, caller, request)?;
     // Run the batch in its own task, so that published messages are still recorded as replayed if
     // the client disconnects and this future is dropped.
     let batch = tokio::spawn(plan.run(Arc::clone(deps)));
@@ -87,7 +87,7 @@ pub(super) async fn call(
 
 /// Maximum number of dead letters that one compatible API call replays.
 const COMPATIBLE_LEN_MAX: u32 = 1_000;
-const COMPATIBLE_LEN: u32 = 100;
+const COMPATIBLE_LEN_DEFAULT: u32 = 100;
 
 /// Serves the compatible API's replay RPC, which names the source topic, by running [`call`] batch
 /// by batch.
@@ -98,17 +98,17 @@ pub(super) async fn compatible(
 ) -> Result<proto::ReplayDlqResponse, Fault> {
     let source = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
-    let letters = match &request.dlq_topic {
+    let dlq = match &request.dlq_topic {
         Some(named) => TopicName::parse(named)?,
-        None => deps.catalog.view().letters_of(&source, Some(&subscription)),
+        None => deps.catalog.view().resolve_dead_letter_topic(&source, Some(&subscription)),
     };
     let max = match request.max_messages {
-        0 => COMPATIBLE_LEN,
-        asked => asked.min(COMPATIBLE_LEN_MAX),
+        0 => COMPATIBLE_LEN_DEFAULT,
+        requested => requested.min(COMPATIBLE_LEN_MAX),
     };
     let mut batch = control::ReplayDeadLettersRequest {
         name: source.to_string(),
-        dead_letter_topic: Some(letters.to_string()),
+        dead_letter_topic: Some(dlq.to_string()),
         subscription: Some(subscription.to_string()),
         from: Some(request.start_offset),
         ..control::ReplayDeadLettersRequest::default()
@@ -116,21 +116,21 @@ pub(super) async fn compatible(
     let (mut replayed, mut last) = (0, 0);
     loop {
         batch.limit = max - replayed;
-        let answer = call(deps, caller.clone(), batch.clone()).await?;
-        for letter in &answer.letters {
+        let response = call(deps, caller.clone(), batch.clone()).await?;
+        for letter in &response.letters {
             if let Some(why) = &letter.error {
                 return Err(Fault::precondition(format!(
-                    "{replayed} dead letters of `{letters}` were replayed, the one at offset {} was \
+                    "{replayed} dead letters of `{dlq}` were replayed, the one at offset {} was \
                      not: {why}",
                     letter.offset
                 )));
             }
             (replayed, last) = (replayed + 1, letter.offset);
         }
-        if answer.next >= answer.end {
+        if response.next >= response.end {
             break;
         }
-        (batch.from, batch.end) = (Some(answer.next), Some(answer.end));
+        (batch.from, batch.end) = (Some(response.next), Some(response.end));
         if replayed >= max {
             call(deps, caller, control::ReplayDeadLettersRequest { close: true, ..batch }).await?;
             break;
@@ -138,7 +138,7 @@ pub(super) async fn compatible(
     }
     Ok(proto::ReplayDlqResponse {
         success: true,
-        source_dlq_topic: letters.to_string(),
+        source_dlq_topic: dlq.to_string(),
         target_topic: source.to_string(),
         replayed_count: replayed,
         last_replayed_offset: last,
@@ -146,9 +146,9 @@ pub(super) async fn compatible(
 }
 
 /// The validated parameters of one replay call.
-struct Plan {
+struct ReplayPlan {
     caller: Caller,
-    letters: TopicName,
+    dlq: TopicName,
     id: TopicId,
     sync: WalSyncMode,
     log: TopicLog,
@@ -165,49 +165,49 @@ struct Plan {
     again: bool,
     close: bool,
     /// Restricts the replay to a single dead letter.
-    only: Option<Only>,
+    only: Option<SingleDeadLetter>,
     /// Whether to mark the dead letter as replayed without publishing it.
     discard: bool,
 }
 
 /// A single dead letter selected by offset, with an optional replacement payload.
-struct Only {
+struct SingleDeadLetter {
     offset: Offset,
     payload: Option<Bytes>,
 }
 
-impl Plan {
+impl ReplayPlan {
     fn parse(
         deps: &Arc<AdminDeps>,
         caller: Caller,
         request: control::ReplayDeadLettersRequest,
-    ) -> Result<Plan, Fault> {
+    ) -> Result<ReplayPlan, Fault> {
         let name = TopicName::parse(&request.name)?;
         let given = request.dead_letter_topic.as_deref().map(TopicName::parse).transpose()?;
         let subscription = request.subscription.as_deref();
         let subscription = subscription.map(SubscriptionName::parse).transpose()?;
         let view = deps.catalog.view();
-        let letters = match given {
-            Some(letters) => letters,
-            None => view.letters_of(&name, subscription.as_ref()),
+        let dlq = match given {
+            Some(dlq) => dlq,
+            None => view.resolve_dead_letter_topic(&name, subscription.as_ref()),
         };
-        caller.check(&deps.access, Permission::ManageTopic, &letters)?;
+        caller.check(&deps.access, Permission::ManageTopic, &dlq)?;
         if !request.discard {
-            caller.check(&deps.access, Permission::ReadPayload, &letters)?;
+            caller.check(&deps.access, Permission::ReadPayload, &dlq)?;
         }
-        let origin = (letters != name).then(|| name.base());
-        let Some(topic) = view.topic(&letters) else {
+        let origin = (dlq != name).then(|| name.base());
+        let Some(topic) = view.topic(&dlq) else {
             // Returns a not-found error for a missing topic. Otherwise the topic is partitioned.
-            deps.catalog.partitions(&letters)?;
+            deps.catalog.partitions(&dlq)?;
             return Err(Fault::precondition(format!(
-                "topic `{letters}` has partitions; replay them one by one"
+                "topic `{dlq}` has partitions; replay them one by one"
             )));
         };
         let to = request.to.as_deref().map(TopicName::parse).transpose()?;
         let to = to.map(|to| deps.catalog.partitions(&to)).transpose()?;
-        if to.as_ref().is_some_and(|to| to.contains(&letters)) {
+        if to.as_ref().is_some_and(|to| to.contains(&dlq)) {
             return Err(Fault::invalid(format!(
-                "the dead letters of `{letters}` cannot be replayed to `{letters}`; name another \
+                "the dead letters of `{dlq}` cannot be replayed to `{dlq}`; name another \
                  topic"
             )));
         }
@@ -228,14 +228,14 @@ impl Plan {
             .publish_rate()
             .filter(|_| caller.token().is_some() && !request.dry_run);
         let batch_len_max = quota.map_or(BATCH_LEN_MAX, |rate| rate.min(BATCH_LEN_MAX));
-        Ok(Plan {
+        Ok(ReplayPlan {
             caller,
             discard: request.discard,
-            only: request.offset.map(|offset| Only { offset: Offset(offset), payload }),
+            only: request.offset.map(|offset| SingleDeadLetter { offset: Offset(offset), payload }),
             id: topic.id,
             sync: topic.wal_sync_mode(),
-            log: deps.topics.log_of(&letters, topic)?,
-            letters,
+            log: deps.topics.log_of(&dlq, topic)?,
+            dlq,
             to,
             origin,
             subscription,
@@ -250,85 +250,85 @@ impl Plan {
     }
 
     async fn run(self, deps: Arc<AdminDeps>) -> Result<control::ReplayDeadLettersResponse, Fault> {
-        let _claim = match self.dry_run {
+        let _guard = match self.dry_run {
             true => None,
-            false => Some(Claim::take(&deps, &self.letters, self.id)?),
+            false => Some(ReplayGuard::acquire(&deps, &self.dlq, self.id)?),
         };
         if self.close {
-            self.record(vec![(REPLAY_END, Step::Moved { cursor: Offset(0) })]).await?;
+            self.record(vec![(REPLAY_END, ProgressStep::Moved { cursor: Offset(0) })]).await?;
             return Ok(control::ReplayDeadLettersResponse::default());
         }
         let mut batch = match &self.only {
-            Some(only) => self.take_only(&deps, only.offset).await?,
+            Some(only) => self.read_single(&deps, only.offset).await?,
             None => {
                 let (done, end) = self.begin().await?;
-                self.gather(&deps, &done, end).await?
+                self.scan_batch(&deps, &done, end).await?
             }
         };
         if !self.dry_run {
             self.take_quota(&deps, &batch.letters).await?;
             self.publish(&deps, &mut batch.letters).await;
-            self.note(&deps, &batch).await?;
+            self.record_replayed(&deps, &batch).await?;
         }
-        let letters = batch.letters.into_iter().map(|letter| letter.told).collect();
-        Ok(control::ReplayDeadLettersResponse { letters, ..batch.answer })
+        let letters = batch.letters.into_iter().map(|letter| letter.report).collect();
+        Ok(control::ReplayDeadLettersResponse { letters, ..batch.response })
     }
 
     /// Returns the progress of earlier replays and this replay's end offset. With `again`, progress
     /// is reset on the first call only, so an interrupted replay can still resume.
-    async fn begin(&self) -> Result<(Progress, End), Fault> {
+    async fn begin(&self) -> Result<(Progress, ReplayEnd), Fault> {
         let next = self.log.bounds().next;
-        let known = |id| self.log.subscription(id, Offset(0));
+        let progress_of = |id| self.log.subscription(id, Offset(0));
         if let Some(end) = self.end {
-            let done = if self.again && self.dry_run { Progress::default() } else { known(REPLAY) };
-            return Ok((done, End { at: end.min(next), resumed: false }));
+            let done = if self.again && self.dry_run { Progress::default() } else { progress_of(REPLAY) };
+            return Ok((done, ReplayEnd { at: end.min(next), resumed: false }));
         }
-        let open = known(REPLAY_END).cursor().min(next);
+        let open = progress_of(REPLAY_END).cursor().min(next);
         if open > Offset(0) && !self.again {
-            return Ok((known(REPLAY), End { at: open, resumed: true }));
+            return Ok((progress_of(REPLAY), ReplayEnd { at: open, resumed: true }));
         }
         if !self.dry_run {
-            let mut steps = vec![(REPLAY_END, Step::Moved { cursor: next })];
+            let mut steps = vec![(REPLAY_END, ProgressStep::Moved { cursor: next })];
             if self.again {
-                steps.push((REPLAY, Step::Moved { cursor: Offset(0) }));
+                steps.push((REPLAY, ProgressStep::Moved { cursor: Offset(0) }));
             }
             self.record(steps).await?;
         }
-        let done = if self.again { Progress::default() } else { known(REPLAY) };
-        Ok((done, End { at: next, resumed: false }))
+        let done = if self.again { Progress::default() } else { progress_of(REPLAY) };
+        Ok((done, ReplayEnd { at: next, resumed: false }))
     }
 
     /// Reads the dead letter at `offset` as a batch of one.
-    async fn take_only(&self, deps: &Arc<AdminDeps>, offset: Offset) -> Result<Batch, Fault> {
-        let one = ReadLimit { records_max: 1, bytes_max: READ.bytes_max };
+    async fn read_single(&self, deps: &Arc<AdminDeps>, offset: Offset) -> Result<ReplayBatch, Fault> {
+        let one = ReadLimit { records_max: 1, bytes_max: SCAN_READ_LIMIT.bytes_max };
         let read = scan::read(&self.log, offset, one).await?;
         let found = read.records.into_iter().find(|(at, _)| *at == offset);
-        let letter = found.and_then(|(at, stored)| Letter::read(self, deps, at, stored));
+        let letter = found.and_then(|(at, stored)| ReplayCandidate::read(self, deps, at, stored));
         let letter = letter.ok_or_else(|| {
-            let Bounds { start, next } = self.log.bounds();
+            let TopicBounds { start, next } = self.log.bounds();
             Fault::not_found(format!(
                 "topic `{}` has no such dead letter at offset {offset}; its offsets range \
                  from {start} up to {next}",
-                self.letters
+                self.dlq
             ))
         })?;
-        Ok(Batch { letters: vec![letter], ..Batch::default() })
+        Ok(ReplayBatch { letters: vec![letter], ..ReplayBatch::default() })
     }
 
     /// Scans the dead-letter topic until the batch is full, or the scan limit or the replay's end
     /// is reached.
-    async fn gather(
+    async fn scan_batch(
         &self,
         deps: &Arc<AdminDeps>,
         done: &Progress,
-        End { at: end, resumed }: End,
-    ) -> Result<Batch, Fault> {
+        ReplayEnd { at: end, resumed }: ReplayEnd,
+    ) -> Result<ReplayBatch, Fault> {
         let bounds = self.log.bounds();
         let first = self.from.unwrap_or_default().max(bounds.start);
-        let mut batch = Batch::default();
+        let mut batch = ReplayBatch::default();
         let (mut next, mut bytes) = (first, 0);
         'full: while next < end && next.0 - first.0 < SCAN_LEN_MAX {
-            let read = scan::read(&self.log, next, READ).await?;
+            let read = scan::read(&self.log, next, SCAN_READ_LIMIT).await?;
             if read.records.is_empty() {
                 next = end;
                 break;
@@ -339,12 +339,12 @@ impl Plan {
                     break 'full;
                 }
                 if done.is_finished(offset) {
-                    batch.answer.replayed_before += 1;
+                    batch.response.replayed_before += 1;
                     continue;
                 }
                 let len = stored.len();
-                match Letter::read(self, deps, offset, stored) {
-                    None => batch.answer.not_matching += 1,
+                match ReplayCandidate::read(self, deps, offset, stored) {
+                    None => batch.response.not_matching += 1,
                     Some(_) if bytes + len > BATCH_BYTES_MAX && !batch.letters.is_empty() => {
                         next = offset;
                         break 'full;
@@ -357,20 +357,20 @@ impl Plan {
             }
             next = read.next;
         }
-        batch.answer.next = next.min(end).0;
-        batch.answer.end = end.0;
-        batch.answer.resumed = resumed;
-        batch.answer.later = bounds.next.0.saturating_sub(end.0);
+        batch.response.next = next.min(end).0;
+        batch.response.end = end.0;
+        batch.response.resumed = resumed;
+        batch.response.later = bounds.next.0.saturating_sub(end.0);
         Ok(batch)
     }
 
     /// Checks whether a dead letter matches the replay's origin, subscription and attribute
     /// filters.
-    fn takes(&self, record: &Record) -> bool {
+    fn matches(&self, record: &Record) -> bool {
         let from = record.attribute(header::ORIGINAL_SUBSCRIPTION);
         let origin = || TopicName::parse(record.attribute(header::ORIGINAL_TOPIC)?).ok();
-        self.origin.as_ref().is_none_or(|wanted| origin().is_some_and(|of| of.base() == *wanted))
-            && self.subscription.as_ref().is_none_or(|wanted| from == Some(wanted.as_str()))
+        self.origin.as_ref().is_none_or(|filter| origin().is_some_and(|of| of.base() == *filter))
+            && self.subscription.as_ref().is_none_or(|filter| from == Some(filter.as_str()))
             && self.filters.iter().all(|(key, value)| record.attribute(key) == Some(value.as_str()))
     }
 
@@ -415,7 +415,7 @@ impl Plan {
 
     /// Counts the batch against the caller's publish quota. A batch is at most one second's worth,
     /// so the replay waits for the quota and is refused only if the caller overdraws it elsewhere.
-    async fn take_quota(&self, deps: &AdminDeps, letters: &[Letter]) -> Result<(), Fault> {
+    async fn take_quota(&self, deps: &AdminDeps, letters: &[ReplayCandidate]) -> Result<(), Fault> {
         let count = letters.iter().filter(|letter| letter.publish.is_some()).count() as u64;
         let Some(who) = self.caller.token().filter(|_| count > 0) else { return Ok(()) };
         let wait_ms = deps.access.quotas().publish_wait_ms(&who.principal, deps.clock.now());
@@ -427,11 +427,11 @@ impl Plan {
 
     /// Publishes the batch in order, waits for every result, and stores each error on its dead
     /// letter.
-    async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [Letter]) {
+    async fn publish(&self, deps: &Arc<AdminDeps>, letters: &mut [ReplayCandidate]) {
         let (view, node) = (deps.catalog.view(), deps.catalog.node());
-        let mut targets = letters.iter().filter_map(|it| view.topic(&it.publish.as_ref()?.0));
+        let mut targets = letters.iter().filter_map(|entry| view.topic(&entry.publish.as_ref()?.0));
         // Concurrent RPCs to another broker can be reordered, so send those one at a time.
-        let at_once = if targets.all(|it| it.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
+        let at_once = if targets.all(|entry| entry.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
         let mut outcomes = Vec::with_capacity(letters.len());
         for together in letters.chunks(at_once) {
             let publishes = together.iter().map(|letter| letter.publish(deps));
@@ -439,35 +439,35 @@ impl Plan {
         }
         for (letter, outcome) in letters.iter_mut().zip(outcomes) {
             if let Err(fault) = outcome {
-                letter.told.error = Some(fault.message);
+                letter.report.error = Some(fault.message);
             }
         }
     }
 
     /// Records which dead letters were replayed, and clears the stored end offset once it is
     /// reached.
-    async fn note(&self, deps: &Arc<AdminDeps>, batch: &Batch) -> Result<(), Fault> {
-        let published = batch.letters.iter().filter(|letter| letter.told.error.is_none());
-        let offsets = published.map(|letter| Offset(letter.told.offset));
-        let mut steps: Vec<(SubscriptionId, Step)> =
-            offsets.map(|first| (REPLAY, Step::Finished { first, end: first.next() })).collect();
+    async fn record_replayed(&self, deps: &Arc<AdminDeps>, batch: &ReplayBatch) -> Result<(), Fault> {
+        let published = batch.letters.iter().filter(|letter| letter.report.error.is_none());
+        let offsets = published.map(|letter| Offset(letter.report.offset));
+        let mut steps: Vec<(SubscriptionId, ProgressStep)> =
+            offsets.map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() })).collect();
         // Replaying a single dead letter must not end an interrupted replay.
-        if self.only.is_none() && batch.answer.next >= batch.answer.end {
-            steps.push((REPLAY_END, Step::Moved { cursor: Offset(0) }));
+        if self.only.is_none() && batch.response.next >= batch.response.end {
+            steps.push((REPLAY_END, ProgressStep::Moved { cursor: Offset(0) }));
         }
         self.record(steps).await?;
         // Make the topic recount its pending dead letters.
-        if let Ok(Some(letters)) = deps.topics.get_by_id(self.id).await {
-            letters.log_grew();
+        if let Ok(Some(dlq)) = deps.topics.get_by_id(self.id).await {
+            dlq.log_grew();
         }
         Ok(())
     }
 
-    async fn record(&self, steps: Vec<(SubscriptionId, Step)>) -> Result<(), Fault> {
-        let (answer, recorded) = oneshot::channel();
+    async fn record(&self, steps: Vec<(SubscriptionId, ProgressStep)>) -> Result<(), Fault> {
+        let (tx, recorded) = oneshot::channel();
         let progress = |(subscription, step)| ProgressRecord { subscription, step };
         self.log.record(steps.into_iter().map(progress).collect(), self.sync, move |result| {
-            let _ = answer.send(result);
+            let _ = tx.send(result);
         });
         let recorded = recorded.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
         recorded.map_err(|error| {
@@ -476,7 +476,7 @@ impl Plan {
                 format!(
                     "cannot record the replay progress of `{}`, so these dead letters will \
                      be replayed again: {error}",
-                    self.letters
+                    self.dlq
                 ),
             )
         })
@@ -485,7 +485,7 @@ impl Plan {
 
 /// The offset at which a replay stops.
 #[derive(Clone, Copy)]
-struct End {
+struct ReplayEnd {
     at: Offset,
     /// Whether the end offset was stored by an earlier, interrupted replay.
     resumed: bool,
@@ -493,58 +493,58 @@ struct End {
 
 /// The dead letters that one replay call selected, and the response being built.
 #[derive(Default)]
-struct Batch {
-    letters: Vec<Letter>,
-    answer: control::ReplayDeadLettersResponse,
+struct ReplayBatch {
+    letters: Vec<ReplayCandidate>,
+    response: control::ReplayDeadLettersResponse,
 }
 
 /// A dead letter selected for replay, with its entry in the response.
-struct Letter {
-    told: control::ReplayedLetter,
+struct ReplayCandidate {
+    report: control::ReplayedLetter,
     /// The target topic and the message to publish, or `None` if the dead letter is discarded or
     /// cannot be replayed.
-    publish: Option<(TopicName, Replayed)>,
+    publish: Option<(TopicName, ReplayMessage)>,
 }
 
-impl Letter {
+impl ReplayCandidate {
     /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
-    fn read(plan: &Plan, deps: &Arc<AdminDeps>, offset: Offset, stored: Bytes) -> Option<Letter> {
-        let mut told =
+    fn read(plan: &ReplayPlan, deps: &Arc<AdminDeps>, offset: Offset, stored: Bytes) -> Option<ReplayCandidate> {
+        let mut report =
             control::ReplayedLetter { offset: offset.0, ..control::ReplayedLetter::default() };
         let record = match Record::parse(stored) {
             Ok(record) => record,
             Err(error) => {
-                told.error = Some(format!("it cannot be read: {error}"));
-                return Some(Letter { told, publish: None });
+                report.error = Some(format!("it cannot be read: {error}"));
+                return Some(ReplayCandidate { report, publish: None });
             }
         };
-        if !plan.takes(&record) {
+        if !plan.matches(&record) {
             return None;
         }
         let owned = |key| record.attribute(key).map(str::to_owned);
-        let mut replayed = Replayed::of(&record, &plan.letters, offset);
+        let mut replayed = ReplayMessage::from_dead_letter(&record, &plan.dlq, offset);
         if let Some(payload) = plan.only.as_ref().and_then(|only| only.payload.clone()) {
             replayed.message.payload = payload;
-            replayed.is_unchecked = true;
+            replayed.needs_validation = true;
         }
-        told.key = record.routing_key().map(str::to_owned);
-        told.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
-        told.reason = owned(header::FAILURE_REASON);
-        told.replay_count = replayed.count;
+        report.key = record.routing_key().map(str::to_owned);
+        report.subscription = owned(header::ORIGINAL_SUBSCRIPTION);
+        report.reason = owned(header::FAILURE_REASON);
+        report.replay_count = replayed.count;
         if plan.discard {
-            return Some(Letter { told, publish: None });
+            return Some(ReplayCandidate { report, publish: None });
         }
         match plan.target(deps, &record, offset) {
             Ok(to) => {
                 let origin =
                     owned(header::ORIGINAL_TOPIC).and_then(|name| TopicName::parse(&name).ok());
-                replayed.is_unchecked |= origin.is_none_or(|origin| origin.base() != to.base());
-                told.to = to.to_string();
-                Some(Letter { told, publish: Some((to, replayed)) })
+                replayed.needs_validation |= origin.is_none_or(|origin| origin.base() != to.base());
+                report.to = to.to_string();
+                Some(ReplayCandidate { report, publish: Some((to, replayed)) })
             }
             Err(fault) => {
-                told.error = Some(fault.message);
-                Some(Letter { told, publish: None })
+                report.error = Some(fault.message);
+                Some(ReplayCandidate { report, publish: None })
             }
         }
     }
@@ -552,28 +552,28 @@ impl Letter {
     async fn publish(&self, deps: &Arc<AdminDeps>) -> Result<(), Fault> {
         // Nothing to publish: the dead letter is discarded, or its error is already recorded.
         let Some((to, replayed)) = &self.publish else { return Ok(()) };
-        let topic = deps.topics.known(to)?;
+        let topic = deps.topics.id_of(to)?;
         let record = record::encode_trusted(ProducerId::derive(topic, PRODUCER), &replayed.message);
-        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.is_unchecked);
+        let (producer, is_edited) = (Some(PRODUCER.to_owned()), replayed.needs_validation);
         let copies = Copies { topic: topic.0, records: vec![record], producer, is_edited };
         deps.topics.publish_copies(copies).await
     }
 }
 
 /// The message that is published when a dead letter is replayed.
-struct Replayed {
+struct ReplayMessage {
     message: danube_wire::proto::danube::StreamMessage,
     count: u32,
     /// Whether the payload needs schema validation because it was edited or goes to a different
     /// topic.
-    is_unchecked: bool,
+    needs_validation: bool,
 }
 
-impl Replayed {
+impl ReplayMessage {
     /// Builds the message to republish. Keeps the producer's data and the origin attributes,
     /// removes the failure attributes, and increments the replay count.
-    fn of(record: &Record, letters: &TopicName, offset: Offset) -> Replayed {
-        let mut message = record.to_message(letters, "", offset, None);
+    fn from_dead_letter(record: &Record, dlq: &TopicName, offset: Offset) -> ReplayMessage {
+        let mut message = record.to_message(dlq, "", offset, None);
         let attributes = &mut message.attributes;
         for gone in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
             attributes.remove(gone);
@@ -581,12 +581,12 @@ impl Replayed {
         let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
         let count = before.unwrap_or(0_u32).saturating_add(1);
         attributes.insert(header::REPLAY_COUNT.to_owned(), count.to_string());
-        attributes.insert(header::REPLAYED_FROM.to_owned(), letters.to_string());
-        attributes.insert(header::REPLAYED_FROM_DLQ.to_owned(), letters.to_string());
+        attributes.insert(header::REPLAYED_FROM.to_owned(), dlq.to_string());
+        attributes.insert(header::REPLAYED_FROM_DLQ.to_owned(), dlq.to_string());
         if let Some(subscription) = attributes.get(header::ORIGINAL_SUBSCRIPTION).cloned() {
             attributes.insert(header::REPLAYED_SUBSCRIPTION.to_owned(), subscription);
         }
-        Replayed { message, count, is_unchecked: false }
+        ReplayMessage { message, count, needs_validation: false }
     }
 }
 
@@ -595,7 +595,7 @@ mod tests {
     use super::*;
     use danube_wire::proto::danube::StreamMessage;
 
-    fn letter(attributes: &[(&str, &str)]) -> Record {
+    fn dead_letter(attributes: &[(&str, &str)]) -> Record {
         let attributes =
             attributes.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let message = StreamMessage {
@@ -612,9 +612,9 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_keeps_the_origin_counts_and_forgets_the_failure() {
-        let letters = TopicName::parse("/default/jobs-dlq").expect("well formed");
-        let first = letter(&[
+    fn replay_keeps_origin_increments_count_and_removes_failure_attributes() {
+        let dlq = TopicName::parse("/default/jobs-dlq").expect("well formed");
+        let first = dead_letter(&[
             ("colour", "blue"),
             ("x-original-topic", "/default/jobs"),
             ("x-original-topic-offset", "5"),
@@ -623,7 +623,7 @@ mod tests {
             ("x-delivery-attempt", "6"),
             ("x-failure-reason", "broken"),
         ]);
-        let replayed = Replayed::of(&first, &letters, Offset(0));
+        let replayed = ReplayMessage::from_dead_letter(&first, &dlq, Offset(0));
         let attributes: Vec<(&str, &str)> =
             replayed.message.attributes.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
         assert_eq!(
@@ -643,7 +643,7 @@ mod tests {
         assert_eq!((kept.schema_id, kept.schema_version), (Some(3), Some(2)));
         assert_eq!(kept.routing_key.as_deref(), Some("k"));
         assert_eq!((kept.publish_time, kept.producer_name.as_str()), (7, "maker"));
-        let again = Replayed::of(&letter(&[("x-replay-count", "4")]), &letters, Offset(0));
+        let again = ReplayMessage::from_dead_letter(&dead_letter(&[("x-replay-count", "4")]), &dlq, Offset(0));
         assert_eq!(again.count, 5);
     }
 }

@@ -13,8 +13,8 @@ use danube_wire::record::Record;
 use std::sync::Arc;
 
 /// Default number of messages in a JSON sample.
-const SHOWN: u32 = 10;
-const INFERRED_FROM: u32 = 100;
+const DEFAULT_SAMPLE_LEN: u32 = 10;
+const DEFAULT_INFERENCE_LEN: u32 = 100;
 const MESSAGES_MAX: u32 = 500;
 
 pub(super) async fn json(
@@ -23,7 +23,7 @@ pub(super) async fn json(
     request: proto::SampleTopicJsonRequest,
 ) -> Result<proto::SampleTopicJsonResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
-    let messages = latest(deps, &name, count(&name, request.count, SHOWN)?).await?;
+    let messages = latest(deps, &name, count(&name, request.count, DEFAULT_SAMPLE_LEN)?).await?;
     let json_samples = documents(&deps.schemas, &caller, messages).await?;
     Ok(proto::SampleTopicJsonResponse { topic: request.topic, json_samples })
 }
@@ -34,7 +34,7 @@ pub(super) async fn schema(
     request: proto::InferTopicSchemaRequest,
 ) -> Result<proto::InferTopicSchemaResponse, Fault> {
     let name = TopicName::parse(&request.topic)?;
-    let count = count(&name, request.sample_size, INFERRED_FROM)?;
+    let count = count(&name, request.sample_size, DEFAULT_INFERENCE_LEN)?;
     let messages = latest(deps, &name, count).await?;
     let sampled = messages.messages.len();
     let found = documents(&deps.schemas, &caller, messages).await?;
@@ -47,12 +47,12 @@ pub(super) async fn schema(
     })
 }
 
-fn count(name: &TopicName, asked: u32, otherwise: u32) -> Result<u32, Fault> {
-    match asked {
+fn count(name: &TopicName, requested: u32, otherwise: u32) -> Result<u32, Fault> {
+    match requested {
         0 => Ok(otherwise),
-        1..=MESSAGES_MAX => Ok(asked),
+        1..=MESSAGES_MAX => Ok(requested),
         _ => Err(Fault::invalid(format!(
-            "cannot sample the latest `{asked}` messages of topic `{name}`; specify 1 to \
+            "cannot sample the latest `{requested}` messages of topic `{name}`; specify 1 to \
              {MESSAGES_MAX}"
         ))),
     }
@@ -69,12 +69,12 @@ pub(super) async fn time_range(
         let Some(topic) = view.topic(&partition) else { continue };
         let log = deps.topics.log_of(&partition, topic)?;
         let bounds = log.bounds();
-        let first = message(&partition, &log, bounds.start).await?;
-        let last = message(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
+        let first = offset_and_time(&partition, &log, bounds.start).await?;
+        let last = offset_and_time(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
         // A new or damaged log may have no messages within its bounds.
         let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
         let is_first = !range.has_messages;
-        let lower = |known: u64, found: u64| if is_first { found } else { known.min(found) };
+        let lower = |current: u64, found: u64| if is_first { found } else { current.min(found) };
         range.min_offset = lower(range.min_offset, from);
         range.max_offset = range.max_offset.max(to);
         range.earliest_publish_time = lower(range.earliest_publish_time, earliest);
@@ -85,7 +85,7 @@ pub(super) async fn time_range(
 }
 
 /// Returns the offset and publish time of the first message at or after `from`.
-async fn message(
+async fn offset_and_time(
     name: &TopicName,
     log: &TopicLog,
     from: Offset,

@@ -10,14 +10,14 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
 use danube_catalog::change::{CreateBinding, CreateRole, DeleteBinding, DeleteRole, RevokeSubject};
-use danube_catalog::security::{Binding, Place, Principal, PrincipalKind, Scope};
+use danube_catalog::security::{Binding, OwnedTarget, Principal, PrincipalKind, Scope};
 use danube_catalog::time_limits::check_duration;
 use danube_core::name::{PrincipalName, RoleName};
 use danube_core::{Fault, WallMs};
 use danube_wire::proto::{control, danube_admin as proto};
 
 /// Default token lifetime, in seconds.
-const TTL_S: u64 = 24 * 60 * 60;
+const DEFAULT_TOKEN_TTL_S: u64 = 24 * 60 * 60;
 /// Milliseconds per second. Token timestamps are rounded down to whole seconds.
 const SECOND_MS: u64 = 1_000;
 
@@ -134,7 +134,7 @@ pub(super) async fn issue_token(
         kind => kind,
     };
     let principal = rights::principal(kind, &request.subject)?;
-    let ttl_s = if request.ttl_seconds == 0 { TTL_S } else { request.ttl_seconds };
+    let ttl_s = if request.ttl_seconds == 0 { DEFAULT_TOKEN_TTL_S } else { request.ttl_seconds };
     check_duration("ttl", ttl_s.saturating_mul(SECOND_MS))?;
     let now = Clock::wall();
     // A token issued in the same second as a revocation would count as revoked, so date it later.
@@ -145,10 +145,10 @@ pub(super) async fn issue_token(
     if let Err(why) = key.verify(&issued.token, now) {
         return Err(Fault::retry(format!("cannot issue a token for `{}` now: {why}", request.subject)));
     }
-    tracing::info!(principal = %issued.of.principal, by = caller.by(""), "token issued");
+    tracing::info!(principal = %issued.claims.principal, by = caller.by(""), "token issued");
     Ok(proto::IssueTokenResponse {
         token: issued.token,
-        expires_at: issued.of.expires_at.0 / SECOND_MS,
+        expires_at: issued.claims.expires_at.0 / SECOND_MS,
     })
 }
 
@@ -171,7 +171,7 @@ fn grant(view: &Catalog, binding: &Binding) -> control::Grant {
         scope: binding.scope.kind().to_owned(),
         resource: binding.scope.resource().to_owned(),
         roles: binding.roles.iter().map(ToString::to_string).collect(),
-        permissions: view.permissions_by(binding).into(),
+        permissions: view.binding_permissions(binding).into(),
     }
 }
 
@@ -197,9 +197,9 @@ pub(super) async fn check_access(
 ) -> Result<control::CheckAccessResponse, Fault> {
     let who = Principal::parse(&request.principal)?;
     let permission = Permission::parse(&request.permission)?;
-    let place = Place::parse(&request.resource)?;
+    let resource = OwnedTarget::parse(&request.resource)?;
     let view = deps.catalog.view();
-    let by = view.explain(&who, permission, place.target()).map(|binding| grant(&view, binding));
+    let by = view.explain(&who, permission, resource.target()).map(|binding| grant(&view, binding));
     let grants: Vec<control::Grant> = by.collect();
     let by_configuration = deps.access.security().super_admins.contains(&who.name);
     let roles = view.roles().filter(|role| role.permissions.has(permission));

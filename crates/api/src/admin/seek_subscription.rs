@@ -6,7 +6,7 @@
 use crate::admin::deps::AdminDeps;
 use danube_broker_topics::scan;
 use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName, WallMs};
-use danube_store::Bounds;
+use danube_store::TopicBounds;
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) async fn call(
     let position = Position::parse(&request.position)?;
     let moves = plan(deps, &name, &subscription, position, request.clamp).await?;
     let mut partitions = Vec::with_capacity(moves.len());
-    for Move { partition, old, new } in moves {
+    for CursorMove { partition, old, new } in moves {
         let mut sought = control::SoughtPartition {
             topic: partition.to_string(),
             old_offset: old.0,
@@ -69,18 +69,18 @@ pub(super) async fn compatible(
             request.topic
         )));
     }
-    let places = partitions.iter().map(|part| format!("{}: {}", part.topic, part.new_offset));
+    let positions = partitions.iter().map(|part| format!("{}: {}", part.topic, part.new_offset));
     Ok(proto::SeekSubscriptionResponse {
         success: true,
         topic: request.topic,
         subscription: request.subscription,
         resolved_offset: partitions.first().map_or(0, |partition| partition.new_offset),
-        message: format!("goes on at {}", places.collect::<Vec<_>>().join(", ")),
+        message: format!("goes on at {}", positions.collect::<Vec<_>>().join(", ")),
     })
 }
 
 /// A planned cursor move in one partition.
-struct Move {
+struct CursorMove {
     partition: TopicName,
     old: Offset,
     new: Offset,
@@ -92,17 +92,17 @@ async fn plan(
     subscription: &SubscriptionName,
     position: Position,
     clamp: bool,
-) -> Result<Vec<Move>, Fault> {
+) -> Result<Vec<CursorMove>, Fault> {
     let view = deps.catalog.view();
     let mut moves = Vec::new();
     for partition in deps.catalog.partitions(name)? {
         let Some(topic) = view.topic(&partition) else { continue };
         let log = deps.topics.log_of(&partition, topic)?;
-        let Some(known) = topic.subscriptions.get(subscription) else { continue };
-        let wanted = scan::locate(&log, position).await?;
-        let new = within(&partition, log.bounds(), wanted, clamp)?;
-        let old = log.subscription(known.id, known.start).cursor();
-        moves.push(Move { partition, old, new });
+        let Some(entry) = topic.subscriptions.get(subscription) else { continue };
+        let target = scan::locate(&log, position).await?;
+        let new = check_bounds(&partition, log.bounds(), target, clamp)?;
+        let old = log.subscription(entry.id, entry.start).cursor();
+        moves.push(CursorMove { partition, old, new });
     }
     if moves.is_empty() {
         return Err(Fault::not_found(format!(
@@ -115,19 +115,19 @@ async fn plan(
 
 /// Checks that `target` is within the log's bounds, including its end. With `clamp`, returns the
 /// nearest valid offset instead of an error.
-fn within(
+fn check_bounds(
     partition: &TopicName,
-    bounds: Bounds,
-    wanted: Offset,
+    bounds: TopicBounds,
+    target: Offset,
     clamp: bool,
 ) -> Result<Offset, Fault> {
-    let nearest = wanted.clamp(bounds.start, bounds.next);
-    if nearest == wanted || clamp {
+    let nearest = target.clamp(bounds.start, bounds.next);
+    if nearest == target || clamp {
         return Ok(nearest);
     }
-    let why = if wanted < bounds.start { "is not kept any more" } else { "is not there yet" };
+    let why = if target < bounds.start { "is not kept any more" } else { "is not there yet" };
     Err(Fault::precondition(format!(
-        "offset {wanted} of topic `{partition}` {why}: it has {} up to {}; choose one of these, or \
+        "offset {target} of topic `{partition}` {why}: it has {} up to {}; choose one of these, or \
          take the nearest with --clamp",
         bounds.start, bounds.next
     )))
@@ -147,10 +147,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_outside_the_log_is_refused_or_moved_to_the_nearest() {
+    fn out_of_range_offset_is_rejected_or_clamped() {
         let topic = TopicName::parse("/n/t").expect("well formed");
-        let bounds = Bounds { start: Offset(10), next: Offset(20) };
-        for (wanted, nearest, refusal) in [
+        let bounds = TopicBounds { start: Offset(10), next: Offset(20) };
+        for (target, nearest, refusal) in [
             (0, 10, Some("is not kept any more")),
             (9, 10, Some("is not kept any more")),
             (10, 10, None),
@@ -158,12 +158,12 @@ mod tests {
             (20, 20, None),
             (21, 20, Some("is not there yet")),
         ] {
-            let wanted = Offset(wanted);
-            assert_eq!(within(&topic, bounds, wanted, true), Ok(Offset(nearest)));
-            match (within(&topic, bounds, wanted, false), refusal) {
-                (Ok(offset), None) => assert_eq!(offset, wanted),
+            let target = Offset(target);
+            assert_eq!(check_bounds(&topic, bounds, target, true), Ok(Offset(nearest)));
+            match (check_bounds(&topic, bounds, target, false), refusal) {
+                (Ok(offset), None) => assert_eq!(offset, target),
                 (Err(fault), Some(why)) => assert!(fault.message.contains(why), "{fault}"),
-                (other, _) => panic!("{wanted}: {other:?}"),
+                (other, _) => panic!("{target}: {other:?}"),
             }
         }
     }

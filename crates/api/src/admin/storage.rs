@@ -4,12 +4,12 @@
 
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_node::storage::{Standing, place};
+use danube_broker_node::storage::{UploadStatus, log_location};
 use danube_catalog::change::{ConfigureStorage, ConfigureTopic};
 use danube_catalog::{Storage, StorageMode, TopicOverrides};
 use danube_core::intent::Persistence;
 use danube_core::{Delivery, Fault, TopicId, TopicName, text};
-use danube_tier::{Cost, probe};
+use danube_tier::{TopicStorageCost, probe};
 use danube_wire::proto::{control, danube_admin as proto};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,13 +47,13 @@ pub(super) async fn configure(
     let message = match &storage {
         None => "messages are kept on the broker's own disk".to_owned(),
         Some(storage) => {
-            let place = try_out(storage).await?;
+            let place = verify(storage).await?;
             format!(
                 "the log is stored at {place} as well; danube ctl cluster storage status shows how far it has come"
             )
         }
     };
-    check_moves(deps, storage.as_ref()).await?;
+    check_location_change(deps, storage.as_ref()).await?;
     let change = ConfigureStorage { storage, force: request.force };
     deps.access.commit_and_wait_as(change, &caller).await?;
     let active_mode = mode.map_or(LOCAL, StorageMode::as_str).to_owned();
@@ -62,11 +62,11 @@ pub(super) async fn configure(
 
 /// Rejects a change of storage location while offloaded segments exist only in the current one.
 /// Call this last before the commit, because segments can be offloaded at any time.
-pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Result<(), Fault> {
+pub(super) async fn check_location_change(deps: &AdminDeps, next: Option<&Storage>) -> Result<(), Fault> {
     let view = deps.catalog.view();
     let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
-        Some(now) if next.map(place) != Some(place(now)) => {
+        Some(current) if next.map(place) != Some(place(current)) => {
             deps.storage_checks.check_no_offloaded_segments().await
         }
         _ => Ok(()),
@@ -75,13 +75,13 @@ pub(super) async fn check_moves(deps: &AdminDeps, next: Option<&Storage>) -> Res
 
 /// Checks that the remote storage supports the operations that the log needs, and returns its
 /// location.
-pub(super) async fn try_out(storage: &Storage) -> Result<String, Fault> {
-    let invalid = |error: danube_tier::PlaceError| Fault::invalid(error.to_string());
+pub(super) async fn verify(storage: &Storage) -> Result<String, Fault> {
+    let invalid = |error: danube_tier::StorageLocationError| Fault::invalid(error.to_string());
     storage.check()?;
-    let place = place(storage, danube_core::NodeId::ALONE).map_err(invalid)?;
+    let place = log_location(storage, danube_core::NodeId::STANDALONE).map_err(invalid)?;
     place.check_text().map_err(invalid)?;
-    let closed = |error: danube_tier::PlaceError| storage.redact(&error.to_string());
-    let store = place.open().map_err(|error| Fault::precondition(closed(error)))?;
+    let redacted = |error: danube_tier::StorageLocationError| storage.redact(&error.to_string());
+    let store = place.open().map_err(|error| Fault::precondition(redacted(error)))?;
     let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
         Fault::precondition(format!(
             "the store at {place} did not show within {} s that it can be trusted with a \
@@ -106,8 +106,8 @@ pub(super) async fn configure_object_store(
     let proto::ConfigureObjectStoreRequest { backend, root, options, force } = request;
     let mode = "object_store".to_owned();
     let whole = proto::ConfigureClusterStorageRequest { mode, backend, root, options, force };
-    let answer = configure(deps, caller, whole).await?;
-    Ok(proto::ConfigureObjectStoreResponse { success: answer.success, message: answer.message })
+    let response = configure(deps, caller, whole).await?;
+    Ok(proto::ConfigureObjectStoreResponse { success: response.success, message: response.message })
 }
 
 pub(super) async fn object_store(
@@ -115,7 +115,7 @@ pub(super) async fn object_store(
     _: proto::Empty,
 ) -> Result<proto::GetObjectStoreConfigResponse, Fault> {
     let view = deps.catalog.view();
-    let shipped = view.topics().filter(|(_, topic)| topic.persistence().needs_store()).count();
+    let shipped = view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
     let cloud_tiered_topics = u32::try_from(shipped).unwrap_or(u32::MAX);
     Ok(match view.storage() {
         None => proto::GetObjectStoreConfigResponse::default(),
@@ -123,7 +123,7 @@ pub(super) async fn object_store(
             configured: true,
             backend: storage.backend.clone(),
             root: storage.root.clone(),
-            options: storage.shown_options().into_iter().collect(),
+            options: storage.redacted_options().into_iter().collect(),
             cloud_tiered_topics,
         },
     })
@@ -134,13 +134,13 @@ pub(super) async fn describe(
     request: control::DescribeStorageRequest,
 ) -> Result<control::DescribeStorageResponse, Fault> {
     let view = deps.catalog.view();
-    let Standing { word, behind, shipped, requests, why } = deps.storage.standing();
-    let place = view.storage().and_then(|storage| place(storage, deps.catalog.node()).ok());
-    let topics = view.topics().filter(|(_, topic)| topic.persistence().needs_store()).count();
+    let UploadStatus { phase: word, behind, shipped, requests, why } = deps.storage.status();
+    let place = view.storage().and_then(|storage| log_location(storage, deps.catalog.node()).ok());
+    let topics = view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let costs = deps.storage.costs();
-    let dearest = costs.iter().flat_map(|costs| costs.dearest(request.costs as usize));
-    let cost = |(id, cost): (TopicId, Cost)| {
+    let dearest = costs.iter().flat_map(|costs| costs.most_expensive(request.costs as usize));
+    let cost = |(id, cost): (TopicId, TopicStorageCost)| {
         let (name, _) = view.topic_by_id(id)?;
         Some(control::StorageCost {
             topic: name.to_string(),
@@ -160,7 +160,7 @@ pub(super) async fn describe(
         state: word.to_owned(),
         behind_ms: behind.map(ms),
         why: why
-            .map(|why| text::message(&view.storage().map_or(why.clone(), |it| it.redact(&why)))),
+            .map(|why| text::message(&view.storage().map_or(why.clone(), |entry| entry.redact(&why)))),
         topics: topics as u64,
         objects: shipped.objects,
         bytes: requests.bytes_written,
@@ -176,13 +176,13 @@ pub(super) async fn topic_mode(
 ) -> Result<proto::TopicResponse, Fault> {
     let topic = TopicName::parse(&request.topic_name)?;
     let view = deps.catalog.view();
-    let level = view.of_storage_mode(Persistence::of_storage_mode(&request.storage_mode)?);
+    let level = view.of_storage_mode(Persistence::from_storage_mode(&request.storage_mode)?);
     let partitions = deps.catalog.partitions(&topic)?;
-    let known: Vec<_> = partitions.iter().filter_map(|name| view.topic(name)).collect();
-    if known.iter().all(|it| it.delivery == Delivery::NonReliable) && level == Persistence::Wal {
+    let topics: Vec<_> = partitions.iter().filter_map(|name| view.topic(name)).collect();
+    if topics.iter().all(|entry| entry.delivery == Delivery::NonReliable) && level == Persistence::Wal {
         return Ok(proto::TopicResponse { success: true });
     }
-    if known.iter().any(|it| it.persistence() > level) && !request.force {
+    if topics.iter().any(|entry| entry.persistence() > level) && !request.force {
         return Err(Fault::precondition(format!(
             "topic `{topic}` requires stronger persistence than {}; use force to downgrade it",
             request.storage_mode

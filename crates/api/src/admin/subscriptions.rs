@@ -38,7 +38,7 @@ pub(super) async fn delete(
     let change = Change::DeleteSubscription(DeleteSubscription {
         topic: topic.clone(),
         subscription: subscription.clone(),
-        ends: super::ends(deps, &topic).await?,
+        ends: super::end_offsets(deps, &topic).await?,
     });
     deps.access.commit_and_wait_as(change, &caller).await?;
     tracing::info!(%topic, %subscription, "removed");
@@ -68,7 +68,7 @@ pub(super) async fn create(
         topic: topic.clone(),
         subscription: subscription.clone(),
         kind: kind.unwrap_or(SubscriptionType::Shared),
-        starts: super::starts(deps, &topic, position).await?,
+        starts: super::start_offsets(deps, &topic, position).await?,
     };
     let outcome = deps.access.commit_and_wait_as(change, &caller).await?;
     let topics = match &outcome {
@@ -107,7 +107,7 @@ pub(super) async fn get_dispatch(
     let topic = TopicName::parse(&request.topic)?;
     let subscription = SubscriptionName::parse(&request.subscription)?;
     let view = deps.catalog.view();
-    let known = deps
+    let entry = deps
         .catalog
         .partitions(&topic)?
         .iter()
@@ -117,7 +117,7 @@ pub(super) async fn get_dispatch(
             Fault::not_found(format!("topic `{topic}` has no subscription `{subscription}`"))
         })?;
     let max_unacked_messages =
-        known.max_unacked_messages.unwrap_or(deps.catalog.defaults().max_unacked_messages);
+        entry.max_unacked_messages.unwrap_or(deps.catalog.defaults().max_unacked_messages);
     Ok(proto::GetSubscriptionDispatchConfigResponse {
         dispatch_config: Some(proto::SubscriptionDispatchConfig { max_unacked_messages }),
     })

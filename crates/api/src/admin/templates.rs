@@ -13,14 +13,14 @@ pub(super) async fn list(
     deps: &AdminDeps,
     request: control::ListTemplatesRequest,
 ) -> Result<control::ListTemplatesResponse, Fault> {
-    let wanted = request.pattern.as_deref().map(TopicPattern::parse).transpose()?;
+    let filter = request.pattern.as_deref().map(TopicPattern::parse).transpose()?;
     let view = deps.catalog.view();
-    let mut made: BTreeMap<&TopicPattern, u32> = BTreeMap::new();
+    let mut topic_counts: BTreeMap<&TopicPattern, u32> = BTreeMap::new();
     for pattern in view.topics().filter_map(|(_, topic)| topic.template.as_ref()) {
-        *made.entry(pattern).or_default() += 1;
+        *topic_counts.entry(pattern).or_default() += 1;
     }
     let patterns = view.templates().map(|(pattern, _)| pattern);
-    let patterns = patterns.filter(|known| wanted.as_ref().is_none_or(|wanted| wanted == *known));
+    let patterns = patterns.filter(|candidate| filter.as_ref().is_none_or(|filter| filter == *candidate));
     let templates: Vec<control::Template> = patterns
         .map(|pattern| {
             let key = ObjectKey::Template(pattern.clone());
@@ -28,11 +28,11 @@ pub(super) async fn list(
             control::Template {
                 pattern: pattern.to_string(),
                 fields: fields.map(|(name, value)| (name, value.to_string())).collect(),
-                topics: made.get(pattern).copied().unwrap_or(0),
+                topics: topic_counts.get(pattern).copied().unwrap_or(0),
             }
         })
         .collect();
-    match wanted {
+    match filter {
         Some(pattern) if templates.is_empty() => Err(Fault::not_found(format!(
             "template `{pattern}` not found; list templates with `danube ctl templates list`"
         ))),

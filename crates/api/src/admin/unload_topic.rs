@@ -6,7 +6,7 @@ use crate::admin::deps::AdminDeps;
 use danube_broker_cluster::drain;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_catalog::is_audit_topic;
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::danube_admin as proto;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ pub(super) async fn call(
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let partitions = deps.catalog.partitions(&name)?;
-    let is_meant = |other: &TopicName| other.company() == name.company() && !is_audit_topic(other);
-    let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_meant).ok();
+    let is_selected = |other: &TopicName| other.placement_group() == name.placement_group() && !is_audit_topic(other);
+    let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_selected).ok();
     if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
         && let Some(stays) =
             drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
@@ -32,7 +32,7 @@ pub(super) async fn call(
     for partition in partitions {
         let id = deps.catalog.view().topic(&partition).map(|topic| topic.id);
         if let Some(id) = id {
-            let drained = deps.topics.drain(id, Drain::Unload);
+            let drained = deps.topics.drain(id, DrainReason::Unload);
             timeout(CALL_TIMEOUT, drained).await.map_err(|_| {
                 Fault::retry(format!(
                     "topic `{partition}` is being unloaded, but the log has not confirmed \

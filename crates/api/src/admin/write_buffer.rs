@@ -18,27 +18,27 @@ pub(super) async fn configure(
     request: proto::ConfigureWriteBufferRequest,
 ) -> Result<proto::ConfigureWriteBufferResponse, Fault> {
     let keeps = request.max_cached_closed_segments.is_some();
-    let wanted = match request.enabled {
-        true => Some(wanted(deps.catalog.view().write_buffer(), request)?),
+    let config = match request.enabled {
+        true => Some(merge_request(deps.catalog.view().write_buffer(), request)?),
         false => None,
     };
-    let (profile, message) = match &wanted {
+    let (profile, message) = match &config {
         None => (String::new(), "there is no write buffer".to_owned()),
-        Some(wanted) => {
-            try_out(wanted).await?;
+        Some(config) => {
+            verify(config).await?;
             let kept = match keeps {
                 true => "; it keeps what the shared store lacks, however many files that is",
                 false => "",
             };
             let message = format!(
                 "topics may have persistence wal_buffered now; {} replicas have each publish{kept}",
-                wanted.wait_replicas
+                config.wait_replicas
             );
-            (wanted.profile.clone(), message)
+            (config.profile.clone(), message)
         }
     };
-    let enabled = wanted.is_some();
-    deps.access.commit_and_wait_as(ConfigureWriteBuffer { buffer: wanted }, &caller).await?;
+    let enabled = config.is_some();
+    deps.access.commit_and_wait_as(ConfigureWriteBuffer { buffer: config }, &caller).await?;
     Ok(proto::ConfigureWriteBufferResponse {
         success: true,
         message,
@@ -48,28 +48,28 @@ pub(super) async fn configure(
 }
 
 /// Probes the configured servers, and fails if they cannot serve as a write buffer.
-pub(super) async fn try_out(wanted: &WriteBuffer) -> Result<(), Fault> {
-    buffer(wanted).try_out().await.map_err(|error| Fault::precondition(error.to_string()))
+pub(super) async fn verify(config: &WriteBuffer) -> Result<(), Fault> {
+    buffer(config).check().await.map_err(|error| Fault::precondition(error.to_string()))
 }
 
 /// Builds the write buffer configuration by applying the request to the named profile, or else to
 /// the current configuration.
-fn wanted(
-    known: Option<&WriteBuffer>,
+fn merge_request(
+    current: Option<&WriteBuffer>,
     request: proto::ConfigureWriteBufferRequest,
 ) -> Result<WriteBuffer, Fault> {
     let endpoints = match request.endpoints {
-        none if none.is_empty() => known.map(|it| it.endpoints.clone()).unwrap_or_default(),
+        none if none.is_empty() => current.map(|existing| existing.endpoints.clone()).unwrap_or_default(),
         given => given,
     };
-    let mut wanted = match (known, request.profile.as_deref()) {
-        (Some(known), None) => WriteBuffer { endpoints, ..known.clone() },
+    let mut config = match (current, request.profile.as_deref()) {
+        (Some(current), None) => WriteBuffer { endpoints, ..current.clone() },
         (_, profile) => WriteBuffer::of_profile(endpoints, profile)?,
     };
-    wanted.wait_replicas = request.wait_replicas.unwrap_or(wanted.wait_replicas);
-    wanted.wait_timeout_ms = request.wait_timeout_ms.unwrap_or(wanted.wait_timeout_ms);
+    config.wait_replicas = request.wait_replicas.unwrap_or(config.wait_replicas);
+    config.wait_timeout_ms = request.wait_timeout_ms.unwrap_or(config.wait_timeout_ms);
     if let Some(word) = request.on_wait_timeout {
-        wanted.on_wait_timeout = OnWaitTimeout::parse(&word)?;
+        config.on_wait_timeout = OnWaitTimeout::parse(&word)?;
     }
-    Ok(wanted)
+    Ok(config)
 }

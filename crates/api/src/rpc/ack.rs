@@ -3,10 +3,10 @@
 //! The response is sent once the ack is as durable as a publish to the topic. Acknowledging an
 //! unknown or already settled message succeeds and has no effect.
 
-use super::Settled;
+use super::SettlementTarget;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::topic::Verdict;
+use danube_broker_topics::topic::ClientDisposition;
 use danube_core::Fault;
 use danube_wire::proto::danube as proto;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::AckRequest,
 ) -> Result<proto::AckResponse, Fault> {
-    let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
-    settled.claim(deps, &caller, Verdict::Ack).await?;
+    let settled = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
+    settled.settle(deps, &caller, ClientDisposition::Ack).await?;
     Ok(proto::AckResponse { request_id: request.request_id })
 }

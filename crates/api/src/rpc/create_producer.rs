@@ -23,12 +23,12 @@ pub(super) async fn call(
     let name = super::producer_name(&request.producer_name)?;
     // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema_ref {
-        Some(wish) => Some(schema::choose(
+        Some(reference) => Some(schema::choose(
             &deps.schemas,
             caller.token(),
             &topic,
-            &wish.subject,
-            wish.version_ref.into(),
+            &reference.subject,
+            reference.version_ref.into(),
         )?),
         None => None,
     };

@@ -3,13 +3,13 @@
 //! The compatible API does not identify delivery attempts. A caller is treated as having lost the
 //! lease if its connection has consumers and the current lease holder is not one of them.
 
-use super::Settled;
+use super::SettlementTarget;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::Verdict;
+use danube_broker_topics::topic::ClientDisposition;
 use danube_core::Fault;
-use danube_core::delivery::Report;
+use danube_core::delivery::TaskHeartbeat;
 use danube_wire::proto::danube as proto;
 
 pub(super) async fn call(
@@ -17,12 +17,12 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::ExtendVisibilityRequest,
 ) -> Result<proto::ExtendVisibilityResponse, Fault> {
-    let (of, asked) = (Settled::parse(request.msg_id, &request.subscription_name)?, Clock::wall());
-    let report = Report { by_ms: request.extension_ms, ..Report::default() };
-    let held_ms = of.claim(deps, &caller, Verdict::Report(Box::new(report))).await?;
+    let (target, requested_at) = (SettlementTarget::parse(request.msg_id, &request.subscription_name)?, Clock::wall());
+    let report = TaskHeartbeat { by_ms: request.extension_ms, ..TaskHeartbeat::default() };
+    let held_ms = target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?;
     Ok(proto::ExtendVisibilityResponse {
         request_id: request.request_id,
         success: held_ms.is_some(),
-        new_deadline_ms: held_ms.map_or(0, |ms| asked.0.saturating_add(ms)),
+        new_deadline_ms: held_ms.map_or(0, |ms| requested_at.0.saturating_add(ms)),
     })
 }

@@ -23,8 +23,8 @@ mod topic_partitions;
 use crate::answer::Dispatcher;
 use crate::answer::{admitted, attributed, method, unary};
 use danube_broker_access::guard::Caller;
-use danube_broker_cluster::gateway::relay::{Messages, relay};
-use danube_broker_topics::topic::{Claim, Verdict};
+use danube_broker_cluster::gateway::relay::{RoutedMessages, relay};
+use danube_broker_topics::topic::{ClientSettlement, ClientDisposition};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use danube_wire::peer::{not_here, was_handed_on};
@@ -60,10 +60,10 @@ impl ProducerService for Rpc {
 }
 
 impl ConsumerService for Rpc {
-    type ReceiveMessagesStream = Messages;
+    type ReceiveMessagesStream = RoutedMessages;
 
     unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
-    method!(receive_messages, proto::ReceiveRequest => Messages, |this, request| Box::pin(async move {
+    method!(receive_messages, proto::ReceiveRequest => RoutedMessages, |this, request| Box::pin(async move {
         if let Some(messages) = relay(&this.dispatcher.gateway, &request) {
             return Ok(Response::new(messages));
         }
@@ -72,7 +72,7 @@ impl ConsumerService for Rpc {
             let caller = Caller::of(&request, admitted.who.clone());
             receive_messages::call(&this.deps, caller, request.into_inner())
         });
-        opened.await.map(|stream| stream.map(Messages::Here)).map_err(|mut status| {
+        opened.await.map(|stream| stream.map(RoutedMessages::Local)).map_err(|mut status| {
             // Mark the error so that the forwarding broker waits for this broker to come back.
             if was_handed_on && this.deps.stopping.is_cancelled() {
                 not_here(status.metadata_mut());
@@ -112,30 +112,30 @@ impl StorageService for Rpc {
 }
 
 /// The message and subscription that an ack, a nack or a lease extension refers to.
-struct Settled {
+struct SettlementTarget {
     topic: TopicName,
     subscription: SubscriptionName,
     offset: Offset,
 }
 
-impl Settled {
+impl SettlementTarget {
     /// Applies an ack, nack or extension at the topic. Returns the remaining lease in milliseconds
     /// if it was extended.
-    async fn claim(
+    async fn settle(
         self,
         deps: &RpcDeps,
         caller: &Caller,
-        verdict: Verdict,
+        verdict: ClientDisposition,
     ) -> Result<Option<u64>, Fault> {
-        let claim = Claim { connection: caller.connection, ..Claim::of(self.offset, verdict) };
+        let claim = ClientSettlement { connection: caller.connection, ..ClientSettlement::of(self.offset, verdict) };
         let handle = deps.topics.get(&self.topic).await?;
         let outcomes = handle.settle(self.subscription, vec![claim]).await?;
         Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
     }
 
-    fn parse(id: Option<proto::MsgId>, subscription: &str) -> Result<Settled, Fault> {
+    fn parse(id: Option<proto::MsgId>, subscription: &str) -> Result<SettlementTarget, Fault> {
         let id = id.ok_or_else(|| Fault::invalid("msg_id is missing; send it as received"))?;
-        Ok(Settled {
+        Ok(SettlementTarget {
             topic: TopicName::parse(&id.topic_name)?,
             subscription: SubscriptionName::parse(subscription)?,
             offset: Offset(id.topic_offset),

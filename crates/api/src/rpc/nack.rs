@@ -1,12 +1,12 @@
 //! `ConsumerService/Nack`: rejects a message, so that it is redelivered or handled as a poison
 //! message.
 
-use super::Settled;
+use super::SettlementTarget;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
-use danube_broker_topics::topic::Verdict;
+use danube_broker_topics::topic::ClientDisposition;
 use danube_core::Fault;
-use danube_wire::limit::cut_reason;
+use danube_wire::limit::truncate_reason;
 use danube_wire::proto::danube as proto;
 use std::sync::Arc;
 
@@ -15,9 +15,9 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::NackRequest,
 ) -> Result<proto::NackResponse, Fault> {
-    let settled = Settled::parse(request.msg_id, &request.subscription_name)?;
-    let reason = request.reason.map(|reason| cut_reason(&reason).to_owned());
-    let verdict = Verdict::Nack { delay_ms: request.delay_ms, reason };
-    settled.claim(deps, &caller, verdict).await?;
+    let settled = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
+    let reason = request.reason.map(|reason| truncate_reason(&reason).to_owned());
+    let verdict = ClientDisposition::Nack { delay_ms: request.delay_ms, reason };
+    settled.settle(deps, &caller, verdict).await?;
     Ok(proto::NackResponse { request_id: request.request_id })
 }

@@ -8,7 +8,7 @@
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::Role;
-use danube_broker_topics::topic::{ConsumerStream, OpenedStream, Wire};
+use danube_broker_topics::topic::{ConsumerStream, OpenedStream, ConsumerProtocol};
 use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, Fault, FaultKind};
 use danube_wire::proto::danube as proto;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Delay before rejecting an unknown consumer ID, so that a client that retries in a loop does not
 /// spin.
-const UNKNOWN_ID_PAUSE: Duration = Duration::from_millis(500);
+const UNKNOWN_ID_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
@@ -28,7 +28,7 @@ pub(super) async fn call(
     let consumer = ConsumerId(request.consumer_id);
     match open(deps, caller, consumer).await {
         Err(fault) if matches!(fault.kind, FaultKind::NotFound | FaultKind::Retry) => {
-            tokio::time::sleep(UNKNOWN_ID_PAUSE).await;
+            tokio::time::sleep(UNKNOWN_ID_DELAY).await;
             Err(Fault::retry(format!("{}; subscribe again", fault.message)))
         }
         other => other,
@@ -44,7 +44,7 @@ async fn open(
     let topic = consumer.topic().ok_or_else(unknown)?;
     let handle = deps.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
     let (peer, wire, pass) =
-        (caller.peer.clone(), Wire::Compatible(caller.connection), caller.pass());
+        (caller.peer.clone(), ConsumerProtocol::Compatible(caller.connection), caller.pass());
     pass.allow(&deps.access, Permission::Consume, &handle.identity().name)?;
     let OpenedStream { reader, subscription, envelope, .. } = handle.open(consumer, wire).await?;
     let role = Arc::new(Role::Consumer { topic, subscription, id: Some(consumer) });

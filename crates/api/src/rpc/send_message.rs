@@ -6,9 +6,9 @@
 
 use super::spread;
 use crate::rpc::deps::RpcDeps;
-use danube_broker_registry::Tagged;
-use danube_broker_telemetry::traces::Parent;
-use danube_broker_topics::look_again;
+use danube_broker_registry::TaggedPayload;
+use danube_broker_telemetry::traces::SampledTraceContext;
+use danube_broker_topics::retry_if_not_found;
 use danube_broker_topics::topic::TopicHandle;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
@@ -33,7 +33,7 @@ pub(super) async fn call(
     let request_id = request.request_id;
     let turn = (request.routing_key.as_deref(), request_id);
     let (topic, producer) = spread::route(&deps.catalog.view(), &topic, (producer, &name), turn);
-    let handle = deps.topics.get(&topic).await.map_err(look_again)?;
+    let handle = deps.topics.get(&topic).await.map_err(retry_if_not_found)?;
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();
     let published = publish(&handle, &topic, (producer, name), request).await;
@@ -48,12 +48,12 @@ pub(super) async fn call(
 
 /// Returns the parent span from a message's trace context, if tracing is on and the trace is
 /// sampled.
-fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<Parent> {
-    if !deps.traces.is_on() {
+fn parent(deps: &RpcDeps, request: &proto::StreamMessage) -> Option<SampledTraceContext> {
+    if !deps.traces.is_enabled() {
         return None;
     }
     let attribute = |name| request.attributes.get(name).map(String::as_str);
-    Parent::read(attribute(TRACEPARENT)?, attribute(TRACESTATE))
+    SampledTraceContext::read(attribute(TRACEPARENT)?, attribute(TRACESTATE))
 }
 
 async fn publish(
@@ -69,7 +69,7 @@ async fn publish(
              create the producer again"
         )));
     }
-    let tagged = Tagged {
+    let tagged = TaggedPayload {
         schema_id: request.schema_id,
         schema_version: request.schema_version,
         payload: &request.payload,

@@ -52,7 +52,7 @@ pub(super) fn route(
     let turn = usize::try_from(turn % count as u64).unwrap_or(0);
     let partition = &partitions[key.map_or(turn, |key| partition_of(key, count))];
     match view.topic(partition) {
-        Some(known) => (partition.clone(), ProducerId::derive(known.id, name.as_str())),
+        Some(entry) => (partition.clone(), ProducerId::derive(entry.id, name.as_str())),
         None => unchanged,
     }
 }
@@ -67,7 +67,7 @@ mod tests {
         TopicName::parse(name).expect("well formed")
     }
 
-    fn with(name: &str, partitions: Option<u32>) -> Catalog {
+    fn catalog_with_topic(name: &str, partitions: Option<u32>) -> Catalog {
         let mut catalog = Catalog::default();
         let create = Change::CreateTopic(CreateTopic {
             name: topic(name),
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn messages_are_spread_over_the_partitions_and_a_key_stays_in_its_own() {
-        let (view, base) = (with("/default/t", Some(3)), topic("/default/t"));
+        let (view, base) = (catalog_with_topic("/default/t", Some(3)), topic("/default/t"));
         let name = ProducerName::parse("p").expect("well formed");
         let id = |index: usize| {
             let partition = topic(&format!("/default/t-part-{index}"));
@@ -98,13 +98,13 @@ mod tests {
         let route = |key, turn| route(&view, &base, (id(0).1, &name), (key, turn));
         assert_eq!([0, 1, 2, 3].map(|turn| route(None, turn)), [0, 1, 2, 0].map(id));
         assert_eq!([7, 8].map(|turn| route(Some("a"), turn)), [1, 1].map(id), "as clients do");
-        let stranger = (ProducerId(9), &name);
-        assert_eq!(super::route(&view, &base, stranger, (None, 1)), (id(0).0, ProducerId(9)));
+        let stale_producer = (ProducerId(9), &name);
+        assert_eq!(super::route(&view, &base, stale_producer, (None, 1)), (id(0).0, ProducerId(9)));
     }
 
     #[test]
     fn a_plain_topic_and_an_unknown_one_are_left_alone() {
-        let view = with("/default/t", None);
+        let view = catalog_with_topic("/default/t", None);
         let name = ProducerName::parse("p").expect("well formed");
         for known in ["/default/t", "/default/new"].map(topic) {
             assert_eq!(attach(&view, &known, true), Ok(known.clone()));

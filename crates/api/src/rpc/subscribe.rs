@@ -15,16 +15,16 @@ pub(super) async fn call(
     request: proto::ConsumerRequest,
 ) -> Result<proto::ConsumerResponse, Fault> {
     let topic = TopicName::parse(&request.topic_name)?;
-    let wish = Subscribe {
+    let subscribe = Subscribe {
         subscription: SubscriptionName::parse(&request.subscription)?,
         kind: convert::subscription_type(request.subscription_type)?,
         consumer: super::consumer_name(&request.consumer_name)?,
         key_filters: danube_broker_topics::key_filters(request.key_filters)?,
-        by_number: true,
+        reconnects_by_id: true,
         pattern: None,
     };
-    let name = wish.consumer.clone();
-    let (_, consumer) = deps.topics.attach(&topic, wish, None).await?;
+    let name = subscribe.consumer.clone();
+    let (_, consumer) = deps.topics.attach(&topic, subscribe, None).await?;
     Ok(proto::ConsumerResponse {
         request_id: request.request_id,
         consumer_id: consumer.0,

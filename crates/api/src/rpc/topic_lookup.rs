@@ -7,7 +7,7 @@
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::Peer;
-use danube_broker_cluster::gateway::Place;
+use danube_broker_cluster::gateway::TopicRoute;
 use danube_core::{Fault, TopicName};
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
@@ -17,9 +17,9 @@ use tonic::Response;
 use tonic::metadata::MetadataValue;
 
 /// Maximum number of broker URLs listed in the metadata of a lookup response.
-const NAMED_MAX: usize = 8;
+const LISTED_BROKERS_MAX: usize = 8;
 /// The gRPC path that a native client calls after the lookup, used to resolve the topic's route.
-const PATH: &str = "/danube.stream.v1.Stream/Session";
+const SESSION_PATH: &str = "/danube.stream.v1.Stream/Session";
 
 pub(super) async fn call(
     deps: &Arc<RpcDeps>,
@@ -38,9 +38,9 @@ pub(super) async fn call(
         return Ok(here());
     }
     let topic = TopicName::parse(&request.topic)?;
-    deps.catalog.learn_of(&topic).await;
+    deps.catalog.catch_up_if_missing(&topic).await;
     let view = deps.catalog.view();
-    if view.usable(&topic).is_empty() {
+    if view.usable_partitions(&topic).is_empty() {
         return Err(Fault::not_found(format!(
             "topic `{topic}` not found; create it, or let its first producer do so"
         )));
@@ -54,16 +54,16 @@ pub(super) async fn call(
             dialled.map_or_else(here, |url| answer(LookupType::Connect, url.to_owned(), None))
         );
     }
-    match Place::of(&deps.gateway, &view, &topic, PATH) {
-        Place::Here => Ok(here()),
-        Place::There(owner, url) => {
+    match TopicRoute::resolve(&deps.gateway, &view, &topic, SESSION_PATH) {
+        TopicRoute::Local => Ok(here()),
+        TopicRoute::Remote(owner, url) => {
             // A broker that may have been declared dead may have a stale catalog; make the client
             // retry elsewhere.
             deps.availability.why_presumed_dead().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
             let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
             Ok(answer(LookupType::Redirect, url, proxy))
         }
-        Place::Nowhere(why) => Err(Fault::retry(format!("topic `{topic}` is not served: {why}"))),
+        TopicRoute::Unavailable(why) => Err(Fault::retry(format!("topic `{topic}` is not served: {why}"))),
     }
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn call(
 pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Response<T> {
     let view = deps.catalog.view();
     let urls: Vec<&str> =
-        view.brokers().take(NAMED_MAX).map(|(_, it)| it.at.connect_url()).collect();
+        view.brokers().take(LISTED_BROKERS_MAX).map(|(_, broker)| broker.at.connect_url()).collect();
     if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
         answer.metadata_mut().insert(BROKERS, urls);
     } else if !deps.catalog.in_cluster() {

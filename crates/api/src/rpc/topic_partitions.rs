@@ -14,8 +14,8 @@ pub(super) async fn call(
     request: proto::TopicLookupRequest,
 ) -> Result<proto::TopicPartitionsResponse, Fault> {
     let topic = TopicName::parse(&request.topic)?;
-    deps.catalog.learn_of(&topic).await;
-    let partitions = deps.catalog.view().usable(&topic);
+    deps.catalog.catch_up_if_missing(&topic).await;
+    let partitions = deps.catalog.view().usable_partitions(&topic);
     Ok(proto::TopicPartitionsResponse {
         request_id: request.request_id,
         partitions: partitions.iter().map(ToString::to_string).collect(),

@@ -10,7 +10,7 @@ pub(super) mod publish;
 use super::refusal::Refused;
 use super::session::{self, Incoming};
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::Pass;
+use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_cluster::gateway::relay::session::ClientCall;
 use danube_wire::proto::stream::Refusal;
 use danube_wire::stream::{BrokerFrame, ClientFrame};
@@ -46,7 +46,7 @@ struct Call {
 impl Call {
     /// Starts a local session for a call. The session ends with a status when the broker stops or
     /// the client's permissions change.
-    fn start(deps: &Arc<SessionDeps>, pass: Pass, request: &Parts) -> (Call, Session) {
+    fn start(deps: &Arc<SessionDeps>, pass: StreamAuthorization, request: &Parts) -> (Call, Session) {
         let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
         let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
         let replies = Box::pin(session::serve(Arc::clone(deps), pass, peer, incoming));

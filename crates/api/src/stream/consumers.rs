@@ -4,27 +4,27 @@
 //! Invariant: an ack applies only to the delivery attempt that it names, and is confirmed only once
 //! it would survive a restart.
 
-use super::outbox::{Outbox, SettleAnswer};
+use super::outbox::{Outbox, PendingSettlement};
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::Pass;
+use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_topics::Few;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
-    Claim, ClientHandle, OpenedStream, Outcome, QueueReader, Stay, Subscribe, Verdict, Wire, park,
-    words,
+    ClientSettlement, ClientHandle, OpenedStream, SettlementOutcome, QueueReader, TopicClientKind, Subscribe, ClientDisposition, ConsumerProtocol, park,
+    truncate_reason,
 };
-use danube_broker_topics::{Rest, Topics};
+use danube_broker_topics::{DormantRegistration, Topics};
 use danube_catalog::access::Permission;
 use danube_catalog::change::CreateSubscription;
-use danube_core::delivery::{AttemptId, Report};
+use danube_core::delivery::{AttemptId, TaskHeartbeat};
 use danube_core::name::ConsumerName;
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, Position, SubscriptionName, SubscriptionType, TopicId,
     TopicName, TopicPattern,
 };
 use danube_wire::convert;
-use danube_wire::limit::cut_reason;
+use danube_wire::limit::truncate_reason;
 use danube_wire::proto::stream as proto;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -32,32 +32,32 @@ use std::sync::Arc;
 use std::task::Waker;
 
 /// The subscription options that a consumer applies to every topic it joins.
-pub(super) struct Wish {
+pub(super) struct ConsumerOptions {
     subscribe: Subscribe,
     start: Option<Position>,
-    wire: Wire,
+    wire: ConsumerProtocol,
 }
 
-impl Wish {
+impl ConsumerOptions {
     /// Parses the options of an `OpenConsumer` request.
     ///
     /// # Errors
     /// `Invalid` if a name, the subscription type or a key filter is malformed.
-    pub(super) fn parse(request: proto::OpenConsumer) -> Result<Wish, Fault> {
+    pub(super) fn parse(request: proto::OpenConsumer) -> Result<ConsumerOptions, Fault> {
         let subscribe = Subscribe {
             subscription: SubscriptionName::parse(&request.subscription)?,
             kind: convert::stream_subscription_type(request.r#type)?,
             consumer: ConsumerName::parse(&request.consumer_name)?,
             key_filters: danube_broker_topics::key_filters(request.key_filters)?,
-            by_number: false,
+            reconnects_by_id: false,
             pattern: None,
         };
         let start = convert::stream_position(request.start);
-        let wire = Wire::Native {
+        let wire = ConsumerProtocol::Native {
             in_flight_max: NonZeroU32::new(request.in_flight_max),
             concurrency: NonZeroU32::new(request.concurrency),
         };
-        Ok(Wish { subscribe, start, wire })
+        Ok(ConsumerOptions { subscribe, start, wire })
     }
 
     pub(super) fn subscription(&self) -> SubscriptionName {
@@ -66,7 +66,7 @@ impl Wish {
 }
 
 /// A consumer's attachment to one topic.
-pub(super) struct Seat {
+pub(super) struct ConsumerAttachment {
     topics: Arc<Topics>,
     topic: ClientHandle,
     subscription: SubscriptionName,
@@ -76,17 +76,17 @@ pub(super) struct Seat {
     pattern: Option<TopicPattern>,
 }
 
-impl Seat {
+impl ConsumerAttachment {
     /// Registers the consumer as dormant on its unloaded topic, to be woken when the topic is
     /// needed again. The flag is `true` if it is needed already.
-    pub(super) fn rest(&self, consumer: Waker) -> (Rest, bool) {
-        self.topics.rest(self.topic.identity().id, consumer, self.pattern.is_none())
+    pub(super) fn register_dormant(&self, consumer: Waker) -> (DormantRegistration, bool) {
+        self.topics.register_dormant(self.topic.identity().id, consumer, self.pattern.is_none())
     }
 
     /// Prefetches the memory that a settlement accesses into the CPU cache.
     pub(super) fn prefetch(&self) {
-        self.topic.lines_of_call().into_iter().for_each(Lines::prefetch);
-        Lines::of(self.subscription.as_str()).prefetch();
+        self.topic.lines_of_call().into_iter().for_each(CacheLines::prefetch);
+        CacheLines::of(self.subscription.as_str()).prefetch();
     }
 
     pub(super) fn topic(&self) -> (TopicId, Option<TopicPattern>) {
@@ -95,8 +95,8 @@ impl Seat {
 }
 
 /// A consumer that has joined a topic.
-pub(super) struct Joined {
-    pub(super) seat: Seat,
+pub(super) struct JoinedTopic {
+    pub(super) attachment: ConsumerAttachment,
     pub(super) reader: QueueReader,
     /// The subscription's cursor at the time of the join.
     pub(super) cursor: Offset,
@@ -109,21 +109,21 @@ pub(super) struct Joined {
 /// The options are invalid, the client is not authorized, or the topic rejects the consumer.
 pub(super) async fn join(
     deps: &Arc<SessionDeps>,
-    pass: &Pass,
+    pass: &StreamAuthorization,
     (topic, pattern): (&str, Option<TopicPattern>),
-    wish: &Result<Wish, Fault>,
+    options: &Result<ConsumerOptions, Fault>,
     start: Option<Position>,
-) -> Result<Joined, Fault> {
-    let Wish { subscribe, start: wanted, wire } = wish.as_ref().map_err(Fault::clone)?;
+) -> Result<JoinedTopic, Fault> {
+    let ConsumerOptions { subscribe, start: wanted, wire } = options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     pass.allow(&deps.access, Permission::Consume, &name)?;
-    if let Wire::Native { concurrency: Some(_), .. } = wire {
+    if let ConsumerProtocol::Native { concurrency: Some(_), .. } = wire {
         deps.catalog.check_tasks()?;
     }
     let view = deps.catalog.view();
-    let keeps = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
-    let is_elsewhere = view.topic(&name).is_some_and(|topic| topic.owner != deps.catalog.node());
-    if keeps && is_elsewhere && start == Some(Position::Earliest) {
+    let is_durable = view.topic(&name).is_none_or(|topic| topic.delivery == Delivery::Reliable);
+    let is_remote = view.topic(&name).is_some_and(|topic| topic.owner != deps.catalog.node());
+    if is_durable && is_remote && start == Some(Position::Earliest) {
         // Create the subscription now. The client will join by name at the owning broker, which
         // cannot know that the topic is newer than the pattern.
         let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
@@ -135,9 +135,9 @@ pub(super) async fn join(
     }
     let start = match start.or(*wanted) {
         None => None,
-        Some(Position::Latest) if !keeps => None,
+        Some(Position::Latest) if !is_durable => None,
         // A pattern's start position does not apply to matching topics that store no messages.
-        Some(_) if !keeps && pattern.is_some() => None,
+        Some(_) if !is_durable && pattern.is_some() => None,
         Some(start) => locate(deps, &name, start).await?,
     };
     let subscribe = Subscribe { pattern: pattern.clone(), ..subscribe.clone() };
@@ -146,12 +146,12 @@ pub(super) async fn join(
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
     let is_kept = topic.identity().delivery == Delivery::Reliable;
     let stay = match kind {
-        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => Stay::Listen,
-        _ => Stay::Place,
+        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => TopicClientKind::SharedConsumer,
+        _ => TopicClientKind::Pinning,
     };
     let topic = topic.for_client(stay);
     let topics = Arc::clone(&deps.topics);
-    Ok(Joined { seat: Seat { topics, topic, subscription, id, pattern }, reader, cursor })
+    Ok(JoinedTopic { attachment: ConsumerAttachment { topics, topic, subscription, id, pattern }, reader, cursor })
 }
 
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
@@ -166,36 +166,36 @@ async fn locate(
     let Some(topic) = view.topic(name) else { return Ok(None) };
     let log = deps.topics.log_of(name, topic)?;
     let bounds = log.bounds();
-    let wanted = scan::locate(&log, position).await?;
-    Ok(Some(wanted.clamp(bounds.start, bounds.next)))
+    let offset = scan::locate(&log, position).await?;
+    Ok(Some(offset.clamp(bounds.start, bounds.next)))
 }
 
 /// Passes a client's acks, nacks and lease extensions to their topic. The response goes to the
 /// outbox.
 pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
     let (queue, id) = (request.queue, request.id);
-    let Some((consumer, seat)) = outbox.seat(queue) else {
+    let Some((consumer, seat)) = outbox.attachment(queue) else {
         // The consumer is dormant or has left the topic, which the client may not know yet.
-        let stale = claims(request, ConsumerId(0)).0.into_vec();
-        let has_left = !outbox.has(queue);
+        let stale = parse_settlements(request, ConsumerId(0)).0.into_vec();
+        let has_left = !outbox.has_queue(queue);
         return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
     };
-    let (ranges, claims) = claims(request, seat.id);
+    let (ranges, claims) = parse_settlements(request, seat.id);
     if claims.is_empty() {
         return outbox.settled(proto::Settled { queue, id, ..Default::default() });
     }
-    let answer = SettleAnswer::owed(outbox, consumer, queue, id);
-    let done = move |outcomes: Result<Few<Outcome>, Fault>| {
+    let pending = PendingSettlement::register(outbox, consumer, queue, id);
+    let done = move |outcomes: Result<Few<SettlementOutcome>, Fault>| {
         let mut settled = proto::Settled { queue, id, ..Default::default() };
         match outcomes {
             Ok(outcomes) => {
                 for (range, outcome) in ranges.into_iter().zip(outcomes) {
-                    add(&mut settled, range, outcome);
+                    add_outcome(&mut settled, range, outcome);
                 }
             }
             Err(fault) => settled.failure = fault.message,
         }
-        answer.tell(settled);
+        pending.complete(settled);
     };
     let settled = seat.topic.settle_then(seat.subscription.clone(), claims, Box::new(done));
     // If the topic has stopped, the dropped guard has already queued a failure response.
@@ -204,44 +204,44 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
 
 /// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
 /// same order.
-fn claims(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<Claim>) {
+fn parse_settlements(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<ClientSettlement>) {
     let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
-    let mut claim = |range: Option<proto::Range>, is_of_one: bool, verdict: Verdict| {
+    let mut claim = |range: Option<proto::Range>, is_single_message: bool, verdict: ClientDisposition| {
         let Some(mut range) = range else { return };
-        if is_of_one {
+        if is_single_message {
             range.count = 1;
         }
         let (first, number) = (Offset(range.first), range.attempt);
         let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
         let end = first.plus(range.count.into());
         ranges.push(range);
-        claims.push(Claim { first, end, attempt, connection: None, verdict });
+        claims.push(ClientSettlement { first, end, attempt, connection: None, verdict });
     };
-    for it in request.reports {
-        let (checkpoint, status) = (it.checkpoint.map(Into::into), it.status.as_deref().map(words));
-        let report = Report { checkpoint, status, ..Report::default() };
-        claim(it.range, true, Verdict::Report(Box::new(report)));
+    for progress in request.reports {
+        let (checkpoint, status) = (progress.checkpoint.map(Into::into), progress.status.as_deref().map(truncate_reason));
+        let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
+        claim(progress.range, true, ClientDisposition::Report(Box::new(report)));
     }
     for range in request.acks {
-        claim(Some(range), false, Verdict::Ack);
+        claim(Some(range), false, ClientDisposition::Ack);
     }
     for nack in request.nacks {
         let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
-        let reason = Some(cut_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
-        claim(nack.range, false, Verdict::Nack { delay_ms, reason });
+        let reason = Some(truncate_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
+        claim(nack.range, false, ClientDisposition::Nack { delay_ms, reason });
     }
     for proto::Extension { range, by_ms } in request.extensions {
-        claim(range, false, Verdict::Extend { by_ms });
+        claim(range, false, ClientDisposition::Extend { by_ms });
     }
-    for it in request.parks {
-        claim(it.range, true, park(&it.reason, it.timeout_ms, it.default_answer));
+    for park_request in request.parks {
+        claim(park_request.range, true, park(&park_request.reason, park_request.timeout_ms, park_request.default_answer));
     }
-    claim(request.holds_no_other.then(proto::Range::default), true, Verdict::Reclaim(consumer));
+    claim(request.holds_no_other.then(proto::Range::default), true, ClientDisposition::Reclaim(consumer));
     (ranges, claims)
 }
 
 /// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.
-fn add(settled: &mut proto::Settled, range: proto::Range, outcome: Outcome) {
+fn add_outcome(settled: &mut proto::Settled, range: proto::Range, outcome: SettlementOutcome) {
     for offset in outcome.stale {
         match settled.stale.last_mut() {
             Some(last)

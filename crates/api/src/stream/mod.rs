@@ -18,10 +18,10 @@ mod session;
 
 use crate::answer::Dispatcher;
 use crate::answer::answer;
-use danube_broker_access::guard::{self, Pass};
+use danube_broker_access::guard::{self, StreamAuthorization};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::ConsumeRequest;
-use danube_wire::stream::{BrokerFrame, ClientFrames, ConsumeResponse, Serve, SessionServer};
+use danube_wire::stream::{BrokerFrame, ClientFrames, ConsumeResponse, StreamHandler, SessionServer};
 pub use deps::SessionDeps;
 use session::Incoming;
 use std::sync::Arc;
@@ -47,13 +47,13 @@ pub type Server = SessionServer<Sessions>;
 impl Sessions {
     /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
     /// when it is used.
-    fn admit(&self, method: &'static str, request: &Parts) -> Result<Pass, Status> {
+    fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
         let pass = guard::admit_session(&self.deps.access, request);
         Ok(answer(&self.dispatcher.metrics, "Stream", method, pass)?.into_inner())
     }
 }
 
-impl Serve for Sessions {
+impl StreamHandler for Sessions {
     type Frames = outbox::Frames;
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {

@@ -9,14 +9,14 @@
 //! exceed the client's credit by at most one message that starts within it. The buffer for a client
 //! that does not read is bounded.
 
-use super::consumers::{Joined, Seat};
+use super::consumers::{JoinedTopic, ConsumerAttachment};
 use super::refusal::Refused;
-use danube_broker_access::peer::{Role, Serves};
+use danube_broker_access::peer::{Role, RoleSource};
 use danube_broker_topics::FastMap;
-use danube_broker_topics::Rest;
-use danube_broker_topics::topic::{BatchFault, Ended, QueueReader, Terms};
-use danube_core::prefetch::Lines;
-use danube_core::turns::{Share, Turns};
+use danube_broker_topics::DormantRegistration;
+use danube_broker_topics::topic::{BatchFault, StreamEndReason, QueueReader, DeliveryTerms};
+use danube_core::prefetch::CacheLines;
+use danube_core::scheduler::{SendQuota, FairScheduler};
 use danube_core::{SubscriptionName, TopicId, TopicPattern};
 use danube_store::Appended;
 use danube_wire::proto::stream as proto;
@@ -33,7 +33,7 @@ use tonic::Status;
 
 /// Limit on unsent responses, and separately on requests that await a topic's response. At either
 /// limit the session stops reading requests. The refusals of one batch can exceed it.
-const ANSWERS_MAX: usize = 16_384;
+const PENDING_RESPONSES_MAX: usize = 16_384;
 /// Maximum number of deliveries in one frame.
 const FRAME_LEN_MAX: u64 = 512;
 /// Size in bytes at which no further delivery is added to a frame.
@@ -43,88 +43,88 @@ const FRAME_BYTES_MAX: u64 = 256 << 10;
 /// queues.
 #[derive(Default)]
 pub(super) struct Outbox {
-    state: Mutex<State>,
+    state: Mutex<OutboxState>,
     /// Notified when the writing half has drained the buffered responses.
-    taken: Notify,
+    drained: Notify,
     /// Notified when dormant queues need to be reattached to their topics.
-    returning: Notify,
+    reattach_needed: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct OutboxState {
     ready: proto::BrokerFrame,
     /// Number of batches and settlements that were passed to a topic and await its response.
-    under_way: usize,
+    pending: usize,
     /// Closing producers, each with its count of pending batches. The close is confirmed when that
     /// reaches zero.
     closing: Vec<(u32, Arc<AtomicU32>)>,
     /// The topic of each open producer, by producer number.
     producers: FastMap<u32, TopicId>,
-    consumers: FastMap<u32, Consumer>,
-    turns: Turns,
-    queues: FastMap<u32, Queue>,
-    returns: Vec<Return>,
+    consumers: FastMap<u32, SessionConsumer>,
+    turns: FairScheduler,
+    queues: FastMap<u32, DeliveryQueue>,
+    reattach_requests: Vec<ReattachRequest>,
     last_queue: u32,
     waker: Option<Waker>,
     end: Option<Result<(), Status>>,
-    is_told: bool,
+    is_end_sent: bool,
     /// Whether the session ends without waiting for pending responses.
     is_abandoned: bool,
 }
 
 #[derive(Default)]
-struct Consumer {
+struct SessionConsumer {
     /// `None` if the consumer's open request was invalid.
     subscription: Option<SubscriptionName>,
     /// Number of this consumer's settlements that await a response.
-    under_way: usize,
+    pending: usize,
     /// Whether to close the consumer as soon as it has no pending settlements.
     is_closing: bool,
 }
 
 /// The queue of deliveries from one topic to one consumer.
-struct Queue {
+struct DeliveryQueue {
     consumer: u32,
     topic: String,
-    place: Place,
+    attachment: QueueAttachment,
     /// Marks this queue as ready in the session's delivery scheduler.
     waker: Waker,
 }
 
 /// Whether a delivery queue is attached to a loaded topic or dormant.
-enum Place {
-    AtTopic(Arc<Seat>, QueueReader),
+enum QueueAttachment {
+    Attached(Arc<ConsumerAttachment>, QueueReader),
     /// The topic was unloaded because it had nothing to deliver.
-    Resting {
+    Dormant {
         topic: (TopicId, Option<TopicPattern>),
-        _rest: Rest,
-        is_returning: bool,
+        _registration: DormantRegistration,
+        is_reattaching: bool,
     },
 }
 
 /// A request to reattach a dormant queue to its topic. The reading half runs it in the background.
-pub(super) struct Return {
+pub(super) struct ReattachRequest {
     pub(super) queue: u32,
     pub(super) consumer: u32,
     pub(super) topic: (TopicId, Option<TopicPattern>),
 }
 
 /// Wakes a session when one of its queues has deliveries.
-struct Bell {
+struct QueueWaker {
     outbox: Weak<Outbox>,
     queue: u32,
 }
 
-impl Wake for Bell {
-    fn wake(self: Arc<Bell>) {
+impl Wake for QueueWaker {
+    fn wake(self: Arc<QueueWaker>) {
         if let Some(outbox) = self.outbox.upgrade() {
-            outbox.tell(|state| state.turns.ready(self.queue));
+            outbox.update_and_wake(|state| state.turns.mark_ready(self.queue));
         }
     }
 }
 
 impl Outbox {
-    fn tell<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+    fn update_and_wake<T>(&self, change: impl FnOnce(&mut OutboxState) -> T) -> T {
         let mut state = self.state.lock();
         let changed = change(&mut state);
         let waker = state.waker.take();
@@ -136,10 +136,10 @@ impl Outbox {
     }
 
     /// Waits until the outbox has capacity for more responses. This is the session's backpressure.
-    pub(super) async fn room(&self) {
+    pub(super) async fn wait_for_capacity(&self) {
         loop {
-            let taken = self.taken.notified();
-            if self.state.lock().has_room() {
+            let taken = self.drained.notified();
+            if self.state.lock().has_capacity() {
                 return;
             }
             taken.await;
@@ -149,7 +149,7 @@ impl Outbox {
     /// Detaches the session's consumers now, and ends the session once all pending responses are
     /// sent.
     pub(super) fn end(&self, status: Option<Status>) {
-        let queues = self.tell(|state| {
+        let queues = self.update_and_wake(|state| {
             state.end = Some(status.map_or(Ok(()), Err));
             mem::take(&mut state.queues)
         });
@@ -158,12 +158,12 @@ impl Outbox {
 
     /// Lets the session end without waiting for pending responses, which may never arrive.
     pub(super) fn abandon(&self) {
-        self.tell(|state| state.is_abandoned = true);
+        self.update_and_wake(|state| state.is_abandoned = true);
     }
 
     /// Registers an attached producer and queues its `ProducerOpened` response.
     pub(super) fn producer_opened(&self, opened: proto::ProducerOpened, topic: TopicId) {
-        self.tell(|state| {
+        self.update_and_wake(|state| {
             state.producers.insert(opened.producer, topic);
             state.ready.producers_opened.push(opened);
         });
@@ -171,10 +171,10 @@ impl Outbox {
 
     /// Unregisters a producer, and queues `ProducerClosed` once its count of pending batches is
     /// zero.
-    pub(super) fn close_producer(&self, producer: u32, under_way: Arc<AtomicU32>) {
-        self.tell(|state| {
+    pub(super) fn close_producer(&self, producer: u32, pending: Arc<AtomicU32>) {
+        self.update_and_wake(|state| {
             state.producers.remove(&producer);
-            state.closing.push((producer, under_way));
+            state.closing.push((producer, pending));
             state.close_idle_producers();
         });
     }
@@ -182,7 +182,7 @@ impl Outbox {
     /// Queues a response that rejects `count` messages or, if `count` is 0, the request to open the
     /// producer.
     pub(super) fn refuse(&self, producer: u32, first_sequence: u64, count: u32, refused: Refused) {
-        self.tell(|state| {
+        self.update_and_wake(|state| {
             state.ready.refusals.push(refusal(producer, first_sequence, count, refused));
         });
     }
@@ -194,9 +194,9 @@ impl Outbox {
         consumer: u32,
         subscription: Option<SubscriptionName>,
     ) -> bool {
-        let known = Consumer { subscription, ..Consumer::default() };
+        let entry = SessionConsumer { subscription, ..SessionConsumer::default() };
         let mut state = self.state.lock();
-        state.turns.open(consumer) && state.consumers.insert(consumer, known).is_none()
+        state.turns.add_consumer(consumer) && state.consumers.insert(consumer, entry).is_none()
     }
 
     /// Queues the result of a consumer's request to join a topic, and on success creates its
@@ -205,9 +205,9 @@ impl Outbox {
         self: &Arc<Outbox>,
         consumer: u32,
         topic: String,
-        joined: Result<Joined, Refused>,
+        joined: Result<JoinedTopic, Refused>,
     ) {
-        self.tell(|state| match joined {
+        self.update_and_wake(|state| match joined {
             Ok(joined) => state.join(consumer, topic, joined, Arc::downgrade(self)),
             Err(refused) => state.ready.left.push(left(consumer, 0, topic, refused)),
         });
@@ -215,52 +215,52 @@ impl Outbox {
 
     /// Notifies the client that a consumer has joined all topics that matched `pattern` when it
     /// subscribed.
-    pub(super) fn follows(&self, consumer: u32, pattern: &TopicPattern) {
+    pub(super) fn pattern_joined(&self, consumer: u32, pattern: &TopicPattern) {
         let topic = pattern.to_string();
-        let told = proto::Joined { consumer, topic, ..Default::default() };
-        self.tell(|state| state.ready.joined.push(told));
+        let response = proto::Joined { consumer, topic, ..Default::default() };
+        self.update_and_wake(|state| state.ready.joined.push(response));
     }
 
     /// Adds flow-control credit that the client granted to a consumer.
-    pub(super) fn give(&self, credit: proto::Credit) {
+    pub(super) fn add_credit(&self, credit: proto::Credit) {
         let proto::Credit { consumer, messages, bytes } = credit;
-        self.tell(|state| state.turns.give(consumer, messages.into(), bytes));
+        self.update_and_wake(|state| state.turns.add_credit(consumer, messages.into(), bytes));
     }
 
     /// Returns whether the session has this delivery queue, attached or dormant.
-    pub(super) fn has(&self, queue: u32) -> bool {
+    pub(super) fn has_queue(&self, queue: u32) -> bool {
         self.state.lock().queues.contains_key(&queue)
     }
 
     /// Prefetches the topic attachments of these queues into the CPU cache.
     pub(super) fn prefetch(&self, queues: impl Iterator<Item = u32> + Clone) {
         let state = self.state.lock();
-        let seats = queues.filter_map(|queue| match &state.queues.get(&queue)?.place {
-            Place::AtTopic(seat, _) => Some(seat),
-            Place::Resting { .. } => None,
+        let seats = queues.filter_map(|queue| match &state.queues.get(&queue)?.attachment {
+            QueueAttachment::Attached(seat, _) => Some(seat),
+            QueueAttachment::Dormant { .. } => None,
         });
-        seats.clone().for_each(|seat| Lines::shared(seat).prefetch());
+        seats.clone().for_each(|seat| CacheLines::shared(seat).prefetch());
         seats.for_each(|seat| seat.prefetch());
     }
 
     /// Returns a queue's consumer number and topic attachment, or `None` if the queue is unknown or
     /// dormant.
-    pub(super) fn seat(&self, queue: u32) -> Option<(u32, Arc<Seat>)> {
+    pub(super) fn attachment(&self, queue: u32) -> Option<(u32, Arc<ConsumerAttachment>)> {
         let state = self.state.lock();
-        let known = state.queues.get(&queue)?;
-        match &known.place {
-            Place::AtTopic(seat, _) => Some((known.consumer, Arc::clone(seat))),
+        let entry = state.queues.get(&queue)?;
+        match &entry.attachment {
+            QueueAttachment::Attached(seat, _) => Some((entry.consumer, Arc::clone(seat))),
             // A dormant consumer has no messages in flight.
-            Place::Resting { .. } => None,
+            QueueAttachment::Dormant { .. } => None,
         }
     }
 
     /// Waits until dormant queues need to be reattached to their topics, and returns those
     /// requests.
-    pub(super) async fn returns(&self) -> Vec<Return> {
+    pub(super) async fn reattach_requests(&self) -> Vec<ReattachRequest> {
         loop {
-            let returning = self.returning.notified();
-            let returns = mem::take(&mut self.state.lock().returns);
+            let returning = self.reattach_needed.notified();
+            let returns = mem::take(&mut self.state.lock().reattach_requests);
             if !returns.is_empty() {
                 return returns;
             }
@@ -270,20 +270,20 @@ impl Outbox {
 
     /// Completes the reattachment of a dormant queue. On failure, removes the queue and notifies
     /// the client.
-    pub(super) fn returned(self: &Arc<Outbox>, queue: u32, joined: Result<Joined, Refused>) {
-        self.tell(|state| match joined {
-            Ok(Joined { seat, reader, .. }) => match state.queues.get_mut(&queue) {
-                Some(known) => {
-                    tell_revoked(&reader, Arc::downgrade(self), queue);
-                    known.place = Place::AtTopic(Arc::new(seat), reader);
-                    state.turns.ready(queue);
+    pub(super) fn reattached(self: &Arc<Outbox>, queue: u32, joined: Result<JoinedTopic, Refused>) {
+        self.update_and_wake(|state| match joined {
+            Ok(JoinedTopic { attachment: seat, reader, .. }) => match state.queues.get_mut(&queue) {
+                Some(entry) => {
+                    report_revocations(&reader, Arc::downgrade(self), queue);
+                    entry.attachment = QueueAttachment::Attached(Arc::new(seat), reader);
+                    state.turns.mark_ready(queue);
                 }
                 // The consumer has closed meanwhile.
                 None => reader.close(),
             },
             Err(refused) => {
-                state.turns.leave(queue);
-                if let Some(Queue { consumer, topic, .. }) = state.queues.remove(&queue) {
+                state.turns.remove_queue(queue);
+                if let Some(DeliveryQueue { consumer, topic, .. }) = state.queues.remove(&queue) {
                     state.ready.left.push(left(consumer, queue, topic, refused));
                 }
             }
@@ -292,27 +292,27 @@ impl Outbox {
 
     /// Queues a settlement response that needs no round trip to the topic.
     pub(super) fn settled(&self, settled: proto::Settled) {
-        self.tell(|state| state.settled(settled));
+        self.update_and_wake(|state| state.settled(settled));
     }
 
     /// Closes a consumer once all its pending settlements have a response.
     pub(super) fn close_consumer(&self, consumer: u32) {
-        self.tell(|state| match state.consumers.get_mut(&consumer) {
-            Some(known) if known.under_way > 0 => known.is_closing = true,
+        self.update_and_wake(|state| match state.consumers.get_mut(&consumer) {
+            Some(entry) if entry.pending > 0 => entry.is_closing = true,
             _ => state.close_consumer(consumer),
         });
     }
 }
 
-impl Serves for Outbox {
-    fn tell(&self, roles: &mut Vec<Role>) {
+impl RoleSource for Outbox {
+    fn append_roles(&self, roles: &mut Vec<Role>) {
         let state = self.state.lock();
         roles.extend(state.producers.values().copied().map(Role::Producer));
         roles.extend(state.queues.values().filter_map(|queue| {
             let subscription = state.consumers.get(&queue.consumer)?.subscription.clone()?;
-            let (topic, id) = match &queue.place {
-                Place::AtTopic(seat, _) => (seat.topic().0, Some(seat.id)),
-                Place::Resting { topic, .. } => (topic.0, None),
+            let (topic, id) = match &queue.attachment {
+                QueueAttachment::Attached(seat, _) => (seat.topic().0, Some(seat.id)),
+                QueueAttachment::Dormant { topic, .. } => (topic.0, None),
             };
             Some(Role::Consumer { topic, subscription, id })
         }));
@@ -321,7 +321,7 @@ impl Serves for Outbox {
 
 /// Registers a callback that reports revoked deliveries to the client as stale. The number of
 /// reports is bounded by the messages that the client has in flight.
-fn tell_revoked(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32) {
+fn report_revocations(reader: &QueueReader, outbox: Weak<Outbox>, queue: u32) {
     reader.on_revoked(Box::new(move |offset, attempt| {
         let range = proto::Range {
             first: offset.0,
@@ -351,8 +351,8 @@ fn left(consumer: u32, queue: u32, topic: String, refused: Refused) -> proto::Le
     proto::Left { consumer, queue, topic, why: refusal.into(), reason, retry_after_ms }
 }
 
-impl State {
-    fn answers(&self) -> usize {
+impl OutboxState {
+    fn response_count(&self) -> usize {
         let ready = &self.ready;
         let of_producers = ready.producers_opened.len()
             + ready.acks.len()
@@ -365,14 +365,14 @@ impl State {
         of_producers + of_consumers
     }
 
-    fn has_room(&self) -> bool {
-        self.answers() < ANSWERS_MAX && self.under_way < ANSWERS_MAX
+    fn has_capacity(&self) -> bool {
+        self.response_count() < PENDING_RESPONSES_MAX && self.pending < PENDING_RESPONSES_MAX
     }
 
     /// Queues `ProducerClosed` for each closing producer that has no pending batches left.
     fn close_idle_producers(&mut self) {
         let idle =
-            |(_, under_way): &mut (u32, Arc<AtomicU32>)| under_way.load(Ordering::Acquire) == 0;
+            |(_, pending): &mut (u32, Arc<AtomicU32>)| pending.load(Ordering::Acquire) == 0;
         let closed = self.closing.extract_if(.., idle);
         let closed = closed.map(|(producer, _)| proto::ProducerClosed { producer });
         self.ready.producers_closed.extend(closed);
@@ -395,21 +395,21 @@ impl State {
         self.ready.acks.push(proto::PublishAck { producer, first_sequence, first_offset, count });
     }
 
-    fn join(&mut self, consumer: u32, topic: String, joined: Joined, outbox: Weak<Outbox>) {
-        let Joined { seat, reader, cursor } = joined;
+    fn join(&mut self, consumer: u32, topic: String, joined: JoinedTopic, outbox: Weak<Outbox>) {
+        let JoinedTopic { attachment: seat, reader, cursor } = joined;
         let queue = self.last_queue + 1;
-        if self.end.is_some() || !self.turns.join(consumer, queue) {
+        if self.end.is_some() || !self.turns.add_queue(consumer, queue) {
             // The consumer has closed meanwhile.
             return reader.close();
         }
         self.last_queue = queue;
         let (consumer_id, cursor) = (seat.id.0, cursor.0);
-        let told = proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor };
-        self.ready.joined.push(told);
-        tell_revoked(&reader, outbox.clone(), queue);
-        let waker = Waker::from(Arc::new(Bell { outbox, queue }));
-        let place = Place::AtTopic(Arc::new(seat), reader);
-        self.queues.insert(queue, Queue { consumer, topic, place, waker });
+        let response = proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor };
+        self.ready.joined.push(response);
+        report_revocations(&reader, outbox.clone(), queue);
+        let waker = Waker::from(Arc::new(QueueWaker { outbox, queue }));
+        let place = QueueAttachment::Attached(Arc::new(seat), reader);
+        self.queues.insert(queue, DeliveryQueue { consumer, topic, attachment: place, waker });
     }
 
     fn settled(&mut self, settled: proto::Settled) {
@@ -420,9 +420,9 @@ impl State {
     }
 
     fn close_consumer(&mut self, consumer: u32) {
-        for queue in self.turns.close(consumer) {
-            if let Some(Place::AtTopic(_, reader)) =
-                self.queues.remove(&queue).map(|known| known.place)
+        for queue in self.turns.remove_consumer(consumer) {
+            if let Some(QueueAttachment::Attached(_, reader)) =
+                self.queues.remove(&queue).map(|entry| entry.attachment)
             {
                 reader.close();
             }
@@ -440,61 +440,61 @@ impl State {
             && let Some(share) = self.turns.next(FRAME_LEN_MAX - len)
         {
             let Some(queue) = self.queues.get_mut(&share.queue) else { continue };
-            let Place::AtTopic(_, reader) = &mut queue.place else {
-                self.wake(share.queue);
+            let QueueAttachment::Attached(_, reader) = &mut queue.attachment else {
+                self.request_reattach(share.queue);
                 continue;
             };
-            let Taken { messages, bytes: size, polled, has_more } =
-                take((reader, &queue.waker), share, FRAME_BYTES_MAX - bytes);
+            let TakenDeliveries { messages, bytes: size, polled, has_more } =
+                take_deliveries((reader, &queue.waker), share, FRAME_BYTES_MAX - bytes);
             let count = messages.len() as u64;
             (len, bytes) = (len + count, bytes + size);
             match polled {
-                Poll::Ready(Some(Ok(Terms { epoch, lease_ms }))) => {
+                Poll::Ready(Some(Ok(DeliveryTerms { epoch, lease_ms }))) => {
                     out.push(Deliveries { queue: share.queue, epoch, lease_ms, messages });
-                    self.turns.took(share.queue, count, size, has_more);
+                    self.turns.finish_turn(share.queue, count, size, has_more);
                 }
-                Poll::Ready(Some(Err(Ended::Rests(_)))) => self.rest(share.queue),
+                Poll::Ready(Some(Err(StreamEndReason::UnloadedIdle(_)))) => self.make_dormant(share.queue),
                 Poll::Ready(Some(Err(ended))) => self.leave(share.queue, Some(ended)),
                 Poll::Ready(None) => self.leave(share.queue, None),
-                Poll::Pending => self.turns.took(share.queue, 0, 0, false),
+                Poll::Pending => self.turns.finish_turn(share.queue, 0, 0, false),
             }
         }
         out
     }
 
     /// Makes a queue dormant after its idle topic was unloaded.
-    fn rest(&mut self, queue: u32) {
-        self.turns.took(queue, 0, 0, false);
-        let Some(known) = self.queues.get_mut(&queue) else { return };
-        if let Place::AtTopic(seat, _) = &known.place {
-            let (rest, is_needed) = seat.rest(known.waker.clone());
-            known.place = Place::Resting { topic: seat.topic(), _rest: rest, is_returning: false };
+    fn make_dormant(&mut self, queue: u32) {
+        self.turns.finish_turn(queue, 0, 0, false);
+        let Some(entry) = self.queues.get_mut(&queue) else { return };
+        if let QueueAttachment::Attached(seat, _) = &entry.attachment {
+            let (rest, is_needed) = seat.register_dormant(entry.waker.clone());
+            entry.attachment = QueueAttachment::Dormant { topic: seat.topic(), _registration: rest, is_reattaching: false };
             if is_needed {
-                self.wake(queue);
+                self.request_reattach(queue);
             }
         }
     }
 
     /// Requests the reattachment of a dormant queue whose topic is needed again or was deleted.
-    fn wake(&mut self, queue: u32) {
-        self.turns.took(queue, 0, 0, false);
-        let Some(known) = self.queues.get_mut(&queue) else { return };
-        if let Place::Resting { topic, is_returning, .. } = &mut known.place
+    fn request_reattach(&mut self, queue: u32) {
+        self.turns.finish_turn(queue, 0, 0, false);
+        let Some(entry) = self.queues.get_mut(&queue) else { return };
+        if let QueueAttachment::Dormant { topic, is_reattaching: is_returning, .. } = &mut entry.attachment
             && !mem::replace(is_returning, true)
         {
-            self.returns.push(Return { queue, consumer: known.consumer, topic: topic.clone() });
+            self.reattach_requests.push(ReattachRequest { queue, consumer: entry.consumer, topic: topic.clone() });
         }
     }
 
-    fn leave(&mut self, queue: u32, ended: Option<Ended>) {
-        self.turns.leave(queue);
-        if let (Some(Queue { consumer, topic, .. }), Some(ended)) =
+    fn leave(&mut self, queue: u32, ended: Option<StreamEndReason>) {
+        self.turns.remove_queue(queue);
+        if let (Some(DeliveryQueue { consumer, topic, .. }), Some(ended)) =
             (self.queues.remove(&queue), ended)
         {
             let why = match &ended {
-                Ended::Replaced(_) => proto::Refusal::Fenced,
-                Ended::Stopped(_) | Ended::Rests(_) => proto::Refusal::Moved,
-                Ended::Deleted(_) => proto::Refusal::NotFound,
+                StreamEndReason::Replaced(_) => proto::Refusal::Fenced,
+                StreamEndReason::Stopped(_) | StreamEndReason::UnloadedIdle(_) => proto::Refusal::Moved,
+                StreamEndReason::Deleted(_) => proto::Refusal::NotFound,
             };
             let refused = Refused::new(why, ended.into_fault().message);
             self.ready.left.push(left(consumer, queue, topic, refused));
@@ -503,17 +503,17 @@ impl State {
 }
 
 /// The deliveries taken from one queue in one scheduling turn.
-struct Taken {
+struct TakenDeliveries {
     messages: Vec<Delivered>,
     bytes: u64,
-    polled: Poll<Option<Result<Terms, Ended>>>,
+    polled: Poll<Option<Result<DeliveryTerms, StreamEndReason>>>,
     has_more: bool,
 }
 
-fn take((reader, waker): (&mut QueueReader, &Waker), share: Share, room: u64) -> Taken {
+fn take_deliveries((reader, waker): (&mut QueueReader, &Waker), share: SendQuota, frame_bytes_left: u64) -> TakenDeliveries {
     let (mut messages, mut has_more) = (Vec::new(), false);
     let (mut count, mut bytes) = (0, 0);
-    let most = share.bytes.min(room);
+    let most = share.bytes.min(frame_bytes_left);
     let fits = |next: &Delivered| {
         let fits = count < share.messages && bytes < most;
         if fits {
@@ -532,7 +532,7 @@ fn take((reader, waker): (&mut QueueReader, &Waker), share: Share, room: u64) ->
             has_more = behind > 0;
             messages.push(delivery);
         });
-    Taken { messages, bytes, polled, has_more }
+    TakenDeliveries { messages, bytes, polled, has_more }
 }
 
 /// The writing half of a session: the stream of frames that the broker sends to the client.
@@ -540,14 +540,14 @@ pub struct Frames {
     outbox: Arc<Outbox>,
     reading: AbortHandle,
     /// Whether the stream has yielded to other tasks since it last sent a frame.
-    gave_way: bool,
+    has_yielded: bool,
 }
 
 impl Frames {
     /// Creates the writing half of a session. Dropping it aborts the task that reads the session's
     /// requests.
     pub(super) fn new(outbox: Arc<Outbox>, reading: AbortHandle) -> Frames {
-        Frames { outbox, reading, gave_way: false }
+        Frames { outbox, reading, has_yielded: false }
     }
 }
 
@@ -558,23 +558,23 @@ impl futures::Stream for Frames {
         let this = self.get_mut();
         let mut state = this.outbox.state.lock();
         let deliveries = state.deliver();
-        if !state.returns.is_empty() {
-            this.outbox.returning.notify_one();
+        if !state.reattach_requests.is_empty() {
+            this.outbox.reattach_needed.notify_one();
         }
-        if !deliveries.is_empty() || state.answers() > 0 {
+        if !deliveries.is_empty() || state.response_count() > 0 {
             // Without deliveries, yield once, so that responses that arrive meanwhile share the
             // frame.
-            this.gave_way = deliveries.is_empty() && !this.gave_way;
-            if this.gave_way {
+            this.has_yielded = deliveries.is_empty() && !this.has_yielded;
+            if this.has_yielded {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
             let rest = mem::take(&mut state.ready);
-            this.outbox.taken.notify_one();
+            this.outbox.drained.notify_one();
             return Poll::Ready(Some(Ok(BrokerFrame { deliveries, rest })));
         }
-        if (state.under_way == 0 || state.is_abandoned) && state.end.is_some() {
-            let end = state.end.clone().filter(|_| !mem::replace(&mut state.is_told, true));
+        if (state.pending == 0 || state.is_abandoned) && state.end.is_some() {
+            let end = state.end.clone().filter(|_| !mem::replace(&mut state.is_end_sent, true));
             return Poll::Ready(end.and_then(Result::err).map(Err));
         }
         state.waker = Some(cx.waker().clone());
@@ -592,44 +592,44 @@ impl Drop for Frames {
 
 /// Guard that queues the response to one published batch when dropped. The client therefore gets a
 /// response even if the batch never reaches the log, for example because its topic stops.
-pub(super) struct PublishAnswer {
+pub(super) struct PendingPublish {
     outbox: Arc<Outbox>,
     /// The producer's count of batches that await a response.
-    under_way: Arc<AtomicU32>,
+    pending: Arc<AtomicU32>,
     producer: u32,
     first_sequence: u64,
     count: u32,
     result: Option<Result<Appended, BatchFault>>,
 }
 
-impl PublishAnswer {
+impl PendingPublish {
     /// Counts a batch as pending, for both the session and its producer, until the returned guard
     /// is dropped.
-    pub(super) fn owed(
+    pub(super) fn register(
         outbox: &Arc<Outbox>,
-        under_way: &Arc<AtomicU32>,
+        pending: &Arc<AtomicU32>,
         (producer, first_sequence, count): (u32, u64, u32),
-    ) -> PublishAnswer {
-        under_way.fetch_add(1, Ordering::AcqRel);
-        outbox.state.lock().under_way += 1;
-        let (outbox, under_way) = (Arc::clone(outbox), Arc::clone(under_way));
-        PublishAnswer { outbox, under_way, producer, first_sequence, count, result: None }
+    ) -> PendingPublish {
+        pending.fetch_add(1, Ordering::AcqRel);
+        outbox.state.lock().pending += 1;
+        let (outbox, pending) = (Arc::clone(outbox), Arc::clone(pending));
+        PendingPublish { outbox, pending, producer, first_sequence, count, result: None }
     }
 
     /// Queues the batch's ack or refusal for the client.
-    pub(super) fn tell(mut self, result: Result<Appended, BatchFault>) {
+    pub(super) fn complete(mut self, result: Result<Appended, BatchFault>) {
         self.result = Some(result);
     }
 }
 
-impl Drop for PublishAnswer {
+impl Drop for PendingPublish {
     fn drop(&mut self) {
         let moved = || Err(BatchFault::Moved("the topic stopped; open the producer again".into()));
         let result = self.result.take().unwrap_or_else(moved);
         let (producer, first_sequence) = (self.producer, self.first_sequence);
-        self.outbox.tell(|state| {
-            self.under_way.fetch_sub(1, Ordering::AcqRel);
-            state.under_way -= 1;
+        self.outbox.update_and_wake(|state| {
+            self.pending.fetch_sub(1, Ordering::AcqRel);
+            state.pending -= 1;
             match result {
                 Ok(appended) => state.acknowledge(producer, first_sequence, appended),
                 Err(fault) => {
@@ -644,44 +644,44 @@ impl Drop for PublishAnswer {
 
 /// Guard that queues the response to one settlement (acks, nacks, lease extensions) when dropped.
 /// The client therefore gets a response even if the topic fails before it processes the settlement.
-pub(super) struct SettleAnswer {
+pub(super) struct PendingSettlement {
     outbox: Arc<Outbox>,
     consumer: u32,
     /// The queue number and the request ID of the settlement.
-    of: (u32, u64),
+    request: (u32, u64),
     settled: Option<proto::Settled>,
 }
 
-impl SettleAnswer {
+impl PendingSettlement {
     /// Counts a consumer's settlement as pending until the returned guard is dropped.
-    pub(super) fn owed(outbox: &Arc<Outbox>, consumer: u32, queue: u32, id: u64) -> SettleAnswer {
+    pub(super) fn register(outbox: &Arc<Outbox>, consumer: u32, queue: u32, id: u64) -> PendingSettlement {
         let mut state = outbox.state.lock();
-        state.under_way += 1;
+        state.pending += 1;
         if let Some(consumer) = state.consumers.get_mut(&consumer) {
-            consumer.under_way += 1;
+            consumer.pending += 1;
         }
         drop(state);
-        SettleAnswer { outbox: Arc::clone(outbox), consumer, of: (queue, id), settled: None }
+        PendingSettlement { outbox: Arc::clone(outbox), consumer, request: (queue, id), settled: None }
     }
 
     /// Queues the settlement's response for the client.
-    pub(super) fn tell(mut self, settled: proto::Settled) {
+    pub(super) fn complete(mut self, settled: proto::Settled) {
         self.settled = Some(settled);
     }
 }
 
-impl Drop for SettleAnswer {
+impl Drop for PendingSettlement {
     fn drop(&mut self) {
         let settled = self.settled.take().unwrap_or_else(|| {
             let failure = "the topic stopped before it processed this request; ask again".to_owned();
-            proto::Settled { queue: self.of.0, id: self.of.1, failure, ..Default::default() }
+            proto::Settled { queue: self.request.0, id: self.request.1, failure, ..Default::default() }
         });
-        self.outbox.tell(|state| {
-            state.under_way -= 1;
+        self.outbox.update_and_wake(|state| {
+            state.pending -= 1;
             state.settled(settled);
             if let Some(consumer) = state.consumers.get_mut(&self.consumer) {
-                consumer.under_way -= 1;
-                if consumer.under_way == 0 && consumer.is_closing {
+                consumer.pending -= 1;
+                if consumer.pending == 0 && consumer.is_closing {
                     state.close_consumer(self.consumer);
                 }
             }
@@ -694,53 +694,53 @@ mod tests {
     use super::*;
     use danube_core::Offset;
 
-    fn waiting(outbox: &Outbox) -> proto::BrokerFrame {
+    fn take_responses(outbox: &Outbox) -> proto::BrokerFrame {
         mem::take(&mut outbox.state.lock().ready)
     }
 
     #[test]
-    fn a_batch_that_is_lost_on_its_way_is_answered_all_the_same() {
-        let (outbox, under_way) = (Arc::new(Outbox::default()), Arc::default());
-        drop(PublishAnswer::owed(&outbox, &under_way, (3, 7, 2)));
-        let refusals = waiting(&outbox).refusals;
-        let told = (refusals[0].producer, refusals[0].first_sequence, refusals[0].count);
-        assert_eq!((told, refusals[0].refusal()), ((3, 7, 2), proto::Refusal::Moved));
-        assert_eq!((outbox.state.lock().under_way, under_way.load(Ordering::Acquire)), (0, 0));
+    fn dropped_batch_is_refused() {
+        let (outbox, pending) = (Arc::new(Outbox::default()), Arc::default());
+        drop(PendingPublish::register(&outbox, &pending, (3, 7, 2)));
+        let refusals = take_responses(&outbox).refusals;
+        let response = (refusals[0].producer, refusals[0].first_sequence, refusals[0].count);
+        assert_eq!((response, refusals[0].refusal()), ((3, 7, 2), proto::Refusal::Moved));
+        assert_eq!((outbox.state.lock().pending, pending.load(Ordering::Acquire)), (0, 0));
     }
 
     #[test]
-    fn a_producer_is_let_go_after_what_it_sent_is_answered() {
-        let (outbox, under_way) = (Arc::new(Outbox::default()), Arc::default());
-        let answer = PublishAnswer::owed(&outbox, &under_way, (3, 7, 2));
-        outbox.close_producer(3, Arc::clone(&under_way));
+    fn producer_closes_after_its_pending_batches() {
+        let (outbox, pending) = (Arc::new(Outbox::default()), Arc::default());
+        let answer = PendingPublish::register(&outbox, &pending, (3, 7, 2));
+        outbox.close_producer(3, Arc::clone(&pending));
         outbox.close_producer(4, Arc::default());
         let closed = |frame: proto::BrokerFrame| -> Vec<u32> {
             frame.producers_closed.iter().map(|closed| closed.producer).collect()
         };
-        assert_eq!(closed(waiting(&outbox)), [4]);
-        answer.tell(Ok(Appended { first: Offset(9), count: 2 }));
-        let frame = waiting(&outbox);
+        assert_eq!(closed(take_responses(&outbox)), [4]);
+        answer.complete(Ok(Appended { first: Offset(9), count: 2 }));
+        let frame = take_responses(&outbox);
         assert_eq!(frame.acks.len(), 1);
         assert_eq!(closed(frame), [3]);
     }
 
     #[test]
-    fn a_consumer_is_let_go_after_what_it_settled_is_answered() {
+    fn consumer_closes_after_its_pending_settlements() {
         let outbox = Arc::new(Outbox::default());
         assert!(outbox.open_consumer(3, None) && !outbox.open_consumer(3, None));
-        let answers = [1, 2].map(|id| SettleAnswer::owed(&outbox, 3, 9, id));
+        let answers = [1, 2].map(|id| PendingSettlement::register(&outbox, 3, 9, id));
         outbox.close_consumer(3);
         let [first, second] = answers;
-        first.tell(proto::Settled { queue: 9, id: 1, ..Default::default() });
-        assert_eq!(waiting(&outbox).consumers_closed, []);
+        first.complete(proto::Settled { queue: 9, id: 1, ..Default::default() });
+        assert_eq!(take_responses(&outbox).consumers_closed, []);
         drop(second);
-        let frame = waiting(&outbox);
+        let frame = take_responses(&outbox);
         assert_eq!(frame.consumers_closed, [proto::ConsumerClosed { consumer: 3 }]);
         assert!(frame.settled[0].failure.contains("ask again"), "it got lost on its way");
     }
 
     #[tokio::test]
-    async fn an_answer_lets_others_go_first_once() {
+    async fn stream_yields_once_to_batch_responses() {
         use futures::{FutureExt, StreamExt};
         let outbox = Arc::new(Outbox::default());
         let reading = tokio::spawn(std::future::pending::<()>());
@@ -749,25 +749,25 @@ mod tests {
             outbox.close_producer(producer, Arc::default());
             assert!(frames.next().now_or_never().is_none(), "others first");
             outbox.close_producer(producer + 10, Arc::default());
-            let told = frames.next().await.expect("an answer").expect("no status");
-            assert_eq!(told.rest.producers_closed.len(), 2, "with what came meanwhile");
+            let response = frames.next().await.expect("an answer").expect("no status");
+            assert_eq!(response.rest.producers_closed.len(), 2, "with what came meanwhile");
         }
         outbox.end(None);
         assert!(frames.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn nothing_is_read_for_a_client_that_does_not_read() {
+    async fn unread_responses_apply_backpressure() {
         let outbox = Outbox::default();
-        outbox.room().await;
-        for sequence in 1..=ANSWERS_MAX as u64 {
+        outbox.wait_for_capacity().await;
+        for sequence in 1..=PENDING_RESPONSES_MAX as u64 {
             let refused = Refused::new(proto::Refusal::Invalid, "no");
             outbox.refuse(3, sequence, 1, refused);
         }
-        let room = outbox.room();
+        let room = outbox.wait_for_capacity();
         assert!(futures::FutureExt::now_or_never(room).is_none());
-        waiting(&outbox);
-        outbox.taken.notify_one();
-        outbox.room().await;
+        take_responses(&outbox);
+        outbox.drained.notify_one();
+        outbox.wait_for_capacity().await;
     }
 }

@@ -15,31 +15,31 @@ const PATTERNS_MAX: usize = 1_000;
 /// The topic patterns that a session's consumers subscribe to.
 #[derive(Default)]
 pub(super) struct Patterns {
-    followed: Vec<Followed>,
+    followed: Vec<PatternSubscription>,
 }
 
-struct Followed {
+struct PatternSubscription {
     consumer: u32,
     pattern: TopicPattern,
     /// ID of the first topic that has not been compared with the pattern yet.
     next: TopicId,
     /// Topics with this ID or a higher one were created after the consumer subscribed to the
     /// pattern.
-    later: TopicId,
+    first_new_topic: TopicId,
     /// Number of unfinished joins of topics that existed when the consumer subscribed.
     joining: usize,
     /// Whether the client was notified that all initially matching topics are joined.
-    is_told: bool,
+    is_confirmed: bool,
 }
 
 /// A topic that matches a consumer's pattern and that the consumer should join.
-pub(super) struct Found {
+pub(super) struct PatternMatch {
     pub(super) consumer: u32,
     pub(super) topic: TopicName,
     pub(super) pattern: TopicPattern,
     /// The pattern, if the topic existed at subscription time. The pattern's confirmation then
     /// waits for this join.
-    pub(super) of: Option<TopicPattern>,
+    pub(super) initial_match_of: Option<TopicPattern>,
 }
 
 impl Patterns {
@@ -61,15 +61,15 @@ impl Patterns {
         }
         // A client repeats a pattern after it has lost the pattern's topics, so match from the
         // start.
-        self.followed.retain(|known| (known.consumer, &known.pattern) != (consumer, &pattern));
+        self.followed.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
         let (next, later) = (TopicId(0), view.next_topic());
-        let new = Followed { consumer, pattern, next, later, joining: 0, is_told: false };
+        let new = PatternSubscription { consumer, pattern, next, first_new_topic: later, joining: 0, is_confirmed: false };
         self.followed.push(new);
         Ok(())
     }
 
     pub(super) fn close(&mut self, consumer: u32) {
-        self.followed.retain(|known| known.consumer != consumer);
+        self.followed.retain(|entry| entry.consumer != consumer);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -77,30 +77,30 @@ impl Patterns {
     }
 
     /// Returns the next topic that matches a pattern and has not been returned for that consumer.
-    pub(super) fn next(&mut self, view: &Catalog) -> Option<Found> {
+    pub(super) fn next(&mut self, view: &Catalog) -> Option<PatternMatch> {
         for at in 0..self.followed.len() {
             let (earlier, rest) = self.followed.split_at_mut(at);
-            let known = &mut rest[0];
-            for (id, topic) in view.topics_from(known.next) {
-                known.next = TopicId(id.0 + 1);
+            let entry = &mut rest[0];
+            for (id, topic) in view.topics_from(entry.next) {
+                entry.next = TopicId(id.0 + 1);
                 let base = topic.base();
-                let is_known = |other: &Followed| {
-                    other.consumer == known.consumer && other.pattern.matches(&base)
+                let already_matches = |other: &PatternSubscription| {
+                    other.consumer == entry.consumer && other.pattern.matches(&base)
                 };
                 // Patterns never match dead-letter topics; a consumer must join those by name.
-                if !known.pattern.matches(&base)
+                if !entry.pattern.matches(&base)
                     || topic.is_dead_letter()
-                    || earlier.iter().any(is_known)
+                    || earlier.iter().any(already_matches)
                 {
                     continue;
                 }
-                let is_older = id < known.later;
-                known.joining += usize::from(is_older);
-                let of = is_older.then(|| known.pattern.clone());
-                let (topic, pattern) = (topic.clone(), known.pattern.clone());
-                return Some(Found { consumer: known.consumer, topic, pattern, of });
+                let is_older = id < entry.first_new_topic;
+                entry.joining += usize::from(is_older);
+                let initial_match_of = is_older.then(|| entry.pattern.clone());
+                let (topic, pattern) = (topic.clone(), entry.pattern.clone());
+                return Some(PatternMatch { consumer: entry.consumer, topic, pattern, initial_match_of });
             }
-            known.next = view.next_topic();
+            entry.next = view.next_topic();
         }
         None
     }
@@ -108,12 +108,12 @@ impl Patterns {
     /// Records that the join of one of a pattern's initial matches has finished, successfully or
     /// not.
     pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
-        let known = self
+        let entry = self
             .followed
             .iter_mut()
-            .find(|known| known.consumer == consumer && known.pattern == *pattern);
-        if let Some(known) = known {
-            known.joining = known.joining.saturating_sub(1);
+            .find(|entry| entry.consumer == consumer && entry.pattern == *pattern);
+        if let Some(entry) = entry {
+            entry.joining = entry.joining.saturating_sub(1);
         }
     }
 
@@ -123,10 +123,10 @@ impl Patterns {
         let complete = self
             .followed
             .iter_mut()
-            .filter(|known| known.joining == 0 && known.next >= known.later && !known.is_told);
-        complete.map(|known| {
-            known.is_told = true;
-            (known.consumer, &known.pattern)
+            .filter(|entry| entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed);
+        complete.map(|entry| {
+            entry.is_confirmed = true;
+            (entry.consumer, &entry.pattern)
         })
     }
 }
@@ -210,10 +210,10 @@ mod tests {
         create(&mut catalog, "/default/a", None);
         follow(&mut patterns, &catalog, 1, "/default/*");
         assert_eq!(complete(&mut patterns), [0; 0], "nobody has looked yet");
-        let first = patterns.next(&catalog).expect("it is there").of.expect("it was there before");
+        let first = patterns.next(&catalog).expect("it is there").initial_match_of.expect("it was there before");
         create(&mut catalog, "/default/b", None);
         let later = patterns.next(&catalog).expect("it is there");
-        assert!(later.of.is_none(), "nobody waits for a later one");
+        assert!(later.initial_match_of.is_none(), "nobody waits for a later one");
         assert!(patterns.next(&catalog).is_none());
         assert_eq!(complete(&mut patterns), [0; 0]);
         patterns.joined(1, &first);

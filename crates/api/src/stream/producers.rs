@@ -6,29 +6,29 @@
 //!
 //! Invariant: a batch holds its share of the broker's publish memory until it has a result.
 
-use super::outbox::{Outbox, PublishAnswer};
+use super::outbox::{Outbox, PendingPublish};
 use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
 use bytes::Bytes;
-use danube_broker_access::guard::Pass;
-use danube_broker_registry::{self as schema, Tagged, Wanted};
-use danube_broker_telemetry::traces::Parent;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_registry::{self as schema, TaggedPayload, RequestedSchemaVersion};
+use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::topic::{
-    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, Stay, TopicHandle,
+    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, TopicClientKind, TopicHandle,
 };
 use danube_broker_topics::{FastMap, Few};
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::{Footprint, Lines};
-use danube_core::sequence::{Origin, RUNS_MAX};
+use danube_core::prefetch::{Footprint, CacheLines};
+use danube_core::sequence::{BatchOrigin, RUNS_MAX};
 use danube_core::{Delivery, Fault, TopicId, TopicName};
-use danube_store::{Appended, Appends, RecordBatchBuilder};
+use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
 use danube_wire::convert;
 use danube_wire::limit::{check_encoded_fields, too_long};
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
-use danube_wire::record::native::{self, Checked, Wrapping};
+use danube_wire::record::native::{self, ValidatedMessage, RecordFraming};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
 use std::collections::VecDeque;
@@ -45,22 +45,22 @@ const MESSAGES_MAX: u32 = 16_384;
 const WINDOW_BYTES: u64 = 16 << 20;
 /// Number of permanently rejected sequence ranges remembered per producer, so that the next message
 /// is not treated as out of order.
-const SKIPPED_MAX: usize = RUNS_MAX;
+const REJECTED_RANGES_MAX: usize = RUNS_MAX;
 
 /// A producer that is open in a session.
-pub(super) struct Producer {
+pub(super) struct SessionProducer {
     topic: ClientHandle,
     name: ProducerName,
-    wrapping: Wrapping,
-    origin: Origin,
+    wrapping: RecordFraming,
+    origin: BatchOrigin,
     /// Number of this producer's batches that await a response.
-    under_way: Arc<AtomicU32>,
-    skipped: Skipped,
+    pending: Arc<AtomicU32>,
+    rejected: RejectedSequences,
     /// The cache lines to prefetch when publishing a batch, and when completing it.
     footprints: (Footprint, Footprint),
 }
 
-impl Producer {
+impl SessionProducer {
     pub(super) fn topic(&self) -> TopicId {
         self.topic.identity().id
     }
@@ -68,11 +68,11 @@ impl Producer {
 
 /// The ranges of a producer's sequence numbers that were permanently rejected, in order.
 #[derive(Default)]
-struct Skipped(VecDeque<Range<u64>>);
+struct RejectedSequences(VecDeque<Range<u64>>);
 
-impl Skipped {
+impl RejectedSequences {
     /// Returns the last sequence number before `first` that was not permanently rejected.
-    fn after(&self, first: u64) -> u64 {
+    fn predecessor(&self, first: u64) -> u64 {
         let skipped = self.0.iter().rev().find(|skipped| skipped.end == first);
         skipped.map_or(first, |skipped| skipped.start).saturating_sub(1)
     }
@@ -83,7 +83,7 @@ impl Skipped {
             Some(last) if last.contains(&sequence) => {}
             _ => {
                 self.0.push_back(sequence..sequence.saturating_add(1));
-                if self.0.len() > SKIPPED_MAX {
+                if self.0.len() > REJECTED_RANGES_MAX {
                     self.0.pop_front();
                 }
             }
@@ -95,7 +95,7 @@ impl Skipped {
 pub(super) struct Producers {
     deps: Arc<SessionDeps>,
     outbox: Arc<Outbox>,
-    open: FastMap<u32, Producer>,
+    open: FastMap<u32, SessionProducer>,
 }
 
 impl Producers {
@@ -108,33 +108,33 @@ impl Producers {
         self.open.len()
     }
 
-    pub(super) fn add(&mut self, number: u32, producer: Producer) {
+    pub(super) fn add(&mut self, number: u32, producer: SessionProducer) {
         self.open.insert(number, producer);
     }
 
     /// Closes a producer. The client gets the confirmation after the responses to its pending
     /// batches.
     pub(super) fn close(&mut self, number: u32) {
-        let known = self.open.remove(&number);
-        let under_way = known.map_or_else(Arc::default, |known| known.under_way);
-        self.outbox.close_producer(number, under_way);
+        let producer = self.open.remove(&number);
+        let pending = producer.map_or_else(Arc::default, |producer| producer.pending);
+        self.outbox.close_producer(number, pending);
     }
 
     /// Passes the batches of a frame to their topics. The log receives them as one group of
     /// appends.
-    pub(super) async fn publish(&mut self, pass: &Pass, batches: Vec<Batch>) {
+    pub(super) async fn publish(&mut self, pass: &StreamAuthorization, batches: Vec<Batch>) {
         let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
-        producers().for_each(|producer| Lines::of(producer).prefetch());
+        producers().for_each(|producer| CacheLines::of(producer).prefetch());
         producers().for_each(|producer| producer.footprints.0.prefetch());
-        let mut appends = Appends::default();
+        let mut appends = PendingAppends::default();
         for batch in batches {
             self.publish_batch(pass, batch, &mut appends).await;
         }
     }
 
     /// Passes the valid messages of a batch to its topic and rejects the others.
-    async fn publish_batch(&mut self, pass: &Pass, batch: Batch, appends: &mut Appends) {
-        wait(appends, self.outbox.room()).await;
+    async fn publish_batch(&mut self, pass: &StreamAuthorization, batch: Batch, appends: &mut PendingAppends) {
+        flush_and_wait(appends, self.outbox.wait_for_capacity()).await;
         let Batch { producer: number, first_sequence, messages } = batch;
         let count = messages.count();
         let Some(producer) = self.open.get_mut(&number) else {
@@ -147,7 +147,7 @@ impl Producers {
         if let Err(refused) = admitted {
             return self.outbox.refuse(number, first_sequence, count, refused);
         }
-        let (runs, refused) = lay_out(&self.deps, producer, first_sequence, &messages);
+        let (runs, refused) = encode_batch(&self.deps, producer, first_sequence, &messages);
         for (sequence, fault) in refused {
             self.outbox.refuse(number, sequence, 1, fault.into());
         }
@@ -156,23 +156,23 @@ impl Producers {
         }
     }
 
-    async fn send(&mut self, number: u32, run: Run, appends: &mut Appends) {
+    async fn send(&mut self, number: u32, run: MessageRun, appends: &mut PendingAppends) {
         let Some(producer) = self.open.get(&number) else { return };
-        let Run { first_sequence, records, traced } = run;
+        let MessageRun { first_sequence, records, traced } = run;
         let Some(batch) = records.build() else { return };
         let memory = Arc::clone(&self.deps.publish_memory);
         let bytes = u32::try_from(batch.byte_len()).unwrap_or(u32::MAX);
-        let permit = wait(appends, memory.acquire_many_owned(bytes)).await;
+        let permit = flush_and_wait(appends, memory.acquire_many_owned(bytes)).await;
         // Read the clock after the wait, because the topic's rate limiter uses this time.
         let arrived = self.deps.clock.elapsed();
         let Ok(permit) = permit else { return };
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
-        let of = (number, first_sequence, count);
-        let answer = PublishAnswer::owed(&self.outbox, &producer.under_way, of);
+        let batch_id = (number, first_sequence, count);
+        let answer = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
         let topic = TopicHandle::clone(&producer.topic);
         let traced = (!traced.is_empty()).then(|| {
             let (deps, topic) = (Arc::clone(&self.deps), producer.topic.clone());
-            Box::new(Traced { deps, topic, messages: traced })
+            Box::new(TracedMessages { deps, topic, messages: traced })
         });
         let publish = PublishBatch {
             producer: producer.origin.producer,
@@ -187,7 +187,7 @@ impl Producers {
                 if let Some(traced) = traced {
                     traced.end(arrived, &result);
                 }
-                answer.tell(result);
+                answer.complete(result);
             },
         };
         if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
@@ -201,7 +201,7 @@ impl Producers {
 
 /// Awaits `ready`. If it would block, first submits the buffered appends, because they may hold the
 /// capacity that it waits for.
-async fn wait<T>(appends: &mut Appends, ready: impl Future<Output = T>) -> T {
+async fn flush_and_wait<T>(appends: &mut PendingAppends, ready: impl Future<Output = T>) -> T {
     let mut ready = pin!(ready);
     if let Some(ready) = ready.as_mut().now_or_never() {
         return ready;
@@ -211,21 +211,21 @@ async fn wait<T>(appends: &mut Appends, ready: impl Future<Output = T>) -> T {
 }
 
 /// Valid messages of a batch with consecutive sequence numbers, encoded as log records.
-struct Run {
+struct MessageRun {
     first_sequence: u64,
     records: RecordBatchBuilder,
     /// The index in this run and the parent span of each message that belongs to a sampled trace.
-    traced: Vec<(u64, Parent)>,
+    traced: Vec<(u64, SampledTraceContext)>,
 }
 
 /// The messages of a pending append that need a publish span.
-struct Traced {
+struct TracedMessages {
     deps: Arc<SessionDeps>,
     topic: TopicHandle,
-    messages: Vec<(u64, Parent)>,
+    messages: Vec<(u64, SampledTraceContext)>,
 }
 
-impl Traced {
+impl TracedMessages {
     /// Records a publish span for each traced message once the append has a result.
     fn end(self, arrived: Duration, result: &Result<Appended, BatchFault>) {
         let took = self.deps.clock.elapsed().saturating_sub(arrived);
@@ -238,30 +238,30 @@ impl Traced {
 }
 
 /// Returns the parent span from a message's trace context, if the trace is sampled.
-fn parent(bytes: &Bytes, checked: &Checked) -> Option<Parent> {
+fn parent(bytes: &Bytes, checked: &ValidatedMessage) -> Option<SampledTraceContext> {
     let text = |range: &Range<usize>| std::str::from_utf8(&bytes[range.clone()]).ok();
     let state = checked.tracestate.as_ref().and_then(text);
-    Parent::read(checked.traceparent.as_ref().and_then(text)?, state)
+    SampledTraceContext::read(checked.traceparent.as_ref().and_then(text)?, state)
 }
 
-impl Run {
+impl MessageRun {
     /// Starts a run at `first_sequence`. `left` is the number of messages and bytes to allocate
     /// for.
-    fn new(producer: &Producer, first_sequence: u64, left: (usize, usize)) -> Run {
+    fn new(producer: &SessionProducer, first_sequence: u64, left: (usize, usize)) -> MessageRun {
         let (count, bytes) = left;
         let bytes = bytes + count * producer.wrapping.record_len_max(0);
-        let after = producer.skipped.after(first_sequence);
-        let origin = Origin { after, first_sequence, ..producer.origin };
-        Run {
+        let after = producer.rejected.predecessor(first_sequence);
+        let origin = BatchOrigin { after, first_sequence, ..producer.origin };
+        MessageRun {
             first_sequence,
-            records: RecordBatchBuilder::numbered(origin, count, bytes),
+            records: RecordBatchBuilder::with_origin(origin, count, bytes),
             traced: Vec::new(),
         }
     }
 }
 
 /// Checks a batch's sequence number and message count, and the producer's limit on pending batches.
-fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Refused> {
+fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<(), Refused> {
     let topic = &producer.topic.identity().name;
     // The upper bound keeps the batch's sequence numbers from overflowing.
     let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
@@ -273,7 +273,7 @@ fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Ref
         );
         return Err(Refused::new(proto::Refusal::Invalid, reason));
     }
-    if producer.under_way.load(Ordering::Acquire) as usize >= RUNS_MAX {
+    if producer.pending.load(Ordering::Acquire) as usize >= RUNS_MAX {
         let reason = format!(
             "topic `{topic}`: more than {RUNS_MAX} batches of producer `{}` are under way; wait \
              for answers",
@@ -286,29 +286,29 @@ fn admit(producer: &Producer, first_sequence: u64, count: u32) -> Result<(), Ref
 
 /// Validates and encodes a batch. Returns the runs of valid messages, and the sequence number and
 /// error of each invalid one.
-fn lay_out(
+fn encode_batch(
     deps: &SessionDeps,
-    producer: &mut Producer,
+    producer: &mut SessionProducer,
     first_sequence: u64,
     messages: &EncodedMessages,
-) -> (Few<Run>, Vec<(u64, Fault)>) {
+) -> (Few<MessageRun>, Vec<(u64, Fault)>) {
     let topic = &producer.topic;
     let (bytes, count) = (messages.bytes(), messages.count() as usize);
     // Look up the topic's limits and schema settings once per batch.
-    let rules = BatchRules {
+    let rules = MessageValidator {
         deps,
         handle: topic,
         len_max: topic.limit(Limit::MaxMessageSize),
-        gate: topic.gate().as_it_is(),
+        schema_validator: topic.gate().snapshot(),
     };
-    let traces = deps.traces.is_on();
-    let (mut runs, mut refused): (Few<Run>, _) = (Few::new(), Vec::new());
-    let mut goes_on = false;
+    let traces = deps.traces.is_enabled();
+    let (mut runs, mut refused): (Few<MessageRun>, _) = (Few::new(), Vec::new());
+    let mut is_run_open = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
         match rules.check(bytes, range.clone()) {
             Ok(checked) => {
-                if !goes_on {
-                    runs.push(Run::new(producer, sequence, (count, bytes.len() - range.start)));
+                if !is_run_open {
+                    runs.push(MessageRun::new(producer, sequence, (count, bytes.len() - range.start)));
                 }
                 let run = runs.last_mut().expect("a run was pushed if the list was empty");
                 if traces && let Some(parent) = parent(bytes, &checked) {
@@ -316,13 +316,13 @@ fn lay_out(
                 }
                 let wrapping = &producer.wrapping;
                 run.records.push(|out| wrapping.write(bytes, range, &checked, out));
-                goes_on = true;
+                is_run_open = true;
             }
             Err(fault) => {
-                producer.skipped.add(sequence);
+                producer.rejected.add(sequence);
                 topic.metrics().refused(fault.kind, 1);
                 refused.push((sequence, fault));
-                goes_on = false;
+                is_run_open = false;
             }
         }
     }
@@ -330,17 +330,17 @@ fn lay_out(
 }
 
 /// Validates the messages of one batch against the topic's size, schema and task rules.
-struct BatchRules<'a> {
+struct MessageValidator<'a> {
     deps: &'a SessionDeps,
     handle: &'a TopicHandle,
     len_max: u32,
-    gate: schema::Passage<'a>,
+    schema_validator: schema::ValidatorSnapshot<'a>,
 }
 
-impl BatchRules<'_> {
+impl MessageValidator<'_> {
     /// Checks that the encoded message at `range` may be stored in the topic.
-    fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<Checked, Fault> {
-        let BatchRules { deps, handle, len_max, gate } = self;
+    fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<ValidatedMessage, Fault> {
+        let MessageValidator { deps, handle, len_max, schema_validator: gate } = self;
         let topic = &handle.identity().name;
         if range.len() > *len_max as usize {
             return Err(too_long(topic, range.len(), *len_max));
@@ -350,7 +350,7 @@ impl BatchRules<'_> {
         check_encoded_fields(topic, bytes, range.clone(), &checked)?;
         let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
         let payload = &bytes[checked.payload.clone()];
-        gate.check(&deps.schemas, Tagged { schema_id, schema_version, payload })?;
+        gate.check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
         if checked.is_task
             && let Ok(record) = Record::parse_body(bytes.slice(range))
         {
@@ -360,12 +360,12 @@ impl BatchRules<'_> {
     }
 }
 
-fn wanted(version: Option<&proto::schema_reference::Version>) -> Wanted {
+fn requested_version(version: Option<&proto::schema_reference::Version>) -> RequestedSchemaVersion {
     use proto::schema_reference::Version;
     match version {
-        Some(Version::Pinned(version)) => Wanted::Pinned(*version),
-        Some(Version::AtLeast(version)) => Wanted::AtLeast(*version),
-        Some(Version::Latest(_)) | None => Wanted::Latest,
+        Some(Version::Pinned(version)) => RequestedSchemaVersion::Pinned(*version),
+        Some(Version::AtLeast(version)) => RequestedSchemaVersion::AtLeast(*version),
+        Some(Version::Latest(_)) | None => RequestedSchemaVersion::Latest,
     }
 }
 
@@ -376,17 +376,17 @@ fn wanted(version: Option<&proto::schema_reference::Version>) -> Wanted {
 /// The request is invalid or not authorized, or the topic or its schema rejects the producer.
 pub(super) async fn open(
     deps: &Arc<SessionDeps>,
-    pass: &Pass,
+    pass: &StreamAuthorization,
     request: &proto::OpenProducer,
-) -> Result<(Producer, proto::ProducerOpened), Fault> {
+) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
     let topic = TopicName::parse(&request.topic)?;
     pass.allow(&deps.access, Permission::Produce, &topic)?;
     let name = ProducerName::parse(&request.producer_name)?;
     // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema {
         Some(reference) => {
-            let wanted = wanted(reference.version.as_ref());
-            Some(schema::choose(&deps.schemas, pass.token(), &topic, &reference.subject, wanted)?)
+            let version = requested_version(reference.version.as_ref());
+            Some(schema::choose(&deps.schemas, pass.token(), &topic, &reference.subject, version)?)
         }
         None => None,
     };
@@ -397,7 +397,7 @@ pub(super) async fn open(
         schema::adopt(&deps.schemas, &topic, &name, choice).await?;
     }
     let OpenedProducer { id, opened } = handle.open_producer(name.clone(), mode).await?;
-    let answer = proto::ProducerOpened {
+    let response = proto::ProducerOpened {
         producer: request.producer,
         producer_id: id.0,
         last_sequence: opened.last_sequence,
@@ -407,25 +407,25 @@ pub(super) async fn open(
         schema_id: choice.as_ref().map(|choice| choice.schema_id),
         schema_version: choice.as_ref().map(|choice| choice.version),
         is_volatile: handle.identity().delivery == Delivery::NonReliable,
-        warning: deps.catalog.view().warning(&topic),
+        warning: deps.catalog.view().no_subscription_warning(&topic),
     };
     // A shared producer does not keep the topic loaded; the client reopens it after an unload.
     let stay = match mode {
-        AccessMode::Exclusive => Stay::Place,
-        AccessMode::Shared => Stay::Publish,
+        AccessMode::Exclusive => TopicClientKind::Pinning,
+        AccessMode::Shared => TopicClientKind::SharedProducer,
     };
     let topic = handle.for_client(stay);
-    let (wrapping, under_way, lines) = (Wrapping::new(id, &name), Arc::default(), topic.lines());
-    let own = Lines::shared(&under_way);
-    let on_its_way = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
-    let producer = Producer {
-        footprints: (on_its_way, lines.1.into_iter().chain([own]).collect()),
+    let (wrapping, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
+    let own = CacheLines::shared(&pending);
+    let publish_footprint = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
+    let producer = SessionProducer {
+        footprints: (publish_footprint, lines.1.into_iter().chain([own]).collect()),
         topic,
         wrapping,
         name,
-        origin: Origin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
-        under_way,
-        skipped: Skipped::default(),
+        origin: BatchOrigin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
+        pending,
+        rejected: RejectedSequences::default(),
     };
-    Ok((producer, answer))
+    Ok((producer, response))
 }

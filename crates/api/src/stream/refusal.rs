@@ -6,9 +6,9 @@ use danube_core::{Fault, FaultKind};
 use danube_wire::proto::stream::Refusal;
 
 /// Retry delay suggested to a client when the broker is overloaded, in milliseconds.
-const BUSY_MS: u64 = 100;
+const OVERLOADED_BACKOFF_MS: u64 = 100;
 /// Retry delay suggested to a client when a resource is temporarily unavailable, in milliseconds.
-const RETRY_MS: u64 = 500;
+const RETRY_BACKOFF_MS: u64 = 500;
 
 /// A rejected request: the refusal code, a readable reason and the suggested retry delay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,8 +21,8 @@ pub(super) struct Refused {
 impl Refused {
     pub(super) fn new(refusal: Refusal, reason: impl Into<String>) -> Refused {
         let retry_after_ms = match refusal {
-            Refusal::Overloaded => BUSY_MS,
-            Refusal::Retry => RETRY_MS,
+            Refusal::Overloaded => OVERLOADED_BACKOFF_MS,
+            Refusal::Retry => RETRY_BACKOFF_MS,
             _ => 0,
         };
         Refused { refusal, reason: reason.into(), retry_after_ms }

@@ -6,13 +6,13 @@
 //! Invariant: frames are processed in order, reading pauses while the outbox is full, and a
 //! protocol violation ends only this session.
 
-use super::consumers::{self, Joined, Wish};
-use super::outbox::{Frames, Outbox, Return};
-use super::patterns::{Found, Patterns};
-use super::producers::{self, Producer, Producers};
+use super::consumers::{self, JoinedTopic, ConsumerOptions};
+use super::outbox::{Frames, Outbox, ReattachRequest};
+use super::patterns::{PatternMatch, Patterns};
+use super::producers::{self, SessionProducer, Producers};
 use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
-use danube_broker_access::guard::Pass;
+use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_access::peer::Peer;
 use danube_broker_node::STALLED;
 use danube_catalog::access::Permission;
@@ -30,10 +30,10 @@ use tonic::Status;
 pub(super) const MEMBERS_MAX: usize = 100_000;
 /// Maximum number of concurrent open and join tasks in a session. At the limit the session stops
 /// reading requests.
-const BESIDE_MAX: usize = 256;
+const BACKGROUND_TASKS_MAX: usize = 256;
 /// Pattern matches are joined only while fewer background tasks than this run, which leaves
 /// capacity for joins by name.
-const FOUND_MAX: usize = 128;
+const PATTERN_JOINS_MAX: usize = 128;
 /// Error text for streams that end because the broker is shutting down.
 pub(super) const STOPPING: &str = "the broker is stopping; connect again";
 
@@ -58,7 +58,7 @@ impl Incoming {
 /// client.
 pub(super) fn serve(
     deps: Arc<SessionDeps>,
-    pass: Pass,
+    pass: StreamAuthorization,
     peer: Option<&Peer>,
     incoming: Incoming,
 ) -> Frames {
@@ -69,13 +69,13 @@ pub(super) fn serve(
     }
     let stopping = deps.stopping.clone();
     let (node, pass) = (Arc::clone(&deps), Arc::new(pass));
-    let reader = Reader {
+    let reader = SessionReader {
         pass: Arc::clone(&pass),
         producers: Producers::new(&deps, &outbox),
         consumers: HashMap::new(),
         patterns: Patterns::default(),
-        made: deps.catalog.meta().watch_topics(),
-        beside: JoinSet::new(),
+        topic_created: deps.catalog.meta().watch_topics(),
+        background: JoinSet::new(),
         outbox: Arc::clone(&outbox),
         deps,
     };
@@ -101,64 +101,64 @@ pub(super) fn serve(
 
 /// The result of a session's background task: opening a producer, joining a topic or reattaching a
 /// queue.
-enum Done {
+enum BackgroundResult {
     Opened {
         number: u32,
-        opened: Result<Box<(Producer, proto::ProducerOpened)>, Refused>,
+        opened: Result<Box<(SessionProducer, proto::ProducerOpened)>, Refused>,
     },
     Joined {
         consumer: u32,
         topic: String,
         /// The pattern that matched the topic, if the pattern's confirmation waits for this join.
-        of: Option<TopicPattern>,
-        joined: Result<Joined, Refused>,
+        initial_match_of: Option<TopicPattern>,
+        joined: Result<JoinedTopic, Refused>,
     },
-    Returned {
+    Reattached {
         queue: u32,
-        joined: Result<Joined, Refused>,
+        joined: Result<JoinedTopic, Refused>,
     },
 }
 
-struct Reader {
+struct SessionReader {
     deps: Arc<SessionDeps>,
-    pass: Arc<Pass>,
+    pass: Arc<StreamAuthorization>,
     outbox: Arc<Outbox>,
     producers: Producers,
     /// The parsed options of each open consumer, or the error from parsing them.
-    consumers: HashMap<u32, Arc<Result<Wish, Fault>>>,
+    consumers: HashMap<u32, Arc<Result<ConsumerOptions, Fault>>>,
     patterns: Patterns,
     /// Changes when a topic is created.
-    made: watch::Receiver<TopicId>,
-    beside: JoinSet<Done>,
+    topic_created: watch::Receiver<TopicId>,
+    background: JoinSet<BackgroundResult>,
 }
 
-impl Reader {
+impl SessionReader {
     /// Processes frames until the client ends the session.
     ///
     /// # Errors
     /// The status to send to the client after a transport error or a protocol violation.
     async fn run(mut self, mut incoming: Incoming) -> Result<(), Status> {
         loop {
-            self.join_found();
+            self.join_pattern_matches();
             tokio::select! {
                 biased;
                 // A task that panicked has been logged; the client's request times out.
-                Some(done) = self.beside.join_next() => done.into_iter().for_each(|done| self.done(done)),
-                returns = self.outbox.returns() => returns.into_iter().for_each(|queue| self.bring_back(queue)),
-                Ok(()) = self.made.changed(), if !self.patterns.is_empty() => {}
+                Some(done) = self.background.join_next() => done.into_iter().for_each(|done| self.handle_result(done)),
+                returns = self.outbox.reattach_requests() => returns.into_iter().for_each(|queue| self.reattach(queue)),
+                Ok(()) = self.topic_created.changed(), if !self.patterns.is_empty() => {}
                 frame = incoming.next() => match frame? {
-                    Some(frame) => self.take(frame).await?,
+                    Some(frame) => self.handle_frame(frame).await?,
                     None => break,
                 }
             }
         }
-        while let Some(done) = self.beside.join_next().await {
-            done.into_iter().for_each(|done| self.done(done));
+        while let Some(done) = self.background.join_next().await {
+            done.into_iter().for_each(|done| self.handle_result(done));
         }
         Ok(())
     }
 
-    async fn take(&mut self, frame: ClientFrame) -> Result<(), Status> {
+    async fn handle_frame(&mut self, frame: ClientFrame) -> Result<(), Status> {
         let ClientFrame { batches, rest } = frame;
         for request in rest.open_producers {
             self.open_producer(request).await;
@@ -176,11 +176,11 @@ impl Reader {
             }
         }
         for credit in rest.credits {
-            self.outbox.give(credit);
+            self.outbox.add_credit(credit);
         }
         self.outbox.prefetch(rest.settles.iter().map(|request| request.queue));
         for request in rest.settles {
-            self.outbox.room().await;
+            self.outbox.wait_for_capacity().await;
             consumers::settle(&self.outbox, request).await;
         }
         for proto::CloseConsumer { consumer } in rest.close_consumers {
@@ -192,60 +192,60 @@ impl Reader {
     }
 
     /// Spawns a background task, first waiting for one to finish if the session is at its limit.
-    async fn start(&mut self, work: impl Future<Output = Done> + Send + 'static) {
-        while self.beside.len() >= BESIDE_MAX
-            && let Some(done) = self.beside.join_next().await
+    async fn spawn_background(&mut self, work: impl Future<Output = BackgroundResult> + Send + 'static) {
+        while self.background.len() >= BACKGROUND_TASKS_MAX
+            && let Some(done) = self.background.join_next().await
         {
-            done.into_iter().for_each(|done| self.done(done));
+            done.into_iter().for_each(|done| self.handle_result(done));
         }
-        self.beside.spawn(work);
+        self.background.spawn(work);
     }
 
-    fn done(&mut self, done: Done) {
+    fn handle_result(&mut self, done: BackgroundResult) {
         match done {
-            Done::Opened { number, opened: Ok(opened) } => {
+            BackgroundResult::Opened { number, opened: Ok(opened) } => {
                 let (producer, opened) = *opened;
                 self.outbox.producer_opened(opened, producer.topic());
                 self.producers.add(number, producer);
             }
-            Done::Opened { number, opened: Err(refused) } => {
+            BackgroundResult::Opened { number, opened: Err(refused) } => {
                 self.outbox.refuse(number, 0, 0, refused);
             }
-            Done::Joined { consumer, topic, of, joined } => {
+            BackgroundResult::Joined { consumer, topic, initial_match_of: of, joined } => {
                 self.outbox.joined(consumer, topic, joined);
                 of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
             }
-            Done::Returned { queue, joined } => self.outbox.returned(queue, joined),
+            BackgroundResult::Reattached { queue, joined } => self.outbox.reattached(queue, joined),
         }
     }
 
     /// Starts reattaching a dormant queue to its topic.
-    fn bring_back(&mut self, Return { queue, consumer, topic: (id, pattern) }: Return) {
+    fn reattach(&mut self, ReattachRequest { queue, consumer, topic: (id, pattern) }: ReattachRequest) {
         let view = self.deps.catalog.view();
-        let known = view.topic_by_id(id).map(|(name, _)| name.to_string());
-        let (Some(topic), Some(wish)) = (known, self.consumers.get(&consumer)) else {
+        let name = view.topic_by_id(id).map(|(name, _)| name.to_string());
+        let (Some(topic), Some(options)) = (name, self.consumers.get(&consumer)) else {
             let gone = Refused::new(proto::Refusal::NotFound, "the topic was deleted");
-            return self.outbox.returned(queue, Err(gone));
+            return self.outbox.reattached(queue, Err(gone));
         };
-        let (deps, wish) = (Arc::clone(&self.deps), Arc::clone(wish));
+        let (deps, options) = (Arc::clone(&self.deps), Arc::clone(options));
         let pass = Arc::clone(&self.pass);
         // Not subject to the task limit: the number of queues in the session bounds these tasks.
-        self.beside.spawn(async move {
-            let joined = consumers::join(&deps, &pass, (&topic, pattern), &wish, None).await;
-            Done::Returned { queue, joined: joined.map_err(Refused::from) }
+        self.background.spawn(async move {
+            let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, None).await;
+            BackgroundResult::Reattached { queue, joined: joined.map_err(Refused::from) }
         });
     }
 
     async fn open_producer(&mut self, request: proto::OpenProducer) {
-        if self.producers.len() + self.beside.len() >= MEMBERS_MAX {
+        if self.producers.len() + self.background.len() >= MEMBERS_MAX {
             let reason = format!("one session can have {MEMBERS_MAX} producers; open another");
             let refused = Refused::new(proto::Refusal::Precondition, reason);
             return self.outbox.refuse(request.producer, 0, 0, refused);
         }
         let (deps, pass) = (Arc::clone(&self.deps), Arc::clone(&self.pass));
-        self.start(async move {
+        self.spawn_background(async move {
             let opened = producers::open(&deps, &pass, &request).await;
-            Done::Opened {
+            BackgroundResult::Opened {
                 number: request.producer,
                 opened: opened.map(Box::new).map_err(Refused::from),
             }
@@ -260,19 +260,19 @@ impl Reader {
                 "one session can have {MEMBERS_MAX} consumers; open another session"
             )));
         }
-        let wish = Wish::parse(request);
-        if !self.outbox.open_consumer(number, wish.as_ref().ok().map(Wish::subscription)) {
+        let options = ConsumerOptions::parse(request);
+        if !self.outbox.open_consumer(number, options.as_ref().ok().map(ConsumerOptions::subscription)) {
             return Err(Status::invalid_argument(format!(
                 "consumer `{number}` is open already; use a unique number for each consumer \
                  of a session"
             )));
         }
-        self.consumers.insert(number, Arc::new(wish));
+        self.consumers.insert(number, Arc::new(options));
         Ok(())
     }
 
     async fn join(&mut self, consumer: u32, topic: String) {
-        let Some(wish) = self.consumers.get(&consumer) else {
+        let Some(options) = self.consumers.get(&consumer) else {
             let reason = format!("this session has no consumer `{consumer}`; open it first");
             let refused = Refused::new(proto::Refusal::Invalid, reason);
             return self.outbox.joined(consumer, topic, Err(refused));
@@ -288,21 +288,21 @@ impl Reader {
             return;
         }
         let client = (&self.deps, &self.pass);
-        let joining = joining(client, wish, (consumer, topic, None), None, None);
-        self.start(joining).await;
+        let joining = join_task(client, options, (consumer, topic, None), None, None);
+        self.spawn_background(joining).await;
     }
 
     /// Starts joining topics that match the consumers' patterns, up to the limit on background
     /// tasks.
-    fn join_found(&mut self) {
+    fn join_pattern_matches(&mut self) {
         if self.patterns.is_empty() {
             return;
         }
         let view = self.deps.catalog.view();
-        while self.beside.len() < FOUND_MAX
-            && let Some(Found { consumer, topic, pattern, of }) = self.patterns.next(&view)
+        while self.background.len() < PATTERN_JOINS_MAX
+            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of: of }) = self.patterns.next(&view)
         {
-            let Some(wish) = self.consumers.get(&consumer) else { continue };
+            let Some(options) = self.consumers.get(&consumer) else { continue };
             // Silently skip matches that the client is not authorized to consume.
             if !self.pass.may(&self.deps.access, Permission::Consume, &topic) {
                 of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
@@ -313,25 +313,25 @@ impl Reader {
             let start = of.is_none().then_some(Position::Earliest);
             let found = (consumer, topic.to_string(), of);
             let client = (&self.deps, &self.pass);
-            let joining = joining(client, wish, found, Some(pattern), start);
-            self.beside.spawn(joining);
+            let joining = join_task(client, options, found, Some(pattern), start);
+            self.background.spawn(joining);
         }
         for (consumer, pattern) in self.patterns.complete() {
-            self.outbox.follows(consumer, pattern);
+            self.outbox.pattern_joined(consumer, pattern);
         }
     }
 }
 
-fn joining(
-    (deps, pass): (&Arc<SessionDeps>, &Arc<Pass>),
-    wish: &Arc<Result<Wish, Fault>>,
-    (consumer, topic, of): (u32, String, Option<TopicPattern>),
+fn join_task(
+    (deps, pass): (&Arc<SessionDeps>, &Arc<StreamAuthorization>),
+    options: &Arc<Result<ConsumerOptions, Fault>>,
+    (consumer, topic, initial_match_of): (u32, String, Option<TopicPattern>),
     pattern: Option<TopicPattern>,
     start: Option<Position>,
-) -> impl Future<Output = Done> + Send + 'static {
-    let (deps, pass, wish) = (Arc::clone(deps), Arc::clone(pass), Arc::clone(wish));
+) -> impl Future<Output = BackgroundResult> + Send + 'static {
+    let (deps, pass, options) = (Arc::clone(deps), Arc::clone(pass), Arc::clone(options));
     async move {
-        let joined = consumers::join(&deps, &pass, (&topic, pattern), &wish, start).await;
-        Done::Joined { consumer, topic, of, joined: joined.map_err(Refused::from) }
+        let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, start).await;
+        BackgroundResult::Joined { consumer, topic, initial_match_of, joined: joined.map_err(Refused::from) }
     }
 }

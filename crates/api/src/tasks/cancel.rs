@@ -19,7 +19,7 @@ use danube_wire::proto::task as proto;
 /// Maximum length of a cancellation reason in bytes. Longer reasons are truncated.
 const REASON_LEN_MAX: usize = 256;
 /// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
-const KEPT_MS_MIN: u64 = 3_600_000;
+const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
 
 pub(crate) async fn call(
     deps: &TaskDeps,
@@ -35,7 +35,7 @@ pub(crate) async fn call(
     reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
     let mut keeps_expired = false;
     for partition in &partitions {
-        keeps_expired |= needs_expired(deps, partition, &root).await?;
+        keeps_expired |= needs_expired_tombstones(deps, partition, &root).await?;
     }
     let change = CancelTree { topic, root: root.clone(), reason, keeps_expired };
     change.check()?;
@@ -51,13 +51,13 @@ pub(crate) async fn call(
 ///
 /// # Errors
 /// `Exhausted` if adding a tombstone for `root` would evict one that is still needed.
-async fn needs_expired(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<bool, Fault> {
+async fn needs_expired_tombstones(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<bool, Fault> {
     let view = deps.catalog.view();
-    let Some(topic) = view.topic(name).filter(|it| !it.cancelled.is_empty()) else {
+    let Some(topic) = view.topic(name).filter(|entry| !entry.cancelled.is_empty()) else {
         return Ok(false);
     };
     let kept_ms = deps.catalog.settings(&view, name, topic).retention(true).time_ms;
-    let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(KEPT_MS_MIN)));
+    let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(TOMBSTONE_TTL_MS_MIN)));
     if let Some(oldest) = topic.cancelled.displaced_by(root)
         && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
     {
@@ -82,7 +82,7 @@ async fn has_unfinished(
         return Ok(false);
     }
     let log = deps.topics.log_of(name, topic)?;
-    let cursors = topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
+    let cursors = topic.subscriptions.values().map(|entry| log.subscription(entry.id, entry.start).cursor());
     let first = cursors.min().unwrap_or_default().max(log.bounds().start);
     Ok(first < scan::locate(&log, Position::Time(at)).await?)
 }

@@ -10,7 +10,7 @@ use crate::tasks::deps::TaskDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
 use danube_broker_topics::scan;
-use danube_broker_topics::topic::{Mark, Wanted};
+use danube_broker_topics::topic::{FeatureMark, TaskSelector};
 use danube_catalog::Topic;
 use danube_catalog::access::Permission::ReadPayload;
 use danube_core::task::{STATES, TaskId, attribute, has_ended};
@@ -21,14 +21,14 @@ use danube_wire::record::Record;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Default number of tasks in a response.
-const LIMIT: usize = 100;
+const DEFAULT_LIMIT: usize = 100;
 const LIMIT_MAX: usize = 1_000;
 /// Maximum number of a topic's latest messages that are scanned for a task tree.
 const SEARCHED_MAX: u64 = 200_000;
 const SEARCHED_BYTES_MAX: usize = 512 << 20;
 /// Maximum number of notes about omitted results in a response.
 const GAPS_MAX: usize = 20;
-const PART: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
+const SCAN_READ_LIMIT: ReadLimit = ReadLimit { records_max: 1_024, bytes_max: 1 << 20 };
 
 pub(super) async fn call(
     deps: &TaskDeps,
@@ -36,54 +36,54 @@ pub(super) async fn call(
     request: ListTasksRequest,
 ) -> Result<ListTasksResponse, Fault> {
     if !request.state.is_empty() && !STATES.contains(&request.state.as_str()) {
-        let (state, known) = (request.state.escape_debug(), STATES.join(", "));
-        return Err(Fault::invalid(format!("unknown task state `{state}`; expected one of {known}")));
+        let (state, valid) = (request.state.escape_debug(), STATES.join(", "));
+        return Err(Fault::invalid(format!("unknown task state `{state}`; expected one of {valid}")));
     }
     let one: Option<TaskId> =
-        Some(&request.task).filter(|it| !it.is_empty()).map(|it| it.parse()).transpose()?;
+        Some(&request.task).filter(|entry| !entry.is_empty()).map(|entry| entry.parse()).transpose()?;
     let named = one.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
-    let pattern = Some(named).filter(|it| !it.is_empty()).map(TopicPattern::parse).transpose()?;
-    if let Some(only) = pattern.as_ref().and_then(TopicPattern::only) {
+    let pattern = Some(named).filter(|entry| !entry.is_empty()).map(TopicPattern::parse).transpose()?;
+    if let Some(only) = pattern.as_ref().and_then(TopicPattern::as_literal) {
         caller.check(&deps.access, ReadPayload, &only)?;
         deps.catalog.partitions(&only)?;
     }
-    let (view, mut answer) = (deps.catalog.view(), ListTasksResponse::default());
+    let (view, mut response) = (deps.catalog.view(), ListTasksResponse::default());
     let root = request.root.parse::<TaskId>().ok();
-    let silent = caller.answers_for.iter().flat_map(|it| it.0.iter());
-    answer
+    let silent = caller.answers_for.iter().flat_map(|entry| entry.0.iter());
+    response
         .gaps
         .extend(silent.map(|broker| format!("broker {broker} does not answer for its topics")));
     for (name, topic) in view
         .topics()
-        .filter(|(_, it)| it.owner == deps.catalog.node() && it.delivery == Delivery::Reliable)
+        .filter(|(_, entry)| entry.owner == deps.catalog.node() && entry.delivery == Delivery::Reliable)
     {
         let log = deps.topics.log_of(name, topic)?;
-        let is_meant = match (&one, &pattern) {
+        let is_selected = match (&one, &pattern) {
             (Some(id), _) => id.topic == *name && id.offset < log.bounds().next,
             (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
             (None, None) => {
-                is_queue(name, topic, &log) || root.as_ref().is_some_and(|it| it.topic == *name)
+                is_queue(name, topic, &log) || root.as_ref().is_some_and(|entry| entry.topic == *name)
             }
         };
-        if is_meant && caller.check(&deps.access, ReadPayload, name).is_ok() {
-            let search = Search { deps, name, topic, log, request: &request };
-            if let Err(fault) = search.add_to(&mut answer, one.as_ref()).await {
-                answer.gaps.push(fault.message);
+        if is_selected && caller.check(&deps.access, ReadPayload, name).is_ok() {
+            let search = PartitionTaskQuery { deps, name, topic, log, request: &request };
+            if let Err(fault) = search.add_to(&mut response, one.as_ref()).await {
+                response.gaps.push(fault.message);
             }
-            cut(&request, &mut answer);
+            sort_and_truncate(&request, &mut response);
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Checks whether a topic is a non-empty task queue. Decides which topics are listed when the
 /// request names none.
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
-    let is_declared = topic.settings.as_ref().is_some_and(|it| it.intent == Intent::TaskQueue)
+    let is_declared = topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
         || !topic.overrides.queue.is_empty();
     log.count() > 0
         && !name.is_dead_letter()
-        && (is_declared || Mark::ALL.iter().any(|mark| mark.is_in(log)))
+        && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
 }
 
 /// Checks that a task has been published.
@@ -99,7 +99,7 @@ pub(super) fn check_exists(deps: &TaskDeps, id: &TaskId) -> Result<(), Fault> {
 }
 
 /// A task listing request applied to one topic partition.
-struct Search<'a> {
+struct PartitionTaskQuery<'a> {
     deps: &'a TaskDeps,
     name: &'a TopicName,
     topic: &'a Topic,
@@ -107,81 +107,81 @@ struct Search<'a> {
     request: &'a ListTasksRequest,
 }
 
-impl Search<'_> {
+impl PartitionTaskQuery<'_> {
     async fn add_to(
         &self,
-        answer: &mut ListTasksResponse,
+        response: &mut ListTasksResponse,
         one: Option<&TaskId>,
     ) -> Result<(), Fault> {
-        let Search { deps, name, topic, request, .. } = *self;
+        let PartitionTaskQuery { deps, name, topic, request, .. } = *self;
         let mut messages = BTreeMap::new();
-        let wanted = match one {
-            Some(id) => Wanted::At(vec![id.offset]),
+        let selection = match one {
+            Some(id) => TaskSelector::At(vec![id.offset]),
             None if !request.root.is_empty() => {
-                messages = self.tree(&mut answer.gaps).await?;
+                messages = self.scan_tree(&mut response.gaps).await?;
                 let itself = request
                     .root
                     .parse::<TaskId>()
                     .ok()
                     .filter(|id| id.topic == *name && id.offset < self.log.bounds().next);
-                Wanted::At(messages.keys().copied().chain(itself.map(|id| id.offset)).collect())
+                TaskSelector::At(messages.keys().copied().chain(itself.map(|id| id.offset)).collect())
             }
-            None if topic.subscriptions.is_empty() || deps.topics.has_waiting(name, topic) => {
-                Wanted::Unfinished(if request.state.is_empty() {
+            None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
+                TaskSelector::Unfinished(if request.state.is_empty() {
                     limit(request)
                 } else {
                     LIMIT_MAX
                 })
             }
-            None => Wanted::At(Vec::new()),
+            None => TaskSelector::At(Vec::new()),
         };
         // Avoid loading a topic that has no matching tasks.
-        let wants_unfinished = match &wanted {
-            Wanted::At(offsets) if offsets.is_empty() => return Ok(()),
-            wanted => matches!(wanted, Wanted::Unfinished(_)),
+        let wants_unfinished = match &selection {
+            TaskSelector::At(offsets) if offsets.is_empty() => return Ok(()),
+            selection => matches!(selection, TaskSelector::Unfinished(_)),
         };
-        let seen = deps.topics.get(name).await?.look(wanted).await?;
+        let seen = deps.topics.get(name).await?.inspect_tasks(selection).await?;
         if wants_unfinished && seen.backlog > seen.tasks.len() as u64 {
-            answer.gaps.push(format!(
+            response.gaps.push(format!(
                 "`{name}` has {} unfinished tasks; {} were looked at",
                 seen.backlog,
                 seen.tasks.len()
             ));
         }
         let unread =
-            seen.tasks.iter().map(|it| it.offset).filter(|it| !messages.contains_key(it)).collect();
+            seen.tasks.iter().map(|entry| entry.offset).filter(|entry| !messages.contains_key(entry)).collect();
         messages.extend(self.read(unread).await?);
         let now = Clock::wall();
         for task in seen.tasks {
             let message = messages.get(&task.offset).cloned().unwrap_or_default();
-            let task = row::of_task(name, &topic.cancelled, now, message, task);
+            let task = row::with_state(name, &topic.cancelled, now, message, task);
             if wants_unfinished && has_ended(&task.state) {
                 continue;
             }
-            *answer.states.entry(task.state.clone()).or_default() += 1;
-            answer.tasks.extend(
-                Some(task).filter(|it| request.state.is_empty() || it.state == request.state),
+            *response.states.entry(task.state.clone()).or_default() += 1;
+            response.tasks.extend(
+                Some(task).filter(|entry| request.state.is_empty() || entry.state == request.state),
             );
         }
-        answer.topics.push(name.to_string());
+        response.topics.push(name.to_string());
         Ok(())
     }
 
     /// Scans the newest part of the log for the tasks of the requested tree. Adds a note to `gaps`
     /// if the scan was incomplete.
-    async fn tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
+    async fn scan_tree(&self, gaps: &mut Vec<String>) -> Result<BTreeMap<Offset, Task>, Fault> {
         let bounds = self.log.bounds();
         let first = self.log.last(SEARCHED_MAX).max(bounds.start);
         let (mut found, mut next, mut bytes) = (BTreeMap::new(), first, 0);
         while next < bounds.next && bytes < SEARCHED_BYTES_MAX {
-            let batch = scan::read(&self.log, next, PART).await?;
+            let batch = scan::read(&self.log, next, SCAN_READ_LIMIT).await?;
             next = batch.next.max(next.next());
             for (offset, stored) in batch.records {
                 bytes += stored.len();
                 let record = Record::parse(stored)
                     .ok()
-                    .filter(|it| it.attribute(attribute::ROOT) == Some(&self.request.root));
-                found.extend(record.map(|record| (offset, row::of_message(&record))));
+                    .filter(|entry| entry.attribute(attribute::ROOT) == Some(&self.request.root));
+                found.extend(record.map(|record| (offset, row::from_message(&record))));
             }
         }
         if bounds.start < first || next < bounds.next {
@@ -197,26 +197,26 @@ impl Search<'_> {
             let in_a_row =
                 offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
             let batch =
-                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..PART }).await?;
+                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..SCAN_READ_LIMIT }).await?;
             offsets = offsets.split_off(&batch.next.max(from.next()));
-            let told =
-                |(offset, stored)| Some((offset, row::of_message(&Record::parse(stored).ok()?)));
-            found.extend(batch.records.into_iter().filter_map(told));
+            let parse_task =
+                |(offset, stored)| Some((offset, row::from_message(&Record::parse(stored).ok()?)));
+            found.extend(batch.records.into_iter().filter_map(parse_task));
         }
         Ok(found)
     }
 }
 
 fn limit(request: &ListTasksRequest) -> usize {
-    if request.limit == 0 { LIMIT } else { LIMIT_MAX.min(request.limit as usize) }
+    if request.limit == 0 { DEFAULT_LIMIT } else { LIMIT_MAX.min(request.limit as usize) }
 }
 
-fn cut(request: &ListTasksRequest, answer: &mut ListTasksResponse) {
-    answer.tasks.sort_by_cached_key(|task| {
-        (STATES.iter().position(|it| *it == task.state), task.published)
+fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksResponse) {
+    response.tasks.sort_by_cached_key(|task| {
+        (STATES.iter().position(|entry| *entry == task.state), task.published)
     });
-    answer.tasks.truncate(limit(request));
-    answer.gaps.truncate(GAPS_MAX);
+    response.tasks.truncate(limit(request));
+    response.gaps.truncate(GAPS_MAX);
 }
 
 /// Leaves the request unchanged, because every broker receives the same query.
@@ -224,10 +224,10 @@ pub(super) fn as_it_is(_: &mut ListTasksRequest) {}
 
 pub(super) fn merge(
     request: &ListTasksRequest,
-    answers: Vec<ListTasksResponse>,
+    responses: Vec<ListTasksResponse>,
 ) -> ListTasksResponse {
     let mut all = ListTasksResponse::default();
-    for ListTasksResponse { tasks, states, topics, gaps } in answers {
+    for ListTasksResponse { tasks, states, topics, gaps } in responses {
         states
             .into_iter()
             .for_each(|(state, count)| *all.states.entry(state).or_default() += count);
@@ -235,6 +235,6 @@ pub(super) fn merge(
         all.topics.extend(topics);
         all.gaps.extend(gaps);
     }
-    cut(request, &mut all);
+    sort_and_truncate(request, &mut all);
     all
 }

@@ -2,7 +2,7 @@
 
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;
-use danube_broker_topics::topic::{self, Claim, Verdict};
+use danube_broker_topics::topic::{self, ClientSettlement, ClientDisposition};
 use danube_catalog::time_limits::check_duration;
 use danube_core::task::TaskId;
 use danube_core::{Fault, SubscriptionName};
@@ -13,11 +13,11 @@ pub(super) async fn park(
     request: proto::ParkTaskRequest,
 ) -> Result<proto::Changed, Fault> {
     check_duration("timeout_ms", request.timeout_ms)?;
-    let verdict = topic::park(&request.reason, request.timeout_ms, request.default_answer);
-    change(
+    let disposition = topic::park(&request.reason, request.timeout_ms, request.default_answer);
+    apply_disposition(
         deps,
         (&request.task, &request.subscription),
-        verdict,
+        disposition,
         "is finished, or has no subscription yet",
     )
     .await
@@ -27,22 +27,22 @@ pub(super) async fn resume(
     deps: &TaskDeps,
     request: proto::ResumeTaskRequest,
 ) -> Result<proto::Changed, Fault> {
-    let verdict = Verdict::Resume(request.answer.into());
-    change(deps, (&request.task, &request.subscription), verdict, "is not parked").await
+    let disposition = ClientDisposition::Resume(request.answer.into());
+    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not parked").await
 }
 
-async fn change(
+async fn apply_disposition(
     deps: &TaskDeps,
     (task, subscription): (&str, &str),
-    verdict: Verdict,
+    disposition: ClientDisposition,
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {
     let id: TaskId = task.parse()?;
     let only =
-        Some(subscription).filter(|it| !it.is_empty()).map(SubscriptionName::parse).transpose()?;
+        Some(subscription).filter(|name| !name.is_empty()).map(SubscriptionName::parse).transpose()?;
     check_exists(deps, &id)?;
     let changed =
-        deps.topics.get(&id.topic).await?.change_task(only, Claim::of(id.offset, verdict)).await?;
+        deps.topics.get(&id.topic).await?.change_task(only, ClientSettlement::of(id.offset, disposition)).await?;
     if changed.is_empty() {
         return Err(Fault::precondition(format!(
             "task `{id}` {why_not}; see danube ctl tasks get {id}"

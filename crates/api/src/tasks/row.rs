@@ -1,18 +1,18 @@
 //! Converts a task's message and delivery state into a row of a task listing.
 
-use danube_broker_topics::topic::SeenTask;
+use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::Tombstones;
-use danube_core::delivery::records::Ending;
-use danube_core::delivery::{Phase, Standing};
+use danube_core::delivery::records::EndReason;
+use danube_core::delivery::{TaskPhase, TaskDeliveryStatus};
 use danube_core::task::{KEY_LEN_MAX, TaskId, attribute};
 use danube_core::{TopicName, WallMs};
 use danube_wire::proto::task as proto;
 use danube_wire::record::Record;
 
 /// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
-pub(super) fn of_message(record: &Record) -> proto::Task {
+pub(super) fn from_message(record: &Record) -> proto::Task {
     let task = record.task().unwrap_or_default();
-    let parent = record.attribute(attribute::PARENT).filter(|it| it.len() <= KEY_LEN_MAX);
+    let parent = record.attribute(attribute::PARENT).filter(|value| value.len() <= KEY_LEN_MAX);
     proto::Task {
         root: task.root.as_deref().unwrap_or_default().to_owned(),
         parent: parent.unwrap_or_default().to_owned(),
@@ -25,14 +25,14 @@ pub(super) fn of_message(record: &Record) -> proto::Task {
 }
 
 /// Completes the row in `message` with the task's ID and its state at `now`.
-pub(super) fn of_task(
+pub(super) fn with_state(
     topic: &TopicName,
     cancelled: &Tombstones,
     now: WallMs,
     message: proto::Task,
-    seen: SeenTask,
+    seen: InspectedTask,
 ) -> proto::Task {
-    let Standing { phase, attempts, failure, saved } = seen.standing;
+    let TaskDeliveryStatus { phase, attempts, failure, saved } = seen.status;
     let id = TaskId { topic: topic.clone(), offset: seen.offset }.to_string();
     let (published, due, never) = (WallMs(message.published), WallMs(message.until), WallMs(0));
     let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
@@ -40,32 +40,32 @@ pub(super) fn of_task(
     let ended = |state| (state, String::new(), never, never);
     let (state, detail, since, until) =
         match (phase, cancelled.get(&message.root).or(cancelled.get(&id))) {
-            (Phase::Finished(None), _) => ended("done"),
-            (Phase::Finished(Some(Ending::Duplicate)), _) => ended("duplicate"),
-            (Phase::Finished(Some(Ending::DeadLettered)), _) => ended("dead_lettered"),
-            (Phase::Finished(Some(Ending::Dropped)), _) => ended("dropped"),
+            (TaskPhase::Finished(None), _) => ended("done"),
+            (TaskPhase::Finished(Some(EndReason::Duplicate)), _) => ended("duplicate"),
+            (TaskPhase::Finished(Some(EndReason::DeadLettered)), _) => ended("dead_lettered"),
+            (TaskPhase::Finished(Some(EndReason::Dropped)), _) => ended("dropped"),
             // A tombstone also cancels tasks that no subscription has read yet.
             (_, Some(tombstone)) => ("cancelled", tombstone.reason.clone(), tombstone.at, never),
-            (Phase::Finished(Some(Ending::Cancelled)), _) => ended("cancelled"),
-            (Phase::Running { lease: Some((since, until)), .. }, _) => {
+            (TaskPhase::Finished(Some(EndReason::Cancelled)), _) => ended("cancelled"),
+            (TaskPhase::Running { lease: Some((since, until)), .. }, _) => {
                 ("running", failed, since, until)
             }
-            (Phase::Running { lease: None, .. }, _) => waiting("its worker to take it".to_owned()),
-            (Phase::Parked(it), _) => {
-                ("parked", it.reason.to_string(), it.since, it.until.unwrap_or(never))
+            (TaskPhase::Running { lease: None, .. }, _) => waiting("its worker to take it".to_owned()),
+            (TaskPhase::Parked(value), _) => {
+                ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
             }
-            (Phase::Blocked, _) => ("blocked", failed, never, never),
-            (Phase::Retrying(at), _) => ("retrying", failed, never, at),
-            (Phase::Limited(limit), _) => waiting(limit.to_string()),
-            (Phase::Following(offset), _) => {
+            (TaskPhase::Blocked, _) => ("blocked", failed, never, never),
+            (TaskPhase::Retrying(at), _) => ("retrying", failed, never, at),
+            (TaskPhase::Limited(limit), _) => waiting(limit.to_string()),
+            (TaskPhase::Following(offset), _) => {
                 waiting(format!("{topic}@{offset}, the same job, to end"))
             }
-            (Phase::Waiting, _) if now < due => ("delayed", String::new(), published, due),
-            (Phase::Waiting, _) => waiting("a worker".to_owned()),
+            (TaskPhase::Waiting, _) if now < due => ("delayed", String::new(), published, due),
+            (TaskPhase::Waiting, _) => waiting("a worker".to_owned()),
         };
     proto::Task {
         id,
-        subscription: seen.subscription.map(|it| it.to_string()).unwrap_or_default(),
+        subscription: seen.subscription.map(|value| value.to_string()).unwrap_or_default(),
         state: state.to_owned(),
         detail,
         worker: seen.worker.unwrap_or_default(),

@@ -15,7 +15,7 @@ pub(super) async fn set(
     request: proto::SetScheduleRequest,
 ) -> Result<proto::SetScheduleResponse, Fault> {
     let (topic, name) = (TopicName::parse(&request.topic)?, request.name);
-    let is_there = schedules(deps, &topic)?.contains_key(&name);
+    let exists = schedules(deps, &topic)?.contains_key(&name);
     let (mut set, mut clear) = (TopicOverrides::default(), Vec::new());
     match request.schedule {
         Some(proto::Schedule { cron, every, timezone, message, key, attributes }) => {
@@ -30,7 +30,7 @@ pub(super) async fn set(
             schedule.check(&name)?;
             set.schedules.insert(name, schedule);
         }
-        None if is_there => clear.push(format!("schedules.{name}")),
+        None if exists => clear.push(format!("schedules.{name}")),
         None => {
             let name = name.escape_debug();
             return Err(Fault::not_found(format!(
@@ -60,7 +60,7 @@ pub(super) async fn list(
         )
         .is_some();
         let next = if is_suspended { 0 } else { next(&schedule) };
-        proto::ListedSchedule { name, when: schedule.when(), next }
+        proto::ListedSchedule { name, when: schedule.timing_text(), next }
     });
     Ok(proto::ListSchedulesResponse { schedules: listed.collect() })
 }
@@ -71,7 +71,7 @@ fn schedules(deps: &TaskDeps, topic: &TopicName) -> Result<BTreeMap<String, Sche
         .catalog
         .view()
         .topic(&first)
-        .map(|it| it.overrides.schedules.clone())
+        .map(|entry| entry.overrides.schedules.clone())
         .unwrap_or_default())
 }
 

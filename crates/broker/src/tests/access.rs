@@ -13,7 +13,7 @@ use danube_catalog::change::{Change, CreateBinding, CreateRole, DeleteBinding, R
 use danube_catalog::security::{Binding, Permissions, Principal, PrincipalKind, Role, Scope};
 use danube_core::name::{BindingId, PrincipalName, ProducerName, RoleName};
 use danube_core::{ProducerId, TopicName};
-use danube_keys::{Chain, TokenKey};
+use danube_keys::{AuditChain, TokenKey};
 use danube_wire::connect::{Channel, Connector};
 use danube_wire::proto::control::control_client::ControlClient;
 use danube_wire::proto::danube as proto;
@@ -335,9 +335,9 @@ async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
         ..Default::default()
     };
     let lines = control.peek_messages(house.request("root", peek)).await.expect("may").into_inner();
-    let mut chain = Chain::default();
+    let mut chain = AuditChain::default();
     let told = lines.messages.iter().map(|message| {
-        let line = chain.follow(&message.payload).expect("the line that follows").entry;
+        let line = chain.verify_next(&message.payload).expect("the line that follows").entry;
         let (_, method) = line.call.rsplit_once('/').expect("a call");
         format!("{} {method} {}: {}", line.who.as_deref().unwrap_or("?"), line.on, line.outcome)
     });

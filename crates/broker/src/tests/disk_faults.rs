@@ -436,7 +436,7 @@ async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
     let stands = house.disk.stands.lock();
     house.publish("/default/t", "two").await.expect("is answered without the disk");
     // Until no timer would give the topic another turn.
-    while !handle.vitals().are_at_rest(1) {
+    while !handle.vitals().is_quiescent(1) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     drop(stands);

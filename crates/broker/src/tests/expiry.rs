@@ -7,7 +7,7 @@ use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;
 use danube_broker_api::rpc::Rpc;
 use danube_core::name::ProducerName;
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use danube_core::{Delivery, FaultKind, ProducerId, Tick, TopicName};
 use danube_wire::proto::danube as proto;
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
@@ -61,7 +61,7 @@ impl House {
     /// What a topic does by itself once its last timer has run out.
     async fn unload(&self, name: &TopicName) {
         let id = self.parts.catalog.view().topic(name).expect("made").id;
-        self.parts.topics.drain(id, Drain::Unload).await;
+        self.parts.topics.drain(id, DrainReason::Unload).await;
     }
 
     async fn stop(self) {
@@ -98,7 +98,7 @@ async fn thousands_of_topics_expire_and_no_message_is_lost() {
     let parts = Arc::clone(&house.parts);
     let made = stream::iter(0..TOPICS).map(|number| {
         let parts = Arc::clone(&parts);
-        async move { parts.topics.get_or_make(&agent(number)).await.map(|_| ()) }
+        async move { parts.topics.get_or_create_from_template(&agent(number)).await.map(|_| ()) }
     });
     let made: Vec<_> = made.buffer_unordered(AT_ONCE).collect().await;
     assert!(made.iter().all(Result::is_ok));

@@ -4,7 +4,7 @@
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_topics::topic::{AccessMode, QueueReader, Subscribe, TopicHandle, Wire};
+use danube_broker_topics::topic::{AccessMode, QueueReader, Subscribe, TopicHandle, ConsumerProtocol};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Delivery, Offset, ProducerId, SubscriptionName, SubscriptionType, TopicName};
 use danube_wire::proto::danube::StreamMessage;
@@ -51,13 +51,13 @@ impl House {
             kind: SubscriptionType::Shared,
             consumer: ConsumerName::parse("c").expect("well formed"),
             key_filters: vec![],
-            by_number: true,
+            reconnects_by_id: true,
             pattern: None,
         };
         let attached = self.parts.topics.attach(&topic(name), wish, Some(Offset(0))).await;
         let id = attached.expect("attached").1;
         handle
-            .open(id, Wire::Native { in_flight_max: None, concurrency: None })
+            .open(id, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
             .await
             .expect("open")
             .reader

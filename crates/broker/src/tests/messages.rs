@@ -1,6 +1,6 @@
 //! Test helper that unwraps the local stream of a consumer.
 
-use danube_broker_cluster::gateway::relay::Messages;
+use danube_broker_cluster::gateway::relay::RoutedMessages;
 use danube_broker_topics::topic::ConsumerStream;
 
 pub(super) trait LocalMessages {
@@ -8,11 +8,11 @@ pub(super) trait LocalMessages {
     fn here(self) -> ConsumerStream;
 }
 
-impl LocalMessages for Messages {
+impl LocalMessages for RoutedMessages {
     fn here(self) -> ConsumerStream {
         match self {
-            Messages::Here(stream) => stream,
-            Messages::There(_) => panic!("the stream is relayed from another broker"),
+            RoutedMessages::Local(stream) => stream,
+            RoutedMessages::Relayed(_) => panic!("the stream is relayed from another broker"),
         }
     }
 }

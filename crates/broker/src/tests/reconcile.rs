@@ -3,7 +3,7 @@
 use crate::broker::Broker;
 use crate::parts::Parts;
 use crate::{BrokerOptions, StorageOptions};
-use danube_broker_topics::topic::{AccessMode, Claim, Subscribe, TopicHandle, Verdict, Wire};
+use danube_broker_topics::topic::{AccessMode, ClientSettlement, Subscribe, TopicHandle, ClientDisposition, ConsumerProtocol};
 use danube_catalog::TopicOverrides;
 use danube_catalog::change::{
     AssignTopic, Change, ConfigureTopic, CreateTopic, DeleteTopic, Outcome,
@@ -78,7 +78,7 @@ impl House {
             kind: SubscriptionType::Shared,
             consumer: ConsumerName::parse("c").expect("well formed"),
             key_filters: vec![],
-            by_number: true,
+            reconnects_by_id: true,
             pattern: None,
         };
         let attached = self.parts.topics.attach(&topic(), wish, Some(Offset(0))).await;
@@ -112,12 +112,12 @@ async fn a_topic_that_nobody_uses_keeps_no_more_than_it_may() {
 
     let house = House::open(dir.path()).await;
     let log = house.parts.store.topic(id, danube_core::Epoch(1));
-    house.parts.store.tend().expect("the disk is well");
+    house.parts.store.run_maintenance().expect("the disk is well");
     assert_eq!(log.bounds().start, Offset(0), "it may keep all");
     let set = TopicOverrides { retention_time_ms: Some(1), ..TopicOverrides::default() };
     let configure = ConfigureTopic { topic: topic(), set, clear: vec![] };
     house.parts.catalog.commit_and_wait(configure).await.expect("configured");
-    house.parts.store.tend().expect("the disk is well");
+    house.parts.store.run_maintenance().expect("the disk is well");
     let start = log.bounds().start;
     assert!(start > Offset(0), "it is told of a change");
     house.publish(16 << 10).await.expect("published");
@@ -135,7 +135,7 @@ async fn a_topic_that_nobody_uses_keeps_no_more_than_it_may() {
         let record = danube_wire::record::encode(id, &message);
         other.publish(id, name, &[record]).await.expect("published");
     }
-    house.parts.store.tend().expect("the disk is well");
+    house.parts.store.run_maintenance().expect("the disk is well");
     let log = house.parts.store.topic(id, danube_core::Epoch(1));
     assert!(log.bounds().start > start, "and of what holds from the start on");
     assert!(house.parts.topics.if_loaded(id).is_none(), "nobody has asked for it");
@@ -194,11 +194,11 @@ async fn a_topic_that_is_made_again_has_nothing_of_the_old_one() {
     assert_eq!(known.collect::<Vec<_>>(), [(Offset(0), 5)], "nor do old cursors");
 
     // Who still holds the old topic is told to look again, and changes nothing of the new one.
-    let ack = vec![Claim::of(Offset(0), Verdict::Ack)];
+    let ack = vec![ClientSettlement::of(Offset(0), ClientDisposition::Ack)];
     let refused = before.settle(subscription(), ack).await.expect_err("it is gone");
     assert_eq!(refused.kind, FaultKind::Retry);
     let refused = before
-        .open(consumer, Wire::Native { in_flight_max: None, concurrency: None })
+        .open(consumer, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
         .map(|_| ())
         .expect_err("it is gone");

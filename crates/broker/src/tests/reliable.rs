@@ -6,8 +6,8 @@ use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::{Claim, SubscriptionDescription, Wire};
-use danube_broker_topics::topic::{ConsumerStream, QueueReader, Terms, TopicHandle, Verdict};
+use danube_broker_topics::topic::{ClientSettlement, SubscriptionDescription, ConsumerProtocol};
+use danube_broker_topics::topic::{ConsumerStream, QueueReader, DeliveryTerms, TopicHandle, ClientDisposition};
 use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy, StartIncarnation};
 use danube_catalog::{AUDIT_TOPIC, Catalog};
 use danube_core::delivery::AttemptId;
@@ -16,7 +16,7 @@ use danube_core::{
     Delivery, FailurePolicy, Incarnation, Intent, NodeId, PoisonPolicy, ProducerId, TopicName,
 };
 use danube_store::disk::OsDisk;
-use danube_store::started::Started;
+use danube_store::started::StartMarker;
 use danube_wire::proto::danube as proto;
 use danube_wire::record::{Record, header};
 use futures::{FutureExt, StreamExt};
@@ -107,8 +107,8 @@ impl Fixture {
 
     async fn nack(&self, offset: u64) {
         let handle = self.topic(TOPIC).await;
-        let verdict = Verdict::Nack { delay_ms: None, reason: Some("broken".to_owned()) };
-        let claim = Claim::of(Offset(offset), verdict);
+        let verdict = ClientDisposition::Nack { delay_ms: None, reason: Some("broken".to_owned()) };
+        let claim = ClientSettlement::of(Offset(offset), verdict);
         handle.settle(name(SUBSCRIPTION), vec![claim]).await.expect("nacked");
     }
 
@@ -172,7 +172,7 @@ async fn a_seek_takes_back_what_the_connection_has_not_taken() {
     assert_eq!((known.cursor, known.backlog), (Offset(80), 20));
     // Late acks of before the seek have no effect; the room of the queue was given back.
     for offset in 0..10 {
-        let claim = Claim::of(Offset(offset), Verdict::Ack);
+        let claim = ClientSettlement::of(Offset(offset), ClientDisposition::Ack);
         fixture.topic(TOPIC).await.settle(name(SUBSCRIPTION), vec![claim]).await.expect("no error");
     }
     let old = fixture.topic(TOPIC).await.seek(name(SUBSCRIPTION), Offset(0)).await;
@@ -209,11 +209,11 @@ async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_lose
         catalog.apply(&Command::new(change, Clock::wall())).expect("a stored entry applies");
     }
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::ALONE).expect("written");
+    danube_meta::restore(&dir.path().join("raft"), &catalog, NodeId::STANDALONE).expect("written");
     // A catalog with topics does not start without a log.
     let log = dir.path().join("wal");
     std::fs::create_dir(&log).expect("created");
-    let started = Started { incarnation: Incarnation(1), accepted: false };
+    let started = StartMarker { incarnation: Incarnation(1), accepted: false };
     started.write(&OsDisk, &log).expect("written");
 
     let fixture = Fixture::start(dir.path()).await;
@@ -276,7 +276,7 @@ async fn each_failure_for_good_has_one_copy() {
 }
 
 /// Takes one delivery: its offset, its attempt, its terms.
-async fn take(reader: &mut QueueReader) -> (u64, u32, Terms) {
+async fn take(reader: &mut QueueReader) -> (u64, u32, DeliveryTerms) {
     let (mut one, mut room) = (None, true);
     let terms = std::future::poll_fn(|cx| {
         let fits = |_: &_| std::mem::replace(&mut room, false);
@@ -299,7 +299,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     let consumer = |name: &str| ConsumerId::derive(handle.identity().id, SUBSCRIPTION, name);
     let first = consumer("c");
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
+        .open(first, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
@@ -309,22 +309,22 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     for offset in 0..50 {
         let (found, number, terms) = take(&mut stream).await;
         assert_eq!((found, number), (offset, 1));
-        assert_eq!(terms, Terms { epoch: 0, lease_ms: 30_000 });
+        assert_eq!(terms, DeliveryTerms { epoch: 0, lease_ms: 30_000 });
     }
     fixture.until("all are with the client", |known| known.in_flight == 50).await;
-    let claim = |first: u64, end: u64, number: u32, verdict: Verdict| {
+    let claim = |first: u64, end: u64, number: u32, verdict: ClientDisposition| {
         let attempt = Some(AttemptId { number, consumer: consumer("c"), epoch: 0 });
-        Claim { first: Offset(first), end: Offset(end), attempt, connection: None, verdict }
+        ClientSettlement { first: Offset(first), end: Offset(end), attempt, connection: None, verdict }
     };
     let offsets = |range: std::ops::Range<u64>| range.map(Offset).collect::<Vec<_>>();
     let settle = async |claims| handle.settle(name(SUBSCRIPTION), claims).await.expect("journaled");
 
     let claims = vec![
-        claim(0, 10, 1, Verdict::Ack),
-        claim(8, 12, 1, Verdict::Ack),
-        claim(20, 22, 2, Verdict::Ack),
-        claim(20, 22, 1, Verdict::Extend { by_ms: 45_000 }),
-        claim(22, 23, 1, Verdict::Extend { by_ms: u64::MAX }),
+        claim(0, 10, 1, ClientDisposition::Ack),
+        claim(8, 12, 1, ClientDisposition::Ack),
+        claim(20, 22, 2, ClientDisposition::Ack),
+        claim(20, 22, 1, ClientDisposition::Extend { by_ms: 45_000 }),
+        claim(22, 23, 1, ClientDisposition::Extend { by_ms: u64::MAX }),
     ];
     let outcomes = settle(claims).await;
     let stale: Vec<_> = outcomes.iter().map(|outcome| outcome.stale.clone()).collect();
@@ -334,7 +334,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     assert_eq!(fixture.subscription().await.cursor, Offset(12));
 
     // Given back uncounted, so the next delivery has the same number; the old claim is stale.
-    settle(vec![claim(30, 31, 1, Verdict::Extend { by_ms: 0 })]).await;
+    settle(vec![claim(30, 31, 1, ClientDisposition::Extend { by_ms: 0 })]).await;
     let (again, number, _) = take(&mut stream).await;
     assert_eq!((again, number), (30, 1));
 
@@ -342,7 +342,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     stream.close();
     fixture.until("all are given back", |known| known.in_flight == 0).await;
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
+        .open(first, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
@@ -351,23 +351,23 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     drop(stream);
     fixture.until("all are given back", |known| known.in_flight == 0).await;
     let mut stream = handle
-        .open(first, Wire::Native { in_flight_max: None, concurrency: None })
+        .open(first, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
         .expect("attached before")
         .reader;
     let (offset, number, _) = take(&mut stream).await;
     assert_eq!((offset, number), (12, 2));
-    let outcomes = settle(vec![claim(12, 13, 1, Verdict::Ack)]).await;
+    let outcomes = settle(vec![claim(12, 13, 1, ClientDisposition::Ack)]).await;
     assert_eq!(outcomes[0].stale, offsets(12..13), "lost is lost");
 
     // A seek raises the epoch; claims of before it are stale.
     handle.seek(name(SUBSCRIPTION), Offset(40)).await.expect("sought");
-    let outcomes = settle(vec![claim(40, 50, 1, Verdict::Ack)]).await;
+    let outcomes = settle(vec![claim(40, 50, 1, ClientDisposition::Ack)]).await;
     assert_eq!(outcomes[0].stale, offsets(40..50));
     fixture.until("the rest is on its way", |known| known.in_flight == 10).await;
     let (offset, _, terms) = take(&mut stream).await;
     assert_eq!((offset, terms.epoch), (40, 1));
-    let too_many = claim(0, 10_001, 1, Verdict::Ack);
+    let too_many = claim(0, 10_001, 1, ClientDisposition::Ack);
     let refused = handle.settle(name(SUBSCRIPTION), vec![too_many]).await.expect_err("too many");
     assert_eq!(refused.kind, danube_core::FaultKind::Invalid);
     drop(stream);

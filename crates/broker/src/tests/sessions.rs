@@ -4,7 +4,7 @@ use crate::broker::Broker;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use danube_catalog::change::{Change, CreateTopic, DeleteTopic};
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use danube_core::{Delivery, Intent, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::connect::Connector;
 use danube_wire::proto::stream as proto;
@@ -89,7 +89,7 @@ impl House {
     async fn unload(&self) {
         let name = TopicName::parse(TOPIC).expect("well formed");
         let id = self.parts.catalog.view().topic(&name).expect("created").id;
-        self.parts.topics.drain(id, Drain::Unload).await;
+        self.parts.topics.drain(id, DrainReason::Unload).await;
     }
 }
 

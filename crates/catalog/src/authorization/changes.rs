@@ -5,7 +5,7 @@
 use crate::access::Permission::{ManageNamespace, ManageTopic, Produce, ReadPayload};
 use crate::change::Change;
 use crate::limits::Authority;
-use crate::security::{Place, Principal, Requirement, Target};
+use crate::security::{OwnedTarget, Principal, Requirement, Target};
 use crate::{Catalog, Topic};
 use danube_core::name::TopicName;
 
@@ -19,7 +19,7 @@ impl Catalog {
         let mut required = Vec::new();
         let mut dead_letters = |source: &TopicName, target: Option<&TopicName>, is_set: bool| {
             if let Some(target) = target.filter(|to| !is_set && !self.is_own_dlq(source, to)) {
-                required.extend(copying(Place::Topic(source.clone()), target));
+                required.extend(copy_requirements(OwnedTarget::Topic(source.clone()), target));
             }
         };
         match change {
@@ -30,7 +30,7 @@ impl Catalog {
             Change::ConfigureTopic(configure) => {
                 dead_letters(&configure.topic, configure.set.dead_letter_topic.as_ref(), false);
                 if !configure.set.schedules.is_empty() {
-                    required.push(producing(&configure.topic));
+                    required.push(produce_requirement(&configure.topic));
                 }
             }
             Change::SetFailurePolicy(set) => {
@@ -46,16 +46,16 @@ impl Catalog {
                 let current = current.and_then(|found| found.overrides.dead_letter_topic.as_ref());
                 let target = set.template.overrides.dead_letter_topic.as_ref();
                 if let Some(target) = target.filter(|target| current != Some(*target)) {
-                    let source = set.pattern.namespace().map_or(Place::Cluster, Place::Namespace);
-                    required.extend(copying(source, target));
+                    let source = set.pattern.namespace().map_or(OwnedTarget::Cluster, OwnedTarget::Namespace);
+                    required.extend(copy_requirements(source, target));
                 }
             }
             Change::BranchTopic(branch) => {
-                required.extend(copying(Place::Topic(branch.source.clone()), &branch.target));
+                required.extend(copy_requirements(OwnedTarget::Topic(branch.source.clone()), &branch.target));
                 // The branch inherits this setting, so its creator could write there through it.
                 let source = self.first_partition(&branch.source);
                 let inherited = source.and_then(|topic| topic.overrides.dead_letter_topic.as_ref());
-                required.extend(inherited.map(producing));
+                required.extend(inherited.map(produce_requirement));
             }
             Change::ConfigureTopicSchema(configure) => {
                 required.push(Requirement::Subject(configure.subject.to_string()));
@@ -67,7 +67,7 @@ impl Catalog {
 
     /// Returns the widest scope (cluster, namespace or topic) in which the principal holds the
     /// permission for `change`. Changes that affect no limit get the default, `Cluster`.
-    pub fn authority(&self, who: &Principal, change: &Change) -> Authority {
+    pub fn authority(&self, principal: &Principal, change: &Change) -> Authority {
         let (permission, namespace) = match change {
             Change::SetNamespacePolicies(change) => (ManageNamespace, change.namespace.clone()),
             Change::DeleteNamespace(change) => (ManageNamespace, change.name.clone()),
@@ -78,9 +78,9 @@ impl Catalog {
             Change::DeleteTopic(change) => (ManageTopic, change.name.namespace()),
             _ => return Authority::default(),
         };
-        if self.allows(who, permission, Target::Cluster) {
+        if self.allows(principal, permission, Target::Cluster) {
             Authority::Cluster
-        } else if self.allows(who, permission, Target::Namespace(&namespace)) {
+        } else if self.allows(principal, permission, Target::Namespace(&namespace)) {
             Authority::Namespace
         } else {
             Authority::Topic
@@ -103,10 +103,10 @@ impl Catalog {
     }
 }
 
-fn copying(source: Place, target: &TopicName) -> [Requirement; 2] {
-    [Requirement::Permission(ReadPayload, source), producing(target)]
+fn copy_requirements(source: OwnedTarget, target: &TopicName) -> [Requirement; 2] {
+    [Requirement::Permission(ReadPayload, source), produce_requirement(target)]
 }
 
-fn producing(topic: &TopicName) -> Requirement {
-    Requirement::Permission(Produce, Place::Topic(topic.clone()))
+fn produce_requirement(topic: &TopicName) -> Requirement {
+    Requirement::Permission(Produce, OwnedTarget::Topic(topic.clone()))
 }

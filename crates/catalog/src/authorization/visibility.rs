@@ -7,8 +7,8 @@ use danube_core::name::{NamespaceName, TopicName};
 impl Catalog {
     /// Returns whether the principal has a role binding that covers `namespace` or could cover a
     /// topic in it.
-    pub fn may_see_namespace(&self, who: &Principal, namespace: &NamespaceName) -> bool {
-        self.scopes(who)
+    pub fn may_see_namespace(&self, principal: &Principal, namespace: &NamespaceName) -> bool {
+        self.scopes(principal)
             .any(|scope| namespace_of(scope).is_none_or(|covered| covered == *namespace))
     }
 
@@ -17,8 +17,8 @@ impl Catalog {
     /// Subjects belong to no namespace. A cluster-wide binding grants access to all subjects. A
     /// narrower binding grants access to the subjects that its topics use, have used or would get
     /// from a template, and to the subjects of topics whose dead-letter topics it covers.
-    pub fn may_use_subject(&self, who: &Principal, subject: &str) -> bool {
-        self.scopes(who).any(|scope| self.reaches_subject(scope, subject))
+    pub fn may_use_subject(&self, principal: &Principal, subject: &str) -> bool {
+        self.scopes(principal).any(|scope| self.reaches_subject(scope, subject))
     }
 
     fn reaches_subject(&self, scope: &Scope, subject: &str) -> bool {
@@ -46,15 +46,15 @@ impl Catalog {
             })
         };
         // Older messages of a topic carry the subject that it had when they were published.
-        let had_it = |(name, topic): (&TopicName, &Topic)| {
+        let used_subject_before = |(name, topic): (&TopicName, &Topic)| {
             let mut history = topic.schema.history.iter();
             history.any(|line| line.from.subject.as_deref() == Some(subject)) && covers(name)
         };
         is_in_use
             || is_of_template()
             || match &namespace {
-                Some(namespace) => self.topics_in(namespace).any(had_it),
-                None => self.topics().any(had_it),
+                Some(namespace) => self.topics_in(namespace).any(used_subject_before),
+                None => self.topics().any(used_subject_before),
             }
     }
 }

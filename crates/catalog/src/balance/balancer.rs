@@ -1,24 +1,24 @@
 //! Decides when to rebalance topics automatically. Repeated checks, a minimum gain and cooldowns
 //! keep topics from moving on a short spike, for a negligible gain, or straight back.
 
-use super::{Move, Scales};
+use super::{PlannedMove, LoadModel};
 use danube_core::ids::{TopicId, WallMs};
 use std::collections::BTreeMap;
 
 const HOUR_S: u64 = 3_600;
 /// Number of consecutive checks that must find an imbalance before topics move.
-const CHECKS: u32 = 2;
+const IMBALANCED_CHECKS_MIN: u32 = 2;
 /// Minimum fraction of the imbalance that a rebalancing plan must remove.
-const GAIN: f64 = 0.05;
+const GAIN_MIN: f64 = 0.05;
 /// Maximum number of topics in one rebalancing plan.
 const TOPICS_MAX: usize = 10_000;
 
 /// The leader's in-memory state for automatic rebalancing: recent checks, moves and cooldowns.
 #[derive(Debug, Clone, Default)]
 pub struct Balancer {
-    checked: Option<WallMs>,
+    last_check: Option<WallMs>,
     /// Number of consecutive checks that have found an imbalance.
-    uneven: u32,
+    imbalanced_checks: u32,
     /// The time of each move in the last hour, for the hourly limit.
     moves: Vec<WallMs>,
     last_move: Option<WallMs>,
@@ -28,37 +28,37 @@ pub struct Balancer {
 
 impl Balancer {
     /// Returns the topic moves to start now, given the current broker loads.
-    pub fn decide(&mut self, mut scales: Scales<'_>, now: WallMs) -> Vec<Move> {
-        let rules = scales.catalog.load_manager().rules();
+    pub fn decide(&mut self, mut model: LoadModel<'_>, now: WallMs) -> Vec<PlannedMove> {
+        let rules = model.catalog.load_manager().rules();
         let is_within = |seconds: u64, at: WallMs| now.0.saturating_sub(at.0) / 1000 < seconds;
-        if self.checked.is_some_and(|at| is_within(rules.check_interval_seconds, at)) {
+        if self.last_check.is_some_and(|at| is_within(rules.check_interval_seconds, at)) {
             return Vec::new();
         }
-        self.checked = Some(now);
+        self.last_check = Some(now);
         self.moves.retain(|at| is_within(HOUR_S, *at));
         self.moved.retain(|_, at| is_within(rules.topic_move_cooldown_seconds, *at));
-        let before = scales.imbalance();
+        let before = model.imbalance();
         let is_uneven = before > rules.imbalance_threshold;
-        self.uneven = if is_uneven { self.uneven.saturating_add(1) } else { 0 };
+        self.imbalanced_checks = if is_uneven { self.imbalanced_checks.saturating_add(1) } else { 0 };
         if !rules.rebalance
-            || self.uneven < CHECKS
-            || scales.loads.len() < rules.min_brokers as usize
+            || self.imbalanced_checks < IMBALANCED_CHECKS_MIN
+            || model.loads.len() < rules.min_brokers as usize
             || self.last_move.is_some_and(|at| is_within(rules.cooldown_seconds, at))
         {
             return Vec::new();
         }
-        let mut plan = scales.plan(TOPICS_MAX, |topic| {
+        let mut plan = model.plan(TOPICS_MAX, |topic| {
             !is_within(rules.min_topic_age_seconds, topic.created_at)
                 && !self.moved.contains_key(&topic.id)
         });
-        if scales.imbalance() > before * (1.0 - GAIN) {
+        if model.imbalance() > before * (1.0 - GAIN_MIN) {
             return Vec::new();
         }
         plan.truncate((rules.max_moves_per_hour as usize).saturating_sub(self.moves.len()));
-        for one in &plan {
-            (self.uneven, self.last_move) = (0, Some(now));
+        for planned in &plan {
+            (self.imbalanced_checks, self.last_move) = (0, Some(now));
             self.moves.push(now);
-            self.moved.extend(one.topics.iter().map(|(_, assign)| (assign.topic, now)));
+            self.moved.extend(planned.topics.iter().map(|(_, assign)| (assign.topic, now)));
         }
         plan
     }

@@ -6,7 +6,7 @@ use crate::{BrokerAddresses, LoadManager, PROFILES, STRATEGIES};
 use danube_core::{Delivery, WallMs};
 
 /// Number of load reports per simulated hour.
-const HOUR: u32 = 120;
+const REPORTS_PER_HOUR: u32 = 120;
 
 struct Cluster {
     catalog: Catalog,
@@ -18,16 +18,16 @@ impl Cluster {
     /// Creates three brokers and spreads `topics` topics evenly; the first broker owns topic IDs 1,
     /// 4, 7 and so on.
     fn new(topics: u32, set: LoadManager) -> Cluster {
-        let mut it = Cluster { catalog: Catalog::default(), balancer: Balancer::default(), now: 0 };
-        (7..=9).for_each(|node| it.join(node));
-        it.take(7, ConfigureLoadManager { set });
+        let mut cluster = Cluster { catalog: Catalog::default(), balancer: Balancer::default(), now: 0 };
+        (7..=9).for_each(|node| cluster.join(node));
+        cluster.apply(7, ConfigureLoadManager { set });
         for at in 0..topics {
-            it.create(at);
+            cluster.create(at);
         }
-        it
+        cluster
     }
 
-    fn take(&mut self, node: u64, change: impl Into<Change>) {
+    fn apply(&mut self, node: u64, change: impl Into<Change>) {
         let command = Command::new(change.into(), WallMs(self.now)).from_node(NodeId(node));
         self.catalog.apply(&command).expect("taken");
     }
@@ -35,7 +35,7 @@ impl Cluster {
     fn join(&mut self, node: u64) {
         let [broker, admin, http, raft] = Default::default();
         let at = BrokerAddresses { broker, admin, http, raft, proxy: None };
-        self.take(node, RegisterBroker { at, level: LEVEL, drained: false });
+        self.apply(node, RegisterBroker { at, level: LEVEL, drained: false });
     }
 
     /// Creates a topic and returns the node ID of its owner.
@@ -43,7 +43,7 @@ impl Cluster {
         let name = TopicName::parse(&format!("/default/t{at}")).expect("well formed");
         let (partitions, intent, schema_subject, dead_letter_topic, implicit) = Default::default();
         let delivery = Delivery::Reliable;
-        self.take(
+        self.apply(
             7,
             CreateTopic {
                 name: name.clone(),
@@ -59,8 +59,8 @@ impl Cluster {
     }
 
     /// Builds a load report for each broker. `cpu` gives each topic's CPU use in percent.
-    fn reports(&self, cpu: impl Fn(&Topic) -> f64) -> BTreeMap<NodeId, Report> {
-        let idle = Report { cpu: IDLE, ..Report::default() };
+    fn reports(&self, cpu: impl Fn(&Topic) -> f64) -> BTreeMap<NodeId, BrokerLoadReport> {
+        let idle = BrokerLoadReport { cpu: IDLE_PERCENT, ..BrokerLoadReport::default() };
         let mut reports: BTreeMap<_, _> =
             self.catalog.brokers().map(|(it, _)| (it, idle.clone())).collect();
         for (_, topic) in self.catalog.topics() {
@@ -68,7 +68,7 @@ impl Cluster {
             report.cpu += cpu(topic);
             report
                 .topics
-                .insert(topic.id, Activity { messages_per_s: cpu(topic), ..Activity::default() });
+                .insert(topic.id, TopicTraffic { messages_per_s: cpu(topic), ..TopicTraffic::default() });
         }
         reports
     }
@@ -78,19 +78,19 @@ impl Cluster {
         let mut moved = Vec::new();
         for _ in 0..reports {
             self.now += 30_000;
-            let scales = Scales::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
-            let (busy, moves) = (scales.busy(), self.balancer.decide(scales, WallMs(self.now)));
-            busy.into_iter().for_each(|change| self.take(7, change));
+            let scales = LoadModel::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
+            let (busy, moves) = (scales.busy_flag_changes(), self.balancer.decide(scales, WallMs(self.now)));
+            busy.into_iter().for_each(|change| self.apply(7, change));
             for (_, assign) in moves.into_iter().flat_map(|it| it.topics) {
                 moved.push(assign.topic.0);
-                self.take(7, AssignTopic { is_free: true, ..assign });
+                self.apply(7, AssignTopic { is_free: true, ..assign });
             }
         }
         moved
     }
 }
 
-fn on() -> LoadManager {
+fn rebalancing_enabled() -> LoadManager {
     LoadManager { rebalance: Some(true), ..LoadManager::default() }
 }
 
@@ -103,61 +103,61 @@ fn hot(_: u64, topic: &Topic) -> f64 {
 fn a_day_of_noise_moves_nothing() {
     for (strategy, profile) in STRATEGIES.into_iter().flat_map(|it| PROFILES.map(|of| (it, of))) {
         let (assignment_strategy, profile) = (Some(strategy.into()), Some(profile.into()));
-        let mut cluster = Cluster::new(30, LoadManager { assignment_strategy, profile, ..on() });
+        let mut cluster = Cluster::new(30, LoadManager { assignment_strategy, profile, ..rebalancing_enabled() });
         // Each broker's load varies by up to 20 % in either direction.
         let noisy = |now: u64, topic: &Topic| {
             let chance =
                 (now * topic.owner.0).wrapping_pow(3).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
             5.0 * (0.8 + (chance % 401) as f64 / 1000.0)
         };
-        assert_eq!(cluster.run(24 * HOUR, noisy), [0; 0], "{strategy}");
+        assert_eq!(cluster.run(24 * REPORTS_PER_HOUR, noisy), [0; 0], "{strategy}");
     }
 }
 
 #[test]
-fn hot_topics_are_parted_once_and_stay_then() {
+fn hot_topics_are_spread_once_and_then_stay() {
     for strategy in ["balanced", "weighted_load"] {
         let mut cluster =
-            Cluster::new(9, LoadManager { assignment_strategy: Some(strategy.into()), ..on() });
+            Cluster::new(9, LoadManager { assignment_strategy: Some(strategy.into()), ..rebalancing_enabled() });
         assert_eq!(cluster.run(9, hot), [0; 0], "they are too young");
-        assert!(!cluster.run(HOUR, hot).is_empty());
-        let scales = Scales::new(&cluster.catalog, &cluster.reports(|topic| hot(0, topic)));
+        assert!(!cluster.run(REPORTS_PER_HOUR, hot).is_empty());
+        let scales = LoadModel::new(&cluster.catalog, &cluster.reports(|topic| hot(0, topic)));
         assert!(scales.imbalance() < 0.3, "{strategy}: {:?}", scales.loads);
-        assert_eq!(cluster.run(24 * HOUR, hot), [0; 0]);
+        assert_eq!(cluster.run(24 * REPORTS_PER_HOUR, hot), [0; 0]);
     }
 }
 
 #[test]
-fn one_topic_that_is_all_the_load_is_not_passed_around() {
+fn a_single_dominant_topic_does_not_move() {
     let only = |_, topic: &Topic| if topic.id.0 == 1 { 80.0 } else { 0.0 };
-    assert_eq!(Cluster::new(9, on()).run(24 * HOUR, only), [0; 0]);
+    assert_eq!(Cluster::new(9, rebalancing_enabled()).run(24 * REPORTS_PER_HOUR, only), [0; 0]);
 }
 
 #[test]
-fn nothing_moves_that_may_not() {
+fn settings_can_prevent_all_moves() {
     for set in [
         LoadManager::default(),
-        LoadManager { assignment_strategy: Some("fair".into()), ..on() },
-        LoadManager { blacklist_topics: vec!["/default/*".into()], ..on() },
-        LoadManager { min_brokers: Some(4), ..on() },
+        LoadManager { assignment_strategy: Some("fair".into()), ..rebalancing_enabled() },
+        LoadManager { blacklist_topics: vec!["/default/*".into()], ..rebalancing_enabled() },
+        LoadManager { min_brokers: Some(4), ..rebalancing_enabled() },
     ] {
-        assert_eq!(Cluster::new(9, set.clone()).run(HOUR, hot), [0; 0], "{set:?}");
+        assert_eq!(Cluster::new(9, set.clone()).run(REPORTS_PER_HOUR, hot), [0; 0], "{set:?}");
     }
 }
 
 #[test]
-fn a_new_broker_gets_topics_at_the_pace_that_is_allowed_and_one_that_is_silent_gets_none() {
-    let mut cluster = Cluster::new(120, on());
+fn a_new_broker_gets_topics_at_the_rate_limit_once_it_reports() {
+    let mut cluster = Cluster::new(120, rebalancing_enabled());
     let reports = cluster.reports(|_| 0.0);
     cluster.join(10);
-    assert_eq!(Scales::new(&cluster.catalog, &reports).plan(99, |_| true), []);
-    assert_eq!(cluster.run(HOUR, |_, _| 0.0).len(), 10);
-    assert_eq!(cluster.run(HOUR, |_, _| 0.0).len(), 10);
+    assert_eq!(LoadModel::new(&cluster.catalog, &reports).plan(99, |_| true), []);
+    assert_eq!(cluster.run(REPORTS_PER_HOUR, |_, _| 0.0).len(), 10);
+    assert_eq!(cluster.run(REPORTS_PER_HOUR, |_, _| 0.0).len(), 10);
     assert_eq!(cluster.catalog.topics_owned(NodeId(10)), 20);
 }
 
 #[test]
-fn new_topics_go_past_a_busy_broker_until_it_has_calmed_down() {
+fn new_topics_avoid_a_busy_broker_until_its_load_drops() {
     let mut cluster = Cluster::new(9, LoadManager::default());
     cluster.run(1, hot);
     assert_eq!([9, 10].map(|at| cluster.create(at)), [8, 9]);

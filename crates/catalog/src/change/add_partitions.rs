@@ -63,7 +63,7 @@ impl AddPartitions {
         let mut created = Vec::new();
         for index in count..wanted {
             let name = base.with_partition(index)?;
-            created.push(catalog.insert_topic(&name, stamp.node, |id| like(&first, id, stamp))?);
+            created.push(catalog.insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?);
         }
         catalog.set_partition_count(base.clone(), wanted);
         let view = &*catalog;
@@ -73,7 +73,7 @@ impl AddPartitions {
     }
 }
 
-fn like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
+fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
     let made = Topic::new(
         id,
         stamp.at,
@@ -96,7 +96,7 @@ fn like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
             .iter()
             .map(|(name, known)| (name.clone(), fresh(known)))
             .collect(),
-        policies_ahead: first.policies_ahead.clone(),
+        pending_policies: first.pending_policies.clone(),
         next_subscription: first.next_subscription,
         ..made
     }

@@ -14,7 +14,7 @@ use danube_core::fault::Fault;
 use danube_core::intent::StreamSettings;
 use danube_core::name::TopicName;
 use danube_core::quantity::duration_ms;
-use danube_core::task::{QueuePolicy, Task};
+use danube_core::task::{QueuePolicy, TaskOptions};
 
 impl Catalog {
     /// Checks that `change` may be proposed. Applying it can still refuse it.
@@ -117,8 +117,8 @@ impl Catalog {
         }
         for schedule in set.schedules.values() {
             check_duration("every", schedule.every.as_deref().map_or(Ok(0), duration_ms)?)?;
-            let mut task = Task::default();
-            schedule.attributes.iter().try_for_each(|(name, value)| task.read(name, value))?;
+            let mut task = TaskOptions::default();
+            schedule.attributes.iter().try_for_each(|(name, value)| task.apply_attribute(name, value))?;
             check_task(&task)?;
         }
         set.dead_letter_topic.iter().try_for_each(|target| self.admit_dead_letter_topic(target))

@@ -1,6 +1,6 @@
 //! Sets a topic's schema subject from its first producer.
 
-use super::configure_topic_schema::set;
+use super::configure_topic_schema::update_schema_config;
 use super::delete_schema::unknown_subject;
 use super::{Outcome, Stamp};
 use crate::{Catalog, SchemaConfig};
@@ -59,7 +59,7 @@ impl AdoptSchemaSubject {
         }
         let mut bare = catalog.partitions(&self.topic.base());
         bare.retain(|name| catalog.topic(name).is_some_and(|topic| topic.schema_subject.is_none()));
-        Ok(set(catalog, bare, stamp, &self.by, |now| SchemaConfig {
+        Ok(update_schema_config(catalog, bare, stamp, &self.by, |now| SchemaConfig {
             subject: Some(self.subject.as_str().into()),
             ..now
         }))

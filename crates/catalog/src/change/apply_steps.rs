@@ -95,16 +95,16 @@ impl ApplySteps {
         if nested.into_iter().any(|change| matches!(change, Change::ApplySteps(_))) {
             return Err(Fault::invalid("a step of a plan cannot have steps of its own"));
         }
-        let results = self.steps.iter().map(|step| self.take(catalog, stamp, step)).collect();
+        let results = self.steps.iter().map(|step| self.apply_step(catalog, stamp, step)).collect();
         Ok(Outcome::StepsApplied { results })
     }
 
-    fn take(&self, catalog: &mut Catalog, stamp: Stamp, step: &ApplyStep) -> StepResult {
+    fn apply_step(&self, catalog: &mut Catalog, stamp: Stamp, step: &ApplyStep) -> StepResult {
         if revision(catalog, &step.object) != step.expects {
             return StepResult::Conflict;
         }
         let mut next = catalog.clone();
-        match self.make(&mut next, stamp, step) {
+        match self.apply_changes(&mut next, stamp, step) {
             Ok(outcomes) => {
                 *catalog = next;
                 StepResult::Done(outcomes)
@@ -113,7 +113,7 @@ impl ApplySteps {
         }
     }
 
-    fn make(
+    fn apply_changes(
         &self,
         catalog: &mut Catalog,
         stamp: Stamp,

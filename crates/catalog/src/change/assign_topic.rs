@@ -48,11 +48,11 @@ impl AssignTopic {
         if let Some(failover) = topic.failover {
             return Err(Fault::retry(format!(
                 "topic `{name}` cannot be assigned: broker {} is taking it over; try again after that",
-                failover.heir
+                failover.successor
             )));
         }
         if self.is_free {
-            catalog.give(&name, self.to);
+            catalog.transfer_ownership(&name, self.to);
         } else if !(names_move && topic.moving_to == Some(self.to)) {
             // The timestamp identifies the move, so it must increase despite clock skew.
             let later =

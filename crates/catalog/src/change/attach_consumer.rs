@@ -90,7 +90,7 @@ impl AttachConsumer {
             subscription.kind = self.kind;
             let key_filters = self.key_filters.clone();
             let consumer = Consumer { key_filters, attached_at: stamp.at };
-            subscription.remember(self.consumer.clone(), consumer);
+            subscription.record_consumer(self.consumer.clone(), consumer);
         }
         Ok(Outcome::ConsumerAttached { subscription: subscription.id, attachment })
     }

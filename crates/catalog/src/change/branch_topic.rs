@@ -90,7 +90,7 @@ impl BranchTopic {
                 None => target.clone(),
             };
             // The branch gets the source's owner, whose log holds the shared messages.
-            created.push(catalog.insert_topic_of(&name, topic.owner, |id| {
+            created.push(catalog.insert_topic_with_owner(&name, topic.owner, |id| {
                 let (settings, subject) = (topic.settings.clone(), topic.schema_subject.clone());
                 let mut made = Topic::new(id, stamp.at, topic.delivery, settings, subject);
                 made.schema = topic.schema.clone();
@@ -99,7 +99,7 @@ impl BranchTopic {
                 made.overrides.schedules.clear();
                 made.overrides.schedule_creators.clear();
                 // New subscriptions skip the shared messages by default, so work is not repeated.
-                made.unheard_from = *end;
+                made.unsubscribed_from = *end;
                 made.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });
                 made
             })?);
@@ -107,7 +107,7 @@ impl BranchTopic {
         let letters = created.first().and_then(|made| catalog.topic(&made.name));
         let letters = letters.and_then(|topic| topic.dead_letter_topic(target));
         let dead_letter = match letters {
-            Some(letters) => create_topic::make_dead_letters(catalog, target, &letters, stamp)?,
+            Some(letters) => create_topic::ensure_dead_letter_topic(catalog, target, &letters, stamp)?,
             None => None,
         };
         Ok(Outcome::TopicCreated { created, dead_letter })

@@ -56,7 +56,7 @@ impl ConfigureStorage {
             (Some(_), None) => true,
             (None, _) => false,
         };
-        let shipped = |topic: &crate::Topic| topic.persistence().needs_store();
+        let shipped = |topic: &crate::Topic| topic.persistence().needs_object_store();
         let names: Vec<TopicName> = match is_other {
             true => catalog
                 .topics()

@@ -1,6 +1,6 @@
 //! Overrides a topic's durability, retention, limits and labels.
 
-use super::create_topic::make_dead_letters;
+use super::create_topic::ensure_dead_letter_topic;
 use super::{Outcome, Stamp, TopicRef};
 use crate::{Catalog, TopicOverrides};
 use danube_core::fault::Fault;
@@ -51,7 +51,7 @@ pub struct ConfigureTopic {
 
 impl ConfigureTopic {
     /// Returns whether this change sets or clears a queue or schedule setting.
-    pub(super) fn is_of_tasks(&self) -> bool {
+    pub(super) fn affects_tasks(&self) -> bool {
         self.set.has_tasks()
             || self.clear.iter().any(|it| it.starts_with("queue.") || it.starts_with("schedules."))
     }
@@ -81,7 +81,7 @@ impl ConfigureTopic {
             topics.push(TopicRef { id: topic.id, name });
         }
         let made = match &self.set.dead_letter_topic {
-            Some(target) => make_dead_letters(catalog, &self.topic, target, stamp)?,
+            Some(target) => ensure_dead_letter_topic(catalog, &self.topic, target, stamp)?,
             None => None,
         };
         Ok(Outcome::TopicConfigured { topics, created: made.into_iter().collect() })

@@ -63,12 +63,12 @@ impl ConfigureTopicSchema {
             validation_policy: self.validation_policy,
             enable_payload_validation: self.enable_payload_validation,
         };
-        Ok(set(catalog, partitions, stamp, &self.by, |_| to.clone()))
+        Ok(update_schema_config(catalog, partitions, stamp, &self.by, |_| to.clone()))
     }
 }
 
 /// Updates the schema configuration of each topic by applying `to` to the current one.
-pub(super) fn set(
+pub(super) fn update_schema_config(
     catalog: &mut Catalog,
     topics: Vec<TopicName>,
     stamp: Stamp,

@@ -50,7 +50,7 @@ impl ConfigureWriteBuffer {
         }
         catalog.write_buffer.clone_from(&self.buffer);
         if self.buffer.is_none() {
-            catalog.promise_less(Persistence::WalBuffered, Persistence::WalShipped);
+            catalog.downgrade_persistence(Persistence::WalBuffered, Persistence::WalShipped);
         }
         Ok(Outcome::StorageConfigured)
     }
@@ -67,7 +67,7 @@ impl Catalog {
     }
 
     /// Changes every topic with persistence `from` to `to`.
-    fn promise_less(&mut self, from: Persistence, to: Persistence) {
+    fn downgrade_persistence(&mut self, from: Persistence, to: Persistence) {
         let such = self.topics().filter(|(_, topic)| topic.persistence() == from);
         let names: Vec<TopicName> = such.map(|(name, _)| name.clone()).collect();
         for name in names {

@@ -44,7 +44,7 @@ pub struct CreateBinding {
 
 impl CreateBinding {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.secure(&[], |known| known.bind(&self.binding))?;
+        catalog.update_security(&[], |known| known.bind(&self.binding))?;
         Ok(Outcome::Secured)
     }
 }

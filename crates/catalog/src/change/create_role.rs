@@ -41,7 +41,7 @@ pub struct CreateRole {
 
 impl CreateRole {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.secure(&self.super_admins, |known| known.set_role(&self.role))?;
+        catalog.update_security(&self.super_admins, |known| known.set_role(&self.role))?;
         Ok(Outcome::Secured)
     }
 }

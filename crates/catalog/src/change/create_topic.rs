@@ -98,7 +98,7 @@ impl CreateTopic {
         let keeps_enough = |intent: &Intent| {
             self.delivery == Delivery::NonReliable || intent.delivery() == Delivery::Reliable
         };
-        let is_said = self.intent.is_some() || (self.implicit && has_model(catalog, &self.name));
+        let is_said = self.intent.is_some() || (self.implicit && inherits_settings(catalog, &self.name));
         match default.filter(keeps_enough) {
             Some(intent) if !is_said => CreateTopic { intent: Some(intent), ..self },
             _ => self,
@@ -138,7 +138,7 @@ impl CreateTopic {
         let first = created.first().and_then(|made| catalog.topic(&made.name));
         let target = first.and_then(|topic| topic.dead_letter_topic(&self.name));
         let dead_letter = match target {
-            Some(target) => make_dead_letters(catalog, &self.name, &target, stamp)?,
+            Some(target) => ensure_dead_letter_topic(catalog, &self.name, &target, stamp)?,
             None => None,
         };
         Ok(Outcome::TopicCreated { created, dead_letter })
@@ -245,8 +245,8 @@ impl CreateTopic {
 
     /// Resolves the new topic's settings. An auto-created topic inherits from a sibling partition,
     /// else its dead-letter source, else the most specific template.
-    pub(super) fn origin(&self, catalog: &Catalog) -> Origin {
-        let asked = Origin {
+    pub(super) fn origin(&self, catalog: &Catalog) -> InitialTopicSettings {
+        let asked = InitialTopicSettings {
             delivery: self.delivery,
             settings: self.intent.map(|intent| intent.expand(&self.name)),
             schema: None,
@@ -260,13 +260,13 @@ impl CreateTopic {
             return asked;
         }
         if let Some(first) = first_sibling(catalog, &self.name) {
-            return Origin::of_sibling(first, asked);
+            return InitialTopicSettings::of_sibling(first, asked);
         }
         if let Some((settings, template)) = of_source(catalog, &self.name) {
-            return Origin { settings: Some(settings), template, ..asked };
+            return InitialTopicSettings { settings: Some(settings), template, ..asked };
         }
         match catalog.template_for(&self.name) {
-            Some((pattern, template)) => Origin::of_template(&self.name, pattern, template),
+            Some((pattern, template)) => InitialTopicSettings::of_template(&self.name, pattern, template),
             None => asked,
         }
     }
@@ -274,7 +274,7 @@ impl CreateTopic {
 
 /// The resolved settings of a topic that is being created.
 #[derive(Clone)]
-pub(super) struct Origin {
+pub(super) struct InitialTopicSettings {
     delivery: Delivery,
     pub(super) settings: Option<StreamSettings>,
     /// The schema configuration, and the author to record in its history.
@@ -283,17 +283,17 @@ pub(super) struct Origin {
     template: Option<TopicPattern>,
 }
 
-impl Origin {
+impl InitialTopicSettings {
     /// Inherits settings from a sibling partition. Delivery and overrides are copied only if a
     /// template created it, so that older Raft logs replay to the same state.
-    fn of_sibling(first: &Topic, asked: Origin) -> Origin {
+    fn of_sibling(first: &Topic, asked: InitialTopicSettings) -> InitialTopicSettings {
         let (delivery, overrides) = match &first.template {
             Some(_) => (first.delivery, first.overrides.clone()),
             None => (asked.delivery, asked.overrides),
         };
         // Schema history is always empty below format level 3.
         let has_schema = !first.schema.history.is_empty();
-        Origin {
+        InitialTopicSettings {
             delivery,
             settings: first.settings.clone(),
             schema: has_schema.then(|| (first.schema_config(), "its partitions".to_owned())),
@@ -302,11 +302,11 @@ impl Origin {
         }
     }
 
-    fn of_template(name: &TopicName, pattern: &TopicPattern, template: &Template) -> Origin {
+    fn of_template(name: &TopicName, pattern: &TopicPattern, template: &Template) -> InitialTopicSettings {
         let mut overrides = template.overrides.clone();
         // A topic cannot be its own dead-letter topic.
         overrides.dead_letter_topic = overrides.dead_letter_topic.filter(|to| *to != name.base());
-        Origin {
+        InitialTopicSettings {
             delivery: template.delivery,
             settings: template.intent.map(|intent| intent.expand(name)),
             schema: template.schema.clone().map(|schema| (schema, format!("template {pattern}"))),
@@ -318,7 +318,7 @@ impl Origin {
 
 /// Creates `target` as the dead-letter topic of the existing topic `source`, unless it already
 /// exists.
-pub(super) fn make_dead_letters(
+pub(super) fn ensure_dead_letter_topic(
     catalog: &mut Catalog,
     source: &TopicName,
     target: &TopicName,
@@ -380,7 +380,7 @@ fn dead_letter_settings(name: &TopicName, wal_sync_mode: WalSyncMode) -> StreamS
 
 /// Returns whether auto-creating `name` would inherit settings from a sibling partition,
 /// dead-letter source or template.
-fn has_model(catalog: &Catalog, name: &TopicName) -> bool {
+fn inherits_settings(catalog: &Catalog, name: &TopicName) -> bool {
     first_sibling(catalog, name).is_some()
         || of_source(catalog, name).is_some()
         || catalog.template_for(name).is_some()

@@ -36,7 +36,7 @@ pub struct DeleteBinding {
 
 impl DeleteBinding {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.secure(&self.super_admins, |known| known.unbind(&self.binding))?;
+        catalog.update_security(&self.super_admins, |known| known.unbind(&self.binding))?;
         Ok(Outcome::Secured)
     }
 }

@@ -33,7 +33,7 @@ pub struct DeleteRole {
 
 impl DeleteRole {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.secure(&[], |known| known.remove_role(&self.role))?;
+        catalog.update_security(&[], |known| known.remove_role(&self.role))?;
         Ok(Outcome::Secured)
     }
 }

@@ -68,7 +68,7 @@ impl DeleteSchema {
             let fingerprint = found.fingerprint.as_ref().into();
             subject.versions.remove_mut(version);
             let event = SubjectEvent::Deleted { version: *version, fingerprint };
-            subject.remember(stamp.at, &self.by, event);
+            subject.record_event(stamp.at, &self.by, event);
         }
         subject.revision += 1;
         for (number, version) in &removed {

@@ -57,7 +57,7 @@ impl DeleteSubscription {
             if let Some(id) = id {
                 topic.subscriptions.remove_mut(&self.subscription);
                 if let Some(end) = self.ends.get(&name).filter(|_| topic.subscriptions.is_empty()) {
-                    topic.unheard_from = *end;
+                    topic.unsubscribed_from = *end;
                 }
                 deleted.push((TopicRef { name, id: topic.id }, id));
             }

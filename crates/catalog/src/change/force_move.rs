@@ -1,6 +1,6 @@
 //! Forces failover of topics from an unreachable broker.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::{Catalog, is_audit_topic};
 use danube_core::fault::Fault;
@@ -28,7 +28,7 @@ pub struct ForceMove {
 impl ForceMove {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         let broker = self.broker;
-        if catalog.broker(broker).ok_or_else(|| unknown(broker))?.away_since.is_none() {
+        if catalog.broker(broker).ok_or_else(|| unknown_broker(broker))?.unreachable_since.is_none() {
             return Err(Fault::precondition(format!(
                 "broker {broker} is reachable, so nothing has to be lost; move its topics \
                  with their data: danube ctl brokers unload --broker-id {broker}"
@@ -41,10 +41,10 @@ impl ForceMove {
         }
         let plan = catalog.plan_failover(broker, true, |company| {
             company.iter().any(|(name, _)| match &self.topic {
-                Some(meant) => meant.company() == name.company(),
+                Some(meant) => meant.placement_group() == name.placement_group(),
                 None => !is_audit_topic(name),
             })
         });
-        Ok(Outcome::BrokerChanged { moved: catalog.fail_over(broker, &plan) })
+        Ok(Outcome::BrokerChanged { moved: catalog.start_failovers(broker, &plan) })
     }
 }

@@ -1,6 +1,6 @@
 //! Clears a broker's unreplicated suffixes after failover.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
@@ -20,9 +20,9 @@ pub struct ForgetTails {
 
 impl ForgetTails {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&stamp.node).ok_or_else(|| unknown(stamp.node))?;
+        let broker = catalog.brokers.get_mut(&stamp.node).ok_or_else(|| unknown_broker(stamp.node))?;
         for topic in &self.topics {
-            broker.tails.remove_mut(topic);
+            broker.unreplicated_suffixes.remove_mut(topic);
         }
         Ok(Outcome::BrokerChanged { moved: 0 })
     }

@@ -1,6 +1,6 @@
 //! Marks a broker unreachable and starts failover of its topics.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use crate::failover::fails_over;
@@ -34,19 +34,19 @@ pub struct LoseBroker {
 
 impl LoseBroker {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown(self.broker))?;
-        broker.away_since.get_or_insert(stamp.at);
+        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
+        broker.unreachable_since.get_or_insert(stamp.at);
         let theirs = catalog.topics().filter(|(_, it)| it.owner == self.broker);
-        let free = theirs.filter(|(_, topic)| topic.is_free_to_go()).take(LOSE_TOPICS_MAX);
+        let free = theirs.filter(|(_, topic)| topic.is_stateless()).take(LOSE_TOPICS_MAX);
         let free: Vec<TopicName> = free.map(|(name, _)| name.clone()).collect();
         let mut moved = 0;
         for name in free {
             let Some(heir) = catalog.least_loaded(Some(self.broker)) else { break };
-            catalog.give(&name, heir);
+            catalog.transfer_ownership(&name, heir);
             moved += 1;
         }
         let plan = catalog.plan_failover(self.broker, false, fails_over);
-        moved += catalog.fail_over(self.broker, &plan);
+        moved += catalog.start_failovers(self.broker, &plan);
         // Cancel pending moves to the unreachable broker.
         let coming = catalog.topics().filter(|(_, it)| it.moving_to == Some(self.broker));
         let coming: Vec<_> = coming.map(|(name, _)| name.clone()).collect();

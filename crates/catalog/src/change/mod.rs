@@ -115,7 +115,7 @@ pub use crate::topic::TopicRef;
 use crate::level::too_new;
 use crate::limits::Authority;
 use crate::security::Creator;
-use crate::{AUDIT_TOPIC, Catalog, ObjectKey, Promise, TrailLine};
+use crate::{AUDIT_TOPIC, Catalog, ObjectKey, CompatibilitySettings, TrailEntry};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
@@ -144,7 +144,7 @@ pub struct Stamp {
 impl Stamp {
     /// Returns a stamp for a standalone broker at time `at`.
     pub fn at(at: WallMs) -> Stamp {
-        Stamp { at, node: NodeId::ALONE, authority: Authority::Cluster }
+        Stamp { at, node: NodeId::STANDALONE, authority: Authority::Cluster }
     }
 }
 
@@ -336,7 +336,7 @@ impl Change {
             Change::ConfigureTopic(change) if !change.set.schedule_creators.is_empty() => {
                 ATTRIBUTION_LEVEL
             }
-            Change::ConfigureTopic(change) if change.is_of_tasks() => TASKS_LEVEL,
+            Change::ConfigureTopic(change) if change.affects_tasks() => TASKS_LEVEL,
             Change::SetTemplate(change) if change.template.overrides.has_tasks() => TASKS_LEVEL,
             Change::ConfigureTopic(change) if change.set.persistence.is_some() => {
                 level_of(change.set.persistence)
@@ -645,7 +645,7 @@ impl Catalog {
         let outcome = command.change.apply(&mut next, command.stamp)?;
         if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
             let change = command.change.tag();
-            next.remember(TrailLine { at: command.stamp.at, by: by.clone(), change, object });
+            next.append_to_trail(TrailEntry { at: command.stamp.at, by: by.clone(), change, object });
         }
         next.level = next.level.max(command.level);
         *self = next;
@@ -763,7 +763,7 @@ pub enum Outcome {
         versions: Vec<u32>,
     },
     CompatibilitySet {
-        promise: Promise,
+        promise: CompatibilitySettings,
     },
     /// The topic, or these partitions of it, have the subject and the policy.
     TopicSchemaSet {
@@ -774,7 +774,7 @@ pub enum Outcome {
 impl Outcome {
     /// Returns whether brokers must be notified of this outcome. Other outcomes are read from the
     /// catalog on demand, or matter only to the proposer.
-    pub fn is_followed(&self) -> bool {
+    pub fn needs_notification(&self) -> bool {
         !matches!(
             self,
             Outcome::NamespaceCreated

@@ -55,20 +55,20 @@ impl RegisterBroker {
         if catalog.brokers.is_empty() {
             catalog.level = level;
         }
-        catalog.call_off_failovers(stamp.node);
+        catalog.cancel_failovers(stamp.node);
         let known = catalog.brokers.get(&stamp.node).cloned();
         let broker = match known {
-            Some(known) => Broker { at, level, away_since: None, ..known },
+            Some(known) => Broker { at, level, unreachable_since: None, ..known },
             None => Broker {
                 at,
                 level,
                 state: if self.drained { BrokerState::Drained } else { BrokerState::Active },
                 reason: if self.drained { "it has just joined".to_owned() } else { String::new() },
-                away_since: None,
+                unreachable_since: None,
                 log_opened: Incarnation(0),
                 failovers: 0,
                 is_busy: false,
-                tails: Map::new_sync(),
+                unreplicated_suffixes: Map::new_sync(),
             },
         };
         catalog.brokers.insert_mut(stamp.node, broker);

@@ -82,7 +82,7 @@ impl RegisterSchema {
         let name = &self.subject;
         self.check_lengths()?;
         if let Some(subject) = catalog.subject_record(name.as_str())
-            && let Some(version) = subject.same(self.schema_type, &self.fingerprint)
+            && let Some(version) = subject.find_version(self.schema_type, &self.fingerprint)
         {
             return Ok(Outcome::SchemaRegistered { id: subject.id, version, is_new: false });
         }
@@ -123,7 +123,7 @@ impl RegisterSchema {
             schema_type: self.schema_type,
             fingerprint: self.fingerprint.as_ref().into(),
         };
-        subject.remember(stamp.at, &self.by, event);
+        subject.record_event(stamp.at, &self.by, event);
         let id = subject.id;
         catalog.subject_uses.add_version(name, version, &registered);
         catalog.schema_changed();

@@ -72,7 +72,7 @@ impl ReleaseTopic {
                 "topic `{name}` cannot be released: it is to go to broker {to} by now, which does not have its log"
             )));
         }
-        catalog.give(&name, to);
+        catalog.transfer_ownership(&name, to);
         Ok(assigned(catalog, name))
     }
 }

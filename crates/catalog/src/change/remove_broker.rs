@@ -1,6 +1,6 @@
 //! Removes a broker from the catalog.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
@@ -30,11 +30,11 @@ impl RemoveBroker {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         let broker = self.broker;
         if !catalog.brokers.contains_key(&broker) {
-            return Err(unknown(broker));
+            return Err(unknown_broker(broker));
         }
         let owned = catalog.topics_owned(broker);
         if owned > 0 {
-            let advice = match catalog.broker(broker).and_then(|known| known.away_since) {
+            let advice = match catalog.broker(broker).and_then(|known| known.unreachable_since) {
                 Some(_) => {
                     "bring it back, or go on without it: danube ctl topics force-move --accept-loss"
                 }

@@ -1,6 +1,6 @@
 //! Marks a broker as overloaded or not.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
@@ -21,7 +21,7 @@ pub struct SetBrokerBusy {
 
 impl SetBrokerBusy {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown(self.broker))?;
+        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
         broker.is_busy = self.is_busy;
         Ok(Outcome::BrokerChanged { moved: 0 })
     }

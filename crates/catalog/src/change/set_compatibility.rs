@@ -2,9 +2,9 @@
 
 use super::delete_schema::unknown_subject;
 use super::{Outcome, Stamp};
-use crate::{Catalog, Promise, SubjectEvent};
+use crate::{Catalog, CompatibilitySettings, SubjectEvent};
 use danube_core::fault::Fault;
-use danube_core::schema::{Compatibility, JsonLevel, Levels, ProtobufLevel, SubjectName};
+use danube_core::schema::{Compatibility, JsonLevel, CompatibilityLevels, ProtobufLevel, SubjectName};
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
@@ -48,10 +48,10 @@ impl SetCompatibility {
             return Err(unknown_subject(&self.subject));
         }
         let subject = catalog.subject_mut(name).expect("it was found");
-        let from = Promise { mode: subject.compatibility, levels: subject.levels };
-        let to = Promise {
+        let from = CompatibilitySettings { mode: subject.compatibility, levels: subject.levels };
+        let to = CompatibilitySettings {
             mode: self.mode.unwrap_or(from.mode),
-            levels: Levels {
+            levels: CompatibilityLevels {
                 json: self.json.unwrap_or(from.levels.json),
                 protobuf: self.protobuf.unwrap_or(from.levels.protobuf),
             },
@@ -61,7 +61,7 @@ impl SetCompatibility {
             subject.levels = to.levels;
             // Invalidate compatibility checks made under the old rules.
             subject.revision += 1;
-            subject.remember(stamp.at, &self.by, SubjectEvent::CompatibilitySet { from, to });
+            subject.record_event(stamp.at, &self.by, SubjectEvent::CompatibilitySet { from, to });
         }
         Ok(Outcome::CompatibilitySet { promise: to })
     }

@@ -80,11 +80,11 @@ impl SetFailurePolicy {
         let (subscription, policy) = (self.subscription.clone(), self.policy.clone());
         if let Some(existing) = topic.subscriptions.get_mut(&subscription) {
             existing.failure_policy = Some(policy);
-            existing.policy_by_hand |= self.by_hand;
-        } else if topic.policies_ahead.contains_key(&subscription)
-            || topic.policies_ahead.size() < POLICIES_AHEAD_MAX
+            existing.policy_set_manually |= self.by_hand;
+        } else if topic.pending_policies.contains_key(&subscription)
+            || topic.pending_policies.size() < POLICIES_AHEAD_MAX
         {
-            topic.policies_ahead.insert_mut(subscription, policy);
+            topic.pending_policies.insert_mut(subscription, policy);
         } else {
             return Err(Fault::new(
                 FaultKind::Exhausted,

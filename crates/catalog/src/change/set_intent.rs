@@ -1,6 +1,6 @@
 //! Gives a topic another intent.
 
-use super::create_topic::make_dead_letters;
+use super::create_topic::ensure_dead_letter_topic;
 use super::{Outcome, Stamp, TopicRef};
 use crate::Catalog;
 use danube_core::fault::Fault;
@@ -66,15 +66,15 @@ impl SetIntent {
             }
             let level = topic.settings.as_ref().map(|settings| settings.persistence);
             let settings = topic.settings.insert(settings.clone());
-            if let Some(level) = level.filter(|level| level.needs_store()) {
-                settings.ship(level);
+            if let Some(level) = level.filter(|level| level.needs_object_store()) {
+                settings.upgrade_persistence(level);
             }
             topics.push(TopicRef { id: topic.id, name });
         }
         let first = topics.first().and_then(|topic| catalog.topic(&topic.name));
         let target = first.and_then(|topic| topic.dead_letter_topic(&self.topic));
         let made = match target {
-            Some(target) => make_dead_letters(catalog, &self.topic, &target, stamp)?,
+            Some(target) => ensure_dead_letter_topic(catalog, &self.topic, &target, stamp)?,
             None => None,
         };
         Ok(Outcome::TopicConfigured { topics, created: made.into_iter().collect() })

@@ -1,6 +1,6 @@
 //! Sets how a topic handles messages that fail schema validation.
 
-use super::configure_topic_schema::set;
+use super::configure_topic_schema::update_schema_config;
 use super::{Outcome, Stamp};
 use crate::{Catalog, SchemaConfig};
 use danube_core::fault::Fault;
@@ -56,7 +56,7 @@ impl SetValidationPolicy {
                  `topics configure-schema`, or let a producer bring one"
             )));
         }
-        Ok(set(catalog, partitions, stamp, &self.by, |now| SchemaConfig {
+        Ok(update_schema_config(catalog, partitions, stamp, &self.by, |now| SchemaConfig {
             validation_policy: self.validation_policy,
             enable_payload_validation: self.enable_payload_validation,
             ..now

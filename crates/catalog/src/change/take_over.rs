@@ -2,7 +2,7 @@
 
 use super::accept_log::OFFSETS;
 use super::{Outcome, Stamp};
-use crate::{Catalog, OnWaitTimeout, Tail, Topic};
+use crate::{Catalog, OnWaitTimeout, UnreplicatedSuffix, Topic};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, Offset, TopicId};
 use danube_core::intent::Persistence;
@@ -63,7 +63,7 @@ impl TakeOver {
         for copied in &self.topics {
             let Some((name, topic)) = catalog.topic_by_id(copied.topic) else { continue };
             let pending = topic.failover.filter(|failover| {
-                (failover.heir, failover.attempt, topic.epoch)
+                (failover.successor, failover.attempt, topic.epoch)
                     == (stamp.node, copied.attempt, copied.epoch)
             });
             let Some(failover) = pending else { continue };
@@ -73,15 +73,15 @@ impl TakeOver {
                 Persistence::WalBuffered => buffer_refuses,
                 Persistence::None | Persistence::Wal | Persistence::WalShipped => false,
             };
-            let tail = Tail { unshipped_from: (!is_complete).then_some(copied.end) };
+            let tail = UnreplicatedSuffix { unshipped_from: (!is_complete).then_some(copied.end) };
             let (name, owner) = (name.clone(), topic.owner);
             if let Some(former) = catalog.brokers.get_mut(&owner) {
-                former.tails.insert_mut(copied.topic, tail);
+                former.unreplicated_suffixes.insert_mut(copied.topic, tail);
             }
             if let Some(topic) = catalog.topic_mut(&name) {
                 topic.first_offset = topic.first_offset_after(copied.end);
             }
-            catalog.give(&name, stamp.node);
+            catalog.transfer_ownership(&name, stamp.node);
             moved += 1;
         }
         Ok(Outcome::BrokerChanged { moved })

@@ -72,8 +72,8 @@ impl Limit {
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<Limit, Fault> {
-        let wanted = text.to_ascii_lowercase().replace('-', "_");
-        LIMITS.into_iter().find(|limit| limit.as_str() == wanted).ok_or_else(|| {
+        let normalized = text.to_ascii_lowercase().replace('-', "_");
+        LIMITS.into_iter().find(|limit| limit.as_str() == normalized).ok_or_else(|| {
             Fault::invalid(format!(
                 "unknown limit `{}`; expected one of {}",
                 text.escape_debug(),

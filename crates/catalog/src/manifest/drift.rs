@@ -2,14 +2,14 @@
 
 use super::plan::FieldChange;
 use crate::object_fields::{dead_letter_topics, fields};
-use crate::{AppliedRecord, Catalog, ObjectKey, TrailLine};
+use crate::{AppliedRecord, Catalog, ObjectKey, TrailEntry};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use std::collections::BTreeSet;
 
 /// How an object differs from its last applied manifest.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Drifted {
+pub enum DriftKind {
     /// Some fields differ: `old` is the declared value, `new` the current one.
     Changed(Vec<FieldChange>),
     /// The declared object no longer exists.
@@ -25,9 +25,9 @@ pub struct Drift {
     /// Owner of the declaring manifest; empty for an unmanaged object.
     pub owner: String,
     pub object: ObjectKey,
-    pub how: Drifted,
+    pub how: DriftKind,
     /// The latest audit trail entry for the object since it was applied, if still retained.
-    pub last: Option<TrailLine>,
+    pub last: Option<TrailEntry>,
 }
 
 /// Compares the catalog with the manifest last applied by `owner`, or by all owners if `None`.
@@ -51,8 +51,8 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     found
 }
 
-fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<Drifted> {
-    let Some(live) = fields(catalog, key) else { return Some(Drifted::Missing) };
+fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<DriftKind> {
+    let Some(live) = fields(catalog, key) else { return Some(DriftKind::Missing) };
     let differing = record.fields.iter().filter(|(field, value)| live.get(*field) != Some(*value));
     let changes: Vec<FieldChange> = differing
         .map(|(field, value)| FieldChange {
@@ -61,7 +61,7 @@ fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option
             new: live.get(field).cloned(),
         })
         .collect();
-    (!changes.is_empty()).then_some(Drifted::Changed(changes))
+    (!changes.is_empty()).then_some(DriftKind::Changed(changes))
 }
 
 fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
@@ -105,7 +105,7 @@ fn unmanaged(
             owner: String::new(),
             last: last_change(catalog, &object, None),
             object,
-            how: Drifted::Unmanaged,
+            how: DriftKind::Unmanaged,
         })
         .collect()
 }
@@ -114,7 +114,7 @@ fn last_change(
     catalog: &Catalog,
     key: &ObjectKey,
     since: Option<&AppliedRecord>,
-) -> Option<TrailLine> {
+) -> Option<TrailEntry> {
     let mut lines = catalog.trail().rev();
     lines
         .find(|line| line.is_about(key))

@@ -34,7 +34,7 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
         let is_said = |topic: &TopicName| match first(catalog, topic).map(|known| &known.template) {
             // The exported template covers this topic.
             Some(Some(_)) => false,
-            _ => !made_along.contains(topic) || has_own(catalog, topic),
+            _ => !made_along.contains(topic) || is_customized(catalog, topic),
         };
         topics.extend(of_namespace.filter(is_said));
     }
@@ -55,7 +55,7 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
 
 /// Returns whether a dead-letter topic has overrides, subscriptions or a schema, and so must be
 /// exported explicitly.
-fn has_own(catalog: &Catalog, name: &TopicName) -> bool {
+fn is_customized(catalog: &Catalog, name: &TopicName) -> bool {
     catalog.topic(name).is_some_and(|topic| {
         !topic.overrides.is_empty()
             || !topic.subscriptions.is_empty()
@@ -196,7 +196,7 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
     if !known.is_empty() {
         write_line(text, 2, "subscriptions", None);
     }
-    let own = topic.own_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
+    let own = topic.default_failure_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
     for (mut fields, key) in known {
         let ObjectKey::Subscription(_, subscription) = &key else { continue };
         // Omit values that the subscription inherits from its topic.

@@ -18,19 +18,19 @@ mod tests;
 
 pub use crate::object_fields::{fields, revision};
 pub use danube_core::quantity::{duration_ms, lifetime_s, size};
-pub use declare::{Declared, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, SchemaSource};
-pub use drift::{Drift, Drifted, drift};
+pub use declare::{DeclaredObject, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, SchemaSource};
+pub use drift::{Drift, DriftKind, drift};
 pub use export::export;
 pub use json_schema::json_schema;
-pub use node::{Mark, Node, NodeValue};
-pub use plan::{Action, FieldChange, Item, Options, Plan, SchemaFacts, candidates, plan};
+pub use node::{SourceLocation, Node, NodeValue};
+pub use plan::{Action, FieldChange, PlanItem, PlanOptions, Plan, SchemaFacts, candidates, plan};
 pub use read::{read, read_settings};
 
 /// A validation error in a manifest, with its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// File and line; `None` if the problem concerns the whole manifest.
-    pub at: Option<Mark>,
+    pub at: Option<SourceLocation>,
     /// The affected entry, such as ``topic `/agents/events` ``; may be empty.
     pub entry: String,
     /// Error message with cause and remedy, in lower case without a final period.

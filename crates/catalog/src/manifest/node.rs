@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 /// A source location: file name and line.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark {
+pub struct SourceLocation {
     /// File name as given by the user.
     pub file: Arc<str>,
     /// One-based line number.
     pub line: u32,
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for SourceLocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.file, self.line)
     }
@@ -21,7 +21,7 @@ impl fmt::Display for Mark {
 /// A YAML value with its source location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    pub at: Mark,
+    pub at: SourceLocation,
     pub value: NodeValue,
 }
 

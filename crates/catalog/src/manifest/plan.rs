@@ -13,7 +13,7 @@ mod template;
 mod topic;
 
 use self::planner::Planner;
-use super::{Manifest, Mark, SchemaSource};
+use super::{Manifest, SourceLocation, SchemaSource};
 use crate::change::ApplyStep;
 use crate::object_fields::fields;
 use crate::{Catalog, OBJECT_KINDS, ObjectKey};
@@ -71,11 +71,11 @@ pub struct FieldChange {
 
 /// The planned action for one object.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Item {
+pub struct PlanItem {
     pub action: Action,
     pub object: ObjectKey,
     /// Location of the declaration; `None` if the manifest does not declare the object.
-    pub at: Option<Mark>,
+    pub at: Option<SourceLocation>,
     /// The fields that change.
     pub fields: Vec<FieldChange>,
     /// Reason for a conflict or blocked deletion; otherwise empty.
@@ -88,7 +88,7 @@ pub struct Item {
     pub start: Option<Position>,
 }
 
-impl Item {
+impl PlanItem {
     /// Returns the topic's name if this item changes its intent.
     fn topic_with_new_intent(&self) -> Option<&TopicName> {
         let ObjectKey::Topic(name) = &self.object else { return None };
@@ -99,7 +99,7 @@ impl Item {
 
 /// Options for planning a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Options {
+pub struct PlanOptions {
     /// Remove what the same owner declared before and declares no longer.
     pub prune: bool,
     /// Object kinds that may be pruned, as named by [`ObjectKey::kind`]; empty means all.
@@ -117,7 +117,7 @@ pub struct Options {
     pub super_admins: Vec<PrincipalName>,
 }
 
-impl Options {
+impl PlanOptions {
     /// Validates the options against `manifest`.
     ///
     /// # Errors
@@ -155,7 +155,7 @@ impl Options {
 pub struct Plan {
     /// Owner name of the manifest.
     pub owner: String,
-    pub items: Vec<Item>,
+    pub items: Vec<PlanItem>,
     /// Objects that the owner no longer declares and that were not selected for pruning.
     pub undeclared: Vec<ObjectKey>,
 }
@@ -199,7 +199,7 @@ pub struct SchemaFacts {
 
 /// Callback that parses a declared schema and checks its compatibility, or fails if it cannot be
 /// registered.
-pub type AskSchema<'a> = dyn FnMut(
+pub type SchemaResolver<'a> = dyn FnMut(
         &Catalog,
         &SubjectName,
         &SchemaSource,
@@ -209,7 +209,7 @@ pub type AskSchema<'a> = dyn FnMut(
 
 /// Returns the objects that the caller must check for data or clients before planning: those to
 /// prune or replace, and subscriptions whose type changes.
-pub fn candidates(catalog: &Catalog, manifest: &Manifest, options: &Options) -> Vec<ObjectKey> {
+pub fn candidates(catalog: &Catalog, manifest: &Manifest, options: &PlanOptions) -> Vec<ObjectKey> {
     let retyped = manifest.objects.iter().filter(|declared| {
         let is_subscription = matches!(declared.key, ObjectKey::Subscription(..));
         let live = is_subscription.then(|| fields(catalog, &declared.key)).flatten();
@@ -237,18 +237,18 @@ fn undeclared(catalog: &Catalog, manifest: &Manifest) -> Vec<ObjectKey> {
 pub fn plan(
     catalog: &Catalog,
     manifest: &Manifest,
-    options: &Options,
+    options: &PlanOptions,
     busy: &BTreeMap<ObjectKey, String>,
-    ask: &mut AskSchema<'_>,
+    resolve_schema: &mut SchemaResolver<'_>,
 ) -> Plan {
     let mut planner = Planner::new(catalog, &manifest.owner, options, busy);
-    let mut items: Vec<Item> =
-        manifest.objects.iter().map(|declared| planner.declared(declared, ask)).collect();
+    let mut items: Vec<PlanItem> =
+        manifest.objects.iter().map(|declared| planner.declared(declared, resolve_schema)).collect();
     if options.update_subscriptions {
         let declared = manifest.objects.iter().map(|declared| (&declared.key, declared)).collect();
-        let inherited: Vec<Item> = items
+        let inherited: Vec<PlanItem> = items
             .iter()
-            .filter_map(Item::topic_with_new_intent)
+            .filter_map(PlanItem::topic_with_new_intent)
             .flat_map(|name| planner.inherit(catalog, &declared, name))
             .collect();
         items.extend(inherited);

@@ -62,7 +62,7 @@ fn parse(text: &str) -> Result<Manifest, Vec<Problem>> {
 }
 
 /// Plans with schemas that are whatever they say.
-fn plan_of(catalog: &Catalog, text: &str, options: &Options) -> Plan {
+fn plan_of(catalog: &Catalog, text: &str, options: &PlanOptions) -> Plan {
     let manifest = parse(text).expect("a manifest");
     plan_busy(catalog, &manifest, options, &BTreeMap::new())
 }
@@ -70,7 +70,7 @@ fn plan_of(catalog: &Catalog, text: &str, options: &Options) -> Plan {
 fn plan_busy(
     catalog: &Catalog,
     manifest: &Manifest,
-    options: &Options,
+    options: &PlanOptions,
     busy: &BTreeMap<ObjectKey, String>,
 ) -> Plan {
     let mut ask = |catalog: &Catalog, subject: &crate::SubjectName, source: &SchemaSource, _| {
@@ -78,7 +78,7 @@ fn plan_busy(
         let fingerprint = format!("of {}", source.definition);
         Ok::<_, Fault>(SchemaFacts {
             is_known: record
-                .is_some_and(|known| known.same(source.schema_type, &fingerprint).is_some()),
+                .is_some_and(|known| known.find_version(source.schema_type, &fingerprint).is_some()),
             fingerprint,
             references: BTreeMap::new(),
             expects: record.map_or(0, |known| known.revision),
@@ -97,7 +97,7 @@ fn carry_out(catalog: &mut Catalog, plan: &Plan) -> Vec<StepResult> {
     }
 }
 
-fn apply(catalog: &mut Catalog, text: &str, options: &Options) -> Plan {
+fn apply(catalog: &mut Catalog, text: &str, options: &PlanOptions) -> Plan {
     let plan = plan_of(catalog, text, options);
     assert!(!plan.is_refused(), "{}", shown(&plan));
     for result in carry_out(catalog, &plan) {
@@ -144,7 +144,7 @@ fn check_problems(text: &str, expected: Expect) {
 #[test]
 fn the_manifest_of_the_seed_is_made_and_then_unchanged() {
     let mut catalog = Catalog::default();
-    let made = apply(&mut catalog, SEED, &Options::default());
+    let made = apply(&mut catalog, SEED, &PlanOptions::default());
     expect![[r#"
         create namespace `agents`
         create topic `/agents/events`
@@ -159,14 +159,14 @@ fn the_manifest_of_the_seed_is_made_and_then_unchanged() {
     .assert_eq(&shown(&made));
     let names: Vec<&str> = catalog.topics().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names.len(), 3 + 1 + 6 + 1 + 1, "{names:?}");
-    let again = plan_of(&catalog, SEED, &Options::default());
+    let again = plan_of(&catalog, SEED, &PlanOptions::default());
     assert!(!again.has_changes() && again.items.iter().all(|item| item.step.is_none()));
 }
 
 #[test]
 fn everything_that_can_be_declared_is_made_and_read_back() {
     let mut catalog = Catalog::default();
-    let made = apply(&mut catalog, WHOLE, &Options::default());
+    let made = apply(&mut catalog, WHOLE, &PlanOptions::default());
     expect![[r#"
         create namespace `shop`
           policies.max_producers_per_topic: - -> 10
@@ -193,7 +193,7 @@ fn everything_that_can_be_declared_is_made_and_read_back() {
           type: - -> "key_shared"
     "#]]
     .assert_eq(&shown(&made));
-    let again = plan_of(&catalog, WHOLE, &Options::default());
+    let again = plan_of(&catalog, WHOLE, &PlanOptions::default());
     assert!(again.items.iter().all(|item| item.step.is_none()), "{}", shown(&again));
     // What is exported changes nothing, for its owner and for nobody else.
     let exported = export(&catalog, &BTreeSet::new(), "shop");
@@ -238,20 +238,20 @@ fn everything_that_can_be_declared_is_made_and_read_back() {
                   max_unacked_messages: 100
     "#]]
     .assert_eq(&exported);
-    let again = plan_of(&catalog, &exported, &Options::default());
+    let again = plan_of(&catalog, &exported, &PlanOptions::default());
     assert!(!again.has_changes() && !again.is_refused(), "{}", shown(&again));
 }
 
 #[test]
 fn what_is_no_longer_declared_is_left_to_the_layers_below() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, WHOLE, &Options::default());
+    apply(&mut catalog, WHOLE, &PlanOptions::default());
     let fewer = WHOLE
         .replace("    wal_sync: fsync_batch\n", "")
         .replace("{time: 3d, bytes: 1GiB}", "{time: 4d}")
         .replace("{max_redelivery_count: 8, ack_timeout_ms: 45000}", "{ack_timeout_ms: 45000}")
         .replace("partitions: 2", "partitions: 4");
-    let updated = apply(&mut catalog, &fewer, &Options::default());
+    let updated = apply(&mut catalog, &fewer, &PlanOptions::default());
     expect![[r#"
         unchanged namespace `shop`
         unchanged schema `orders`
@@ -265,13 +265,13 @@ fn what_is_no_longer_declared_is_left_to_the_layers_below() {
           failure_policy.max_redelivery_count: 8 -> -
     "#]]
     .assert_eq(&shown(&updated));
-    assert!(!plan_of(&catalog, &fewer, &Options::default()).has_changes());
+    assert!(!plan_of(&catalog, &fewer, &PlanOptions::default()).has_changes());
 }
 
 #[test]
 fn what_would_lose_something_is_a_conflict_and_nothing_is_made() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &Options::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
     let impossible = "namespaces: [agents]
 topics:
   - {name: /agents/events, intent: realtime, partitions: 3}
@@ -280,7 +280,7 @@ topics:
   - {name: /nowhere/t, intent: audit_log}
   - {name: /agents/new, intent: realtime, subscriptions: [{name: s}]}
 ";
-    let plan = plan_of(&catalog, impossible, &Options::default());
+    let plan = plan_of(&catalog, impossible, &PlanOptions::default());
     assert!(plan.is_refused());
     expect![[r#"
         unchanged namespace `agents`
@@ -302,9 +302,9 @@ topics:
 #[test]
 fn another_owner_keeps_what_is_his() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &Options::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
     let theirs = format!("metadata: {{owner: other}}\n{SEED}");
-    let plan = plan_of(&catalog, &theirs, &Options::default());
+    let plan = plan_of(&catalog, &theirs, &PlanOptions::default());
     assert!(plan.is_refused());
     assert!(plan.items[0].why.contains("owner `apply`"), "{}", plan.items[0].why);
 }
@@ -312,14 +312,14 @@ fn another_owner_keeps_what_is_his() {
 #[test]
 fn attack_31_prune_removes_only_what_the_same_owner_declared_and_nobody_uses() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &Options::default());
-    apply(&mut catalog, WHOLE, &Options::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
+    apply(&mut catalog, WHOLE, &PlanOptions::default());
     let fewer =
         SEED.replace("  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n", "");
-    let kept = plan_of(&catalog, &fewer, &Options::default());
+    let kept = plan_of(&catalog, &fewer, &PlanOptions::default());
     assert!(!kept.has_changes());
     assert_eq!(kept.undeclared, [ObjectKey::Topic(topic("/agents/tasks"))]);
-    let prune = Options { prune: true, ..Options::default() };
+    let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let manifest = parse(&fewer).expect("a manifest");
     let busy: BTreeMap<ObjectKey, String> = candidates(&catalog, &manifest, &prune)
         .into_iter()
@@ -335,7 +335,7 @@ fn attack_31_prune_removes_only_what_the_same_owner_declared_and_nobody_uses() {
           why: it has 3 messages; give --force to remove it all the same
     "#]]
     .assert_eq(&shown(&blocked));
-    let force = Options { force: true, ..prune };
+    let force = PlanOptions { force: true, ..prune };
     let pruned = plan_busy(&catalog, &manifest, &force, &busy);
     assert!(!pruned.is_refused());
     carry_out(&mut catalog, &pruned);
@@ -348,7 +348,7 @@ fn attack_31_prune_removes_only_what_the_same_owner_declared_and_nobody_uses() {
 fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_elsewhere() {
     let mut catalog = Catalog::default();
     let declared = |dlq: &str| format!("topics: [{{name: jobs, intent: task_queue{dlq}}}]");
-    let options = Options::default();
+    let options = PlanOptions::default();
     let missing = plan_of(&catalog, &declared(", dlq: {topic: failed, create: false}"), &options);
     expect![[r#"
         conflict topic `/default/jobs`
@@ -365,7 +365,7 @@ fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_el
     let names: Vec<&str> = catalog.topics().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["/default/failed", "/default/jobs"], "no `-dlq` that nobody uses");
     let jobs = topic("/default/jobs");
-    let policy = catalog.topic(&jobs).and_then(|topic| topic.own_policy(&jobs)).expect("reliable");
+    let policy = catalog.topic(&jobs).and_then(|topic| topic.default_failure_policy(&jobs)).expect("reliable");
     assert_eq!(policy.dead_letter_topic, Some(topic("/default/failed")));
     let settings = catalog.topic(&topic("/default/failed")).expect("made").settings.as_ref();
     assert_eq!(settings.and_then(|own| own.dlq_suffix.as_ref()), None, "they end there");
@@ -378,7 +378,7 @@ fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_el
     apply(&mut catalog, &declared(", dlq: broken"), &options);
     assert!(catalog.topic(&topic("/default/broken")).is_some());
     apply(&mut catalog, &declared(""), &options);
-    let policy = catalog.topic(&jobs).and_then(|topic| topic.own_policy(&jobs)).expect("reliable");
+    let policy = catalog.topic(&jobs).and_then(|topic| topic.default_failure_policy(&jobs)).expect("reliable");
     assert_eq!(policy.dead_letter_topic, Some(topic("/default/jobs-dlq")));
 }
 
@@ -388,12 +388,12 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
     let subscribed = |intent: &str| {
         format!("topics: [{{name: t, intent: {intent}, subscriptions: [{{name: s}}]}}]")
     };
-    apply(&mut catalog, "topics: [{name: t, intent: realtime}]", &Options::default());
+    apply(&mut catalog, "topics: [{name: t, intent: realtime}]", &PlanOptions::default());
     let old = catalog.topic(&topic("/default/t")).expect("made").id;
-    let refused = plan_of(&catalog, &subscribed("audit_log"), &Options::default());
+    let refused = plan_of(&catalog, &subscribed("audit_log"), &PlanOptions::default());
     assert!(refused.items[0].why.contains("--replace /default/t"), "{}", shown(&refused));
     let replace = BTreeSet::from([topic("/default/t")]);
-    let options = Options { replace, ..Options::default() };
+    let options = PlanOptions { replace, ..PlanOptions::default() };
     let manifest = parse(&subscribed("audit_log")).expect("a manifest");
     let key = ObjectKey::Topic(topic("/default/t"));
     assert_eq!(candidates(&catalog, &manifest, &options), std::slice::from_ref(&key));
@@ -406,7 +406,7 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
           why: topic `/default/t` is NonReliable: a subscription of it exists only while somebody listens, so it cannot be made ahead
     "#]]
     .assert_eq(&shown(&kept));
-    let forced = Options { force: true, ..options };
+    let forced = PlanOptions { force: true, ..options };
     let plan = plan_busy(&catalog, &manifest, &forced, &busy);
     expect![[r#"
         replace topic `/default/t`
@@ -422,7 +422,7 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
     // What can become what is declared is changed, never replaced.
     let changed = plan_of(&catalog, &subscribed("task_queue"), &forced);
     assert_eq!(changed.items[0].action, Action::Update, "{}", shown(&changed));
-    let stranger = Options { replace: [topic("/default/u")].into(), ..Options::default() };
+    let stranger = PlanOptions { replace: [topic("/default/u")].into(), ..PlanOptions::default() };
     assert!(stranger.check(&manifest).is_err());
 }
 
@@ -435,10 +435,10 @@ fn subscriptions_follow_a_new_intent_where_that_is_asked_for_and_keep_what_was_s
              failure_policy: {{ack_timeout_ms: 7}}}}]}}]"
         )
     };
-    apply(&mut catalog, &declared("task_queue"), &Options::default());
-    let stays = plan_of(&catalog, &declared("audit_log"), &Options::default());
+    apply(&mut catalog, &declared("task_queue"), &PlanOptions::default());
+    let stays = plan_of(&catalog, &declared("audit_log"), &PlanOptions::default());
     assert!(stays.items[0].warnings[0].contains("--update-subscriptions"), "{}", shown(&stays));
-    let options = Options { update_subscriptions: true, ..Options::default() };
+    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
     let follows = apply(&mut catalog, &declared("audit_log"), &options);
     expect![[r#"
         update topic `/default/t`
@@ -468,8 +468,8 @@ fn following_an_intent_keeps_what_the_same_manifest_declares_for_the_first_time(
     let declared = |intent: &str, policy: &str| {
         format!("topics: [{{name: t, intent: {intent}, subscriptions: [{{name: a{policy}}}]}}]")
     };
-    apply(&mut catalog, &declared("task_queue", ""), &Options::default());
-    let options = Options { update_subscriptions: true, ..Options::default() };
+    apply(&mut catalog, &declared("task_queue", ""), &PlanOptions::default());
+    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
     let second = declared("audit_log", ", failure_policy: {ack_timeout_ms: 7}");
     apply(&mut catalog, &second, &options);
     let again = plan_of(&catalog, &second, &options);
@@ -484,7 +484,7 @@ fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gav
             "topics: [{{name: t, intent: {intent}, subscriptions: [{{name: a}}, {{name: b}}]}}]"
         )
     };
-    apply(&mut catalog, &declared("task_queue"), &Options::default());
+    apply(&mut catalog, &declared("task_queue"), &PlanOptions::default());
     let [a, b] = ["a", "b"].map(|name| SubscriptionName::parse(name).expect("well formed"));
     let policy_of = |catalog: &Catalog, name: &SubscriptionName| {
         catalog.topic(&topic("/default/t")).and_then(|known| known.failure_policy(name)).cloned()
@@ -495,7 +495,7 @@ fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gav
         &mut catalog,
         SetFailurePolicy { topic, subscription, policy: policy.clone(), by_hand: true },
     );
-    let options = Options { update_subscriptions: true, ..Options::default() };
+    let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
     apply(&mut catalog, &declared("audit_log"), &options);
     assert_eq!(policy_of(&catalog, &a).as_ref(), Some(&policy), "a person wants it so");
     assert_ne!(policy_of(&catalog, &b), Some(policy), "nobody has said anything");
@@ -504,13 +504,13 @@ fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gav
 #[test]
 fn prune_can_be_kept_to_some_kinds() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, "namespaces: [shop]\ntopics: [{name: /shop/t}]", &Options::default());
+    apply(&mut catalog, "namespaces: [shop]\ntopics: [{name: /shop/t}]", &PlanOptions::default());
     let topics =
-        Options { prune: true, prune_kinds: ["topic".to_owned()].into(), ..Options::default() };
+        PlanOptions { prune: true, prune_kinds: ["topic".to_owned()].into(), ..PlanOptions::default() };
     let plan = apply(&mut catalog, "topics: []", &topics);
     assert_eq!(shown(&plan), "prune topic `/shop/t`\n");
     assert_eq!(plan.undeclared.len(), 1, "the namespace stays");
-    let unknown = Options { prune_kinds: ["topics".to_owned()].into(), ..topics };
+    let unknown = PlanOptions { prune_kinds: ["topics".to_owned()].into(), ..topics };
     let manifest = parse("topics: []").expect("a manifest");
     assert!(unknown.check(&manifest).expect_err("no such kind").message.contains("known are"));
 }
@@ -518,11 +518,11 @@ fn prune_can_be_kept_to_some_kinds() {
 #[test]
 fn a_step_whose_object_changed_meanwhile_is_a_conflict_and_the_others_are_taken() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &Options::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
     let wanted = SEED
         .replace("intent: task_queue\n", "intent: task_queue\n    wal_sync: async\n")
         .replace("intent: agent_event_mesh\n", "intent: agent_event_mesh\n    wal_sync: async\n");
-    let plan = plan_of(&catalog, &wanted, &Options::default());
+    let plan = plan_of(&catalog, &wanted, &PlanOptions::default());
     let meanwhile = ConfigureTopic {
         topic: topic("/agents/tasks"),
         set: crate::TopicOverrides { retention_bytes: Some(5), ..Default::default() },
@@ -536,13 +536,13 @@ fn a_step_whose_object_changed_meanwhile_is_a_conflict_and_the_others_are_taken(
 #[test]
 fn two_plans_for_one_object_end_in_one_state_and_one_conflict() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &Options::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
     let plans = ["async", "os_cache_flush"].map(|mode| {
         let text = SEED.replace(
             "intent: task_queue\n",
             &format!("intent: task_queue\n    wal_sync: {mode}\n"),
         );
-        plan_of(&catalog, &text, &Options::default())
+        plan_of(&catalog, &text, &PlanOptions::default())
     });
     let ends = plans.map(|plan| carry_out(&mut catalog, &plan));
     assert!(matches!(ends[0][..], [StepResult::Done(_)]) && ends[1] == [StepResult::Conflict]);
@@ -554,16 +554,16 @@ fn two_plans_for_one_object_end_in_one_state_and_one_conflict() {
 fn an_apply_that_was_cut_short_is_completed_by_the_next() {
     let whole = {
         let mut catalog = Catalog::default();
-        apply(&mut catalog, WHOLE, &Options::default());
+        apply(&mut catalog, WHOLE, &PlanOptions::default());
         catalog
     };
-    let steps = plan_of(&Catalog::default(), WHOLE, &Options::default()).items.len();
+    let steps = plan_of(&Catalog::default(), WHOLE, &PlanOptions::default()).items.len();
     for cut in 0..steps {
         let mut catalog = Catalog::default();
-        let mut plan = plan_of(&catalog, WHOLE, &Options::default());
+        let mut plan = plan_of(&catalog, WHOLE, &PlanOptions::default());
         plan.items.truncate(cut);
         carry_out(&mut catalog, &plan);
-        apply(&mut catalog, WHOLE, &Options::default());
+        apply(&mut catalog, WHOLE, &PlanOptions::default());
         assert_eq!(catalog, whole, "cut after {cut} steps");
     }
 }
@@ -584,14 +584,14 @@ templates:
   - {pattern: /agents/live/*, delivery: NonReliable}
 ";
     let mut catalog = Catalog::default();
-    let plan = apply(&mut catalog, TEMPLATES, &Options::default());
-    assert!(!plan_of(&catalog, TEMPLATES, &Options::default()).has_changes());
+    let plan = apply(&mut catalog, TEMPLATES, &PlanOptions::default());
+    assert!(!plan_of(&catalog, TEMPLATES, &PlanOptions::default()).has_changes());
     let exported = export(&catalog, &BTreeSet::new(), "apply");
-    assert!(!plan_of(&catalog, &exported, &Options::default()).has_changes(), "{exported}");
+    assert!(!plan_of(&catalog, &exported, &PlanOptions::default()).has_changes(), "{exported}");
     let fewer = TEMPLATES
         .replace("    expires_after_idle: 1h\n", "")
         .replace("  - {pattern: /agents/live/*, delivery: NonReliable}\n", "");
-    let changed = plan_of(&catalog, &fewer, &Options { prune: true, ..Options::default() });
+    let changed = plan_of(&catalog, &fewer, &PlanOptions { prune: true, ..PlanOptions::default() });
     expect![[r#"
         create namespace `agents`
         create schema `task`
@@ -628,15 +628,15 @@ templates:
     assert_eq!(found.len(), 1);
     assert_eq!(
         (found[0].object.to_string().as_str(), &found[0].how),
-        ("template `/agents/**`", &Drifted::Missing)
+        ("template `/agents/**`", &DriftKind::Missing)
     );
 }
 
 #[test]
 fn drift_says_what_moved_and_who_moved_it() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, WHOLE, &Options::default());
-    apply(&mut catalog, SEED, &Options::default());
+    apply(&mut catalog, WHOLE, &PlanOptions::default());
+    apply(&mut catalog, SEED, &PlanOptions::default());
     assert_eq!(drift(&catalog, None), []);
     let billing = SubscriptionName::parse("billing").expect("well formed");
     let policy = FailurePolicy { max_redelivery_count: 1, ..FailurePolicy::default() };
@@ -651,7 +651,7 @@ fn drift_says_what_moved_and_who_moved_it() {
     );
     take(&mut catalog, DeleteTopic { name: topic("/agents/tasks") });
     let manifest = "topics: [{name: /shop/extra, intent: audit_log}]";
-    let extra = plan_of(&catalog, manifest, &Options::default());
+    let extra = plan_of(&catalog, manifest, &PlanOptions::default());
     let steps = extra.items.iter().filter_map(|item| item.step.as_ref());
     let creations: Vec<Change> = steps.flat_map(|step| step.changes.clone()).collect();
     creations.into_iter().for_each(|change| take(&mut catalog, change));
@@ -659,7 +659,7 @@ fn drift_says_what_moved_and_who_moved_it() {
     for found in drift(&catalog, None) {
         let last = found.last.map(|line| format!("{} by {}", line.change, line.by));
         let what = match found.how {
-            Drifted::Changed(fields) => {
+            DriftKind::Changed(fields) => {
                 fields.iter().map(|field| field.field.clone()).collect::<Vec<_>>().join(", ")
             }
             other => format!("{other:?}"),
@@ -758,8 +758,8 @@ fn prune_leaves_a_topic_with_subscriptions_and_what_is_built_in() {
     let mut catalog = Catalog::default();
     let subscribed = "namespaces: [default]
 topics: [{name: t, intent: audit_log, subscriptions: [{name: s}]}]";
-    apply(&mut catalog, subscribed, &Options::default());
-    let prune = Options { prune: true, ..Options::default() };
+    apply(&mut catalog, subscribed, &PlanOptions::default());
+    let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let whole = plan_of(&catalog, "topics: []", &prune);
     expect![[r#"
         prune subscription `/default/t:s`
@@ -768,7 +768,7 @@ topics: [{name: t, intent: audit_log, subscriptions: [{name: s}]}]";
           warning: it is built in, and stays
     "#]]
     .assert_eq(&shown(&whole));
-    let topics = Options { prune_kinds: ["topic".to_owned()].into(), ..prune };
+    let topics = PlanOptions { prune_kinds: ["topic".to_owned()].into(), ..prune };
     expect![[r#"
         blocked topic `/default/t`
           why: it has the subscription `s`; give --force to remove it all the same
@@ -832,17 +832,17 @@ fn a_store_is_compared_by_all_that_opens_it_and_no_secret_is_shown() {
         )
     };
     let mut catalog = Catalog::default();
-    apply(&mut catalog, &manifest("hidden"), &Options::default());
+    apply(&mut catalog, &manifest("hidden"), &PlanOptions::default());
     let known = catalog.storage().expect("it is there");
     assert_eq!(known.options["secret_key"], "hidden");
-    let same = shown(&plan_of(&catalog, &manifest("hidden"), &Options::default()));
+    let same = shown(&plan_of(&catalog, &manifest("hidden"), &PlanOptions::default()));
     assert!(same.contains("unchanged"), "{same}");
-    let other = shown(&plan_of(&catalog, &manifest("hidden-too"), &Options::default()));
+    let other = shown(&plan_of(&catalog, &manifest("hidden-too"), &PlanOptions::default()));
     assert!(
         other.contains("update") && !same.contains("hidden") && !other.contains("hidden"),
         "{other}"
     );
-    let gone = Options { prune: true, ..Options::default() };
+    let gone = PlanOptions { prune: true, ..PlanOptions::default() };
     apply(&mut catalog, "topics: []", &gone);
     assert_eq!(catalog.storage(), None);
 }

@@ -98,7 +98,7 @@ pub enum Target<'a> {
 /// An owned form of [`Target`] that can be parsed from user input: the cluster, a namespace or a
 /// topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum OwnedTarget {
     /// The whole cluster, written as an empty string.
     Cluster,
     /// A namespace, written like `agents`.
@@ -107,27 +107,27 @@ pub enum Place {
     Topic(TopicName),
 }
 
-impl Place {
+impl OwnedTarget {
     /// Parses an empty string as the cluster, a single segment as a namespace, and a longer path as
     /// a topic.
     ///
     /// # Errors
     /// [`Invalid`](crate::FaultKind::Invalid) if the namespace or topic name is malformed.
-    pub fn parse(text: &str) -> Result<Place, Fault> {
+    pub fn parse(text: &str) -> Result<OwnedTarget, Fault> {
         let bare = text.strip_prefix('/').unwrap_or(text);
         match (bare.is_empty(), bare.contains('/')) {
-            (true, _) => Ok(Place::Cluster),
-            (_, false) => NamespaceName::parse(bare).map(Place::Namespace),
-            (_, true) => TopicName::parse(&format!("/{bare}")).map(Place::Topic),
+            (true, _) => Ok(OwnedTarget::Cluster),
+            (_, false) => NamespaceName::parse(bare).map(OwnedTarget::Namespace),
+            (_, true) => TopicName::parse(&format!("/{bare}")).map(OwnedTarget::Topic),
         }
     }
 
     /// Borrows this value as a [`Target`] for an authorization check.
     pub fn target(&self) -> Target<'_> {
         match self {
-            Place::Cluster => Target::Cluster,
-            Place::Namespace(name) => Target::Namespace(name),
-            Place::Topic(name) => Target::Topic(name),
+            OwnedTarget::Cluster => Target::Cluster,
+            OwnedTarget::Namespace(name) => Target::Namespace(name),
+            OwnedTarget::Topic(name) => Target::Topic(name),
         }
     }
 }

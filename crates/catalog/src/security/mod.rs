@@ -14,7 +14,7 @@ mod role;
 #[cfg(test)]
 mod tests;
 
-pub use binding::{Binding, BindingKey, Place, Principal, PrincipalKind, Scope, Target};
+pub use binding::{Binding, BindingKey, OwnedTarget, Principal, PrincipalKind, Scope, Target};
 pub use creator::Creator;
 pub use permissions::Permissions;
 pub use role::{BUILT_IN_ROLES, Role};
@@ -40,7 +40,7 @@ pub const REVOKED_MAX: usize = 10_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Requirement {
     /// A permission on the cluster, a namespace or a topic.
-    Permission(Permission, Place),
+    Permission(Permission, OwnedTarget),
     /// [Access](Catalog::may_use_subject) to a schema subject.
     Subject(String),
 }
@@ -48,7 +48,7 @@ pub enum Requirement {
 /// A permission and the resource on which a caller wants to use it. Every permission on a topic
 /// except `Produce` extends to its dead-letter topic, so dead letters can be read and managed but
 /// not forged.
-struct Wish<'a> {
+struct AccessRequest<'a> {
     permission: Permission,
     target: Target<'a>,
     /// The source topic, if the target is a dead-letter topic that inherits this permission from
@@ -56,18 +56,18 @@ struct Wish<'a> {
     source: Option<TopicName>,
 }
 
-impl<'a> Wish<'a> {
-    fn new(permission: Permission, target: Target<'a>) -> Wish<'a> {
+impl<'a> AccessRequest<'a> {
+    fn new(permission: Permission, target: Target<'a>) -> AccessRequest<'a> {
         let source = match target {
             Target::Topic(topic) if permission != Permission::Produce => {
                 topic.source_of_dead_letters()
             }
             _ => None,
         };
-        Wish { permission, target, source }
+        AccessRequest { permission, target, source }
     }
 
-    fn is_met_by(&self, scope: &Scope, permissions: Permissions) -> bool {
+    fn is_granted_by(&self, scope: &Scope, permissions: Permissions) -> bool {
         permissions.has(self.permission)
             && (scope.covers(self.target)
                 || self.source.as_ref().is_some_and(|source| scope.covers(Target::Topic(source))))
@@ -131,7 +131,7 @@ impl Security {
         Role::built_in(role).or_else(|| self.roles.get(role).copied())
     }
 
-    fn permissions_by(&self, binding: &Binding) -> Permissions {
+    fn binding_permissions(&self, binding: &Binding) -> Permissions {
         let of_roles = binding.roles.iter().filter_map(|role| self.permissions_of(role));
         of_roles.fold(Permissions::default(), Permissions::or)
     }
@@ -147,7 +147,7 @@ impl Security {
     }
 
     fn update_grant(&mut self, binding: &Binding) {
-        let (key, permissions) = (binding.key(), self.permissions_by(binding));
+        let (key, permissions) = (binding.key(), self.binding_permissions(binding));
         if binding.scope == Scope::Cluster && permissions.has(Permission::ManageCluster) {
             self.administrators.insert_mut(key.clone(), binding.principal.name.clone());
         } else {
@@ -163,44 +163,44 @@ impl Security {
 }
 
 impl Catalog {
-    pub(crate) fn scopes(&self, who: &Principal) -> impl Iterator<Item = &Scope> {
-        self.security.grants.entries(who).map(|(key, _)| &key.scope)
+    pub(crate) fn scopes(&self, principal: &Principal) -> impl Iterator<Item = &Scope> {
+        self.security.grants.entries(principal).map(|(key, _)| &key.scope)
     }
 
     /// Returns whether a role binding grants the principal `permission` on `target`.
-    pub fn allows(&self, who: &Principal, permission: Permission, target: Target<'_>) -> bool {
+    pub fn allows(&self, principal: &Principal, permission: Permission, target: Target<'_>) -> bool {
         // Subjects belong to no namespace, and a client needs the schemas of the messages that it
         // reads.
         if let (Permission::Lookup, Target::Subject(subject)) = (permission, target) {
-            return self.allows_somewhere(who, permission)
-                && self.may_use_subject(who, subject.as_str());
+            return self.allows_somewhere(principal, permission)
+                && self.may_use_subject(principal, subject.as_str());
         }
-        let wish = Wish::new(permission, target);
-        let mut grants = self.security.grants.entries(who);
-        grants.any(|(key, permissions)| wish.is_met_by(&key.scope, *permissions))
+        let request = AccessRequest::new(permission, target);
+        let mut grants = self.security.grants.entries(principal);
+        grants.any(|(key, permissions)| request.is_granted_by(&key.scope, *permissions))
     }
 
     /// Returns the role bindings that grant the principal `permission` on `target`; empty if access
     /// is denied.
     pub fn explain<'a>(
         &'a self,
-        who: &'a Principal,
+        principal: &'a Principal,
         permission: Permission,
         target: Target<'a>,
     ) -> impl Iterator<Item = &'a Binding> {
-        let wish = Wish::new(permission, target);
-        let own = self.bindings().filter(move |binding| binding.principal == *who);
-        own.filter(move |binding| wish.is_met_by(&binding.scope, self.permissions_by(binding)))
+        let request = AccessRequest::new(permission, target);
+        let own = self.bindings().filter(move |binding| binding.principal == *principal);
+        own.filter(move |binding| request.is_granted_by(&binding.scope, self.binding_permissions(binding)))
     }
 
     /// Returns the union of the permissions of the binding's roles.
-    pub fn permissions_by(&self, binding: &Binding) -> Permissions {
-        self.security.permissions_by(binding)
+    pub fn binding_permissions(&self, binding: &Binding) -> Permissions {
+        self.security.binding_permissions(binding)
     }
 
     /// Returns whether the principal has `permission` on at least one resource.
-    pub fn allows_somewhere(&self, who: &Principal, permission: Permission) -> bool {
-        self.security.grants.entries(who).any(|(_, permissions)| permissions.has(permission))
+    pub fn allows_somewhere(&self, principal: &Principal, permission: Permission) -> bool {
+        self.security.grants.entries(principal).any(|(_, permissions)| permissions.has(permission))
     }
 
     /// Returns whether a token of `subject` issued at `issued_at` is revoked. A token without an
@@ -212,9 +212,9 @@ impl Catalog {
 
     /// Returns all roles: the built-in ones first, then the user-defined ones by name.
     pub fn roles(&self) -> impl Iterator<Item = Role> {
-        let made = self.security.roles.iter();
-        let made = made.map(|(name, permissions)| Role::new(name.clone(), *permissions));
-        Role::all_built_in().chain(made)
+        let custom = self.security.roles.iter();
+        let custom = custom.map(|(name, permissions)| Role::new(name.clone(), *permissions));
+        Role::all_built_in().chain(custom)
     }
 
     /// Returns the built-in or user-defined role called `name`.
@@ -246,15 +246,15 @@ impl Catalog {
     /// Applies a change to access control, and fails if it would leave the cluster without an
     /// administrator. `super_admins` are the principals to which the broker configuration grants
     /// every permission.
-    pub(crate) fn secure<T>(
+    pub(crate) fn update_security<T>(
         &mut self,
         super_admins: &[PrincipalName],
         change: impl FnOnce(&mut Security) -> Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let had_one = self.security.has_administrator(super_admins);
+        let had_administrator = self.security.has_administrator(super_admins);
         let done = change(&mut self.security)?;
         self.security.changes += 1;
-        if had_one && !self.security.has_administrator(super_admins) {
+        if had_administrator && !self.security.has_administrator(super_admins) {
             return Err(Fault::precondition(
                 "this change would leave the cluster without an administrator; first bind a \
                  role with `ManageCluster`, such as `admin`, to another principal at scope \
@@ -335,10 +335,10 @@ impl Security {
             )));
         }
         match self.bindings.get(&key) {
-            Some(known) if known != binding => Err(Fault::already_exists(format!(
+            Some(existing) if existing != binding => Err(Fault::already_exists(format!(
                 "binding `{}` exists ({}) for `{}` with different roles or a different \
                  principal; delete it first, or choose another id",
-                binding.id, binding.scope, known.principal
+                binding.id, binding.scope, existing.principal
             ))),
             None if self.bindings.size() >= BINDINGS_MAX => Err(Fault::exhausted(format!(
                 "binding `{}` cannot be created: the limit of {BINDINGS_MAX} bindings is \

@@ -26,7 +26,7 @@ impl Role {
     }
 
     pub(super) fn built_in(name: &RoleName) -> Option<Permissions> {
-        let found = BUILT_IN_ROLES.into_iter().find(|(known, _)| *known == name.as_str());
+        let found = BUILT_IN_ROLES.into_iter().find(|(built_in, _)| *built_in == name.as_str());
         found.map(|(_, permissions)| permissions)
     }
 

@@ -24,26 +24,26 @@ fn binding(who: &str, role: &str, kind: &str, resource: &str) -> Binding {
     }
 }
 
-fn take(catalog: &mut Catalog, change: impl Into<Change>) -> Result<(), Fault> {
+fn apply(catalog: &mut Catalog, change: impl Into<Change>) -> Result<(), Fault> {
     catalog.apply(&Command::new(change.into(), WallMs(7)).by("root")).map(|_| ())
 }
 
-fn bound(all: &[Binding]) -> Catalog {
+fn catalog_with_bindings(all: &[Binding]) -> Catalog {
     let mut catalog = Catalog::default();
     for binding in all {
-        take(&mut catalog, CreateBinding { binding: binding.clone() }).expect("taken");
+        apply(&mut catalog, CreateBinding { binding: binding.clone() }).expect("taken");
     }
     catalog
 }
 
 #[test]
-fn attacks_23_and_24_a_wider_scope_covers_the_narrower_and_no_neighbour() {
+fn attack_a_wider_scope_covers_narrower_ones_but_no_sibling() {
     let scopes = [("cluster", ""), ("namespace", "a"), ("topic", "/a/x"), ("topic", "/a/x/**")];
     let topics = ["/a/x", "/a/x-part-3", "/a/x/y", "/a/xy", "/a/X", "/ab/x", "/b/x"];
     let allowed: Vec<(&str, Vec<&str>)> = scopes
         .iter()
         .map(|(kind, resource)| {
-            let catalog = bound(&[binding("ann", "producer", kind, resource)]);
+            let catalog = catalog_with_bindings(&[binding("ann", "producer", kind, resource)]);
             let may = |name: &&str| {
                 let topic = TopicName::parse(name).expect("well formed");
                 catalog.allows(&principal("ann"), Produce, Target::Topic(&topic))
@@ -63,21 +63,21 @@ fn attacks_23_and_24_a_wider_scope_covers_the_narrower_and_no_neighbour() {
 }
 
 #[test]
-fn who_reads_a_topic_reads_its_dead_letters_and_nobody_makes_some_up() {
-    let catalog = bound(&[
+fn consume_extends_to_the_dead_letter_topic_but_produce_does_not() {
+    let catalog = catalog_with_bindings(&[
         binding("ann", "producer", "topic", "/a/x"),
         binding("ann", "consumer", "topic", "/a/x"),
     ]);
-    let letters = TopicName::parse("/a/x-dlq").expect("well formed");
-    assert!(catalog.allows(&principal("ann"), Consume, Target::Topic(&letters)));
-    assert!(!catalog.allows(&principal("ann"), Produce, Target::Topic(&letters)));
+    let dead_letters = TopicName::parse("/a/x-dlq").expect("well formed");
+    assert!(catalog.allows(&principal("ann"), Consume, Target::Topic(&dead_letters)));
+    assert!(!catalog.allows(&principal("ann"), Produce, Target::Topic(&dead_letters)));
 }
 
 #[test]
-fn what_is_not_allowed_is_denied() {
+fn access_is_denied_by_default() {
     let namespace = NamespaceName::parse("a").expect("well formed");
     let topic = TopicName::parse("/a/x").expect("well formed");
-    let catalog = bound(&[binding("ann", "admin", "topic", "/a/x")]);
+    let catalog = catalog_with_bindings(&[binding("ann", "admin", "topic", "/a/x")]);
     assert!(catalog.allows(&principal("ann"), ManageTopic, Target::Topic(&topic)));
     for (who, target) in [
         ("ann", Target::Namespace(&namespace)),
@@ -99,56 +99,56 @@ fn what_is_not_allowed_is_denied() {
 #[test]
 fn attack_26_the_last_administrator_stays() {
     let ann = binding("ann", "admin", "cluster", "");
-    let mut catalog = bound(&[ann.clone(), binding("bob", "admin", "namespace", "a")]);
+    let mut catalog = catalog_with_bindings(&[ann.clone(), binding("bob", "admin", "namespace", "a")]);
     let unbind = |super_admins| DeleteBinding { binding: ann.key(), super_admins };
     let revoke = RevokeSubject { subject: principal("ann").name, super_admins: vec![] };
     for change in [Change::from(unbind(vec![])), revoke.clone().into()] {
         let before = catalog.clone();
-        let fault = take(&mut catalog, change).expect_err("no administrator would be left");
+        let fault = apply(&mut catalog, change).expect_err("no administrator would be left");
         assert_eq!(fault.kind, FaultKind::Precondition);
         assert_eq!(catalog, before);
     }
     // A configured super admin is enough, and so is a second administrator.
-    take(&mut catalog.clone(), unbind(vec![principal("root").name])).expect("root is left");
-    take(&mut catalog, CreateBinding { binding: binding("eve", "admin", "cluster", "") })
+    apply(&mut catalog.clone(), unbind(vec![principal("root").name])).expect("root is left");
+    apply(&mut catalog, CreateBinding { binding: binding("eve", "admin", "cluster", "") })
         .expect("taken");
-    take(&mut catalog, revoke).expect("eve is left");
-    take(&mut catalog, unbind(vec![])).expect("eve is left");
+    apply(&mut catalog, revoke).expect("eve is left");
+    apply(&mut catalog, unbind(vec![])).expect("eve is left");
 }
 
 #[test]
-fn a_role_that_changes_changes_what_everybody_has() {
+fn changing_a_role_affects_its_existing_bindings() {
     let name = RoleName::parse("support").expect("well formed");
     let role =
         |permission| Role { name: name.clone(), permissions: Permissions::of(&[permission]) };
     let make = |permission| CreateRole { role: role(permission), super_admins: vec![] };
     let mut catalog = Catalog::default();
-    take(&mut catalog, make(ManageCluster)).expect("made");
-    take(&mut catalog, CreateBinding { binding: binding("ann", "support", "cluster", "") })
+    apply(&mut catalog, make(ManageCluster)).expect("made");
+    apply(&mut catalog, CreateBinding { binding: binding("ann", "support", "cluster", "") })
         .expect("bound");
     assert!(catalog.allows(&principal("ann"), ManageCluster, Target::Cluster));
-    let fault = take(&mut catalog, make(Consume)).expect_err("she is the last one");
+    let fault = apply(&mut catalog, make(Consume)).expect_err("she is the last one");
     assert_eq!(fault.kind, FaultKind::Precondition);
-    take(&mut catalog, CreateBinding { binding: binding("bob", "admin", "cluster", "") })
+    apply(&mut catalog, CreateBinding { binding: binding("bob", "admin", "cluster", "") })
         .expect("bound");
-    take(&mut catalog, make(Consume)).expect("bob is left");
+    apply(&mut catalog, make(Consume)).expect("bob is left");
     assert!(!catalog.allows(&principal("ann"), ManageCluster, Target::Cluster));
     assert!(catalog.allows(&principal("ann"), Consume, Target::Cluster));
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog));
 }
 
 #[test]
-fn attack_27_a_role_that_somebody_has_stays() {
+fn attack_27_a_role_in_use_cannot_be_deleted() {
     let name = RoleName::parse("support").expect("well formed");
     let role = Role { name: name.clone(), permissions: Permissions::of(&[Consume]) };
     let mut catalog = Catalog::default();
-    take(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("made");
+    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("made");
     let ann = binding("ann", "support", "topic", "/a/x");
-    take(&mut catalog, CreateBinding { binding: ann.clone() }).expect("bound");
-    let fault = take(&mut catalog, DeleteRole { role: name.clone() }).expect_err("she has it");
+    apply(&mut catalog, CreateBinding { binding: ann.clone() }).expect("bound");
+    let fault = apply(&mut catalog, DeleteRole { role: name.clone() }).expect_err("she has it");
     assert_eq!(fault.kind, FaultKind::Precondition);
-    take(&mut catalog, DeleteBinding { binding: ann.key(), super_admins: vec![] }).expect("gone");
-    take(&mut catalog, DeleteRole { role: name }).expect("no binding uses the role");
+    apply(&mut catalog, DeleteBinding { binding: ann.key(), super_admins: vec![] }).expect("gone");
+    apply(&mut catalog, DeleteRole { role: name }).expect("no binding uses the role");
 }
 
 #[test]
@@ -158,27 +158,27 @@ fn the_snapshot_is_pinned() {
         permissions: Permissions::of(&[Permission::Lookup, Permission::ReadPayload]),
     };
     let mut catalog = Catalog::default();
-    take(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("taken");
+    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("taken");
     let binding = binding("ann", "support", "topic", "/agents/**");
-    take(&mut catalog, CreateBinding { binding }).expect("taken");
+    apply(&mut catalog, CreateBinding { binding }).expect("taken");
     let subject = principal("bob").name;
-    take(&mut catalog, RevokeSubject { subject, super_admins: vec![] }).expect("taken");
+    apply(&mut catalog, RevokeSubject { subject, super_admins: vec![] }).expect("taken");
     let text = String::from_utf8(catalog.encode()).expect("JSON is text") + "\n";
     expect_file!["../../../../docs/formats/golden/catalog-snapshot-roles.json"].assert_eq(&text);
     assert_eq!(Catalog::decode(text.as_bytes()), Ok(catalog));
 }
 
 #[test]
-fn what_is_explained_is_what_is_allowed() {
+fn explain_agrees_with_allows() {
     let all = [
         binding("ann", "producer", "cluster", ""),
         binding("ann", "consumer", "topic", "/a/x"),
         binding("bob", "admin", "namespace", "a"),
     ];
-    let catalog = bound(&all);
+    let catalog = catalog_with_bindings(&all);
     let places = ["", "a", "b", "/a/x", "/a/x-dlq", "/a/y", "/b/x"];
     for who in ["ann", "bob", "eve"].map(principal) {
-        for place in places.map(|name| Place::parse(name).expect("well formed")) {
+        for place in places.map(|name| OwnedTarget::parse(name).expect("well formed")) {
             for permission in Permission::ALL {
                 let by = catalog.explain(&who, permission, place.target()).count();
                 let allowed = catalog.allows(&who, permission, place.target());
@@ -186,14 +186,14 @@ fn what_is_explained_is_what_is_allowed() {
             }
         }
     }
-    let letters = Place::parse("/a/x-dlq").expect("well formed");
+    let dead_letters = OwnedTarget::parse("/a/x-dlq").expect("well formed");
     let ann = principal("ann");
-    let by: Vec<&Binding> = catalog.explain(&ann, Consume, letters.target()).collect();
+    let by: Vec<&Binding> = catalog.explain(&ann, Consume, dead_letters.target()).collect();
     assert_eq!(by, [&all[1]]);
 }
 
 #[test]
-fn a_binding_is_found_by_what_it_is_shown_as() {
+fn binding_keys_round_trip_through_display() {
     for binding in [
         binding("ann", "producer", "cluster", ""),
         binding("ann", "producer", "namespace", "a"),

@@ -9,7 +9,7 @@ use danube_core::policy::{Backoff, FailurePolicy, PolicySource};
 
 /// One effective setting, with its value and origin, formatted for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explained {
+pub struct SettingExplanation {
     /// The subscription that the setting belongs to; `None` for a topic-level setting.
     pub subscription: Option<SubscriptionName>,
     /// The setting's name, for example `wal_sync_mode`.
@@ -26,7 +26,7 @@ pub struct Explained {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     /// The topic's settings, followed by those of each subscription in name order.
-    pub settings: Vec<Explained>,
+    pub settings: Vec<SettingExplanation>,
     /// A sentence that says which failures an acknowledged publish survives.
     pub publish: String,
     /// A sentence that says which failures a confirmed consumer ack survives.
@@ -52,11 +52,11 @@ pub fn explain(
             failures.push((subscription.clone(), failure_sentence(policy)));
         }
     }
-    for (subscription, policy) in topic.policies_ahead.iter() {
+    for (subscription, policy) in topic.pending_policies.iter() {
         lines.extend(policy_lines(subscription, policy, name, topic));
         failures.push((subscription.clone(), failure_sentence(policy)));
     }
-    let (publish, ack) = survival(&settings);
+    let (publish, ack) = durability_sentences(&settings);
     Explanation { settings: lines, publish, ack, failures }
 }
 
@@ -65,8 +65,8 @@ fn topic_lines(
     settings: &TopicSettings,
     name: &TopicName,
     topic: &Topic,
-) -> Vec<Explained> {
-    let line = |name: &'static str, value: String, unit, origin| Explained {
+) -> Vec<SettingExplanation> {
+    let line = |name: &'static str, value: String, unit, origin| SettingExplanation {
         subscription: None,
         name,
         value,
@@ -133,8 +133,8 @@ fn window_lines(
     subscription: &SubscriptionName,
     record: &Subscription,
     broker: &BrokerDefaults,
-) -> Vec<Explained> {
-    let line = |name, value: u32, origin| Explained {
+) -> Vec<SettingExplanation> {
+    let line = |name, value: u32, origin| SettingExplanation {
         subscription: Some(subscription.clone()),
         name,
         value: value.to_string(),
@@ -159,13 +159,13 @@ fn policy_lines(
     policy: &FailurePolicy,
     name: &TopicName,
     topic: &Topic,
-) -> Vec<Explained> {
-    let inherited = topic.own_policy(name).unwrap_or_default();
+) -> Vec<SettingExplanation> {
+    let inherited = topic.default_failure_policy(name).unwrap_or_default();
     let mut sources = policy.sources(&inherited, topic.settings.is_some());
     if topic.overrides.dead_letter_topic.is_some() {
         sources.dead_letter_topic = PolicySource::Override;
     }
-    let line = |name, value: String, unit, source| Explained {
+    let line = |name, value: String, unit, source| SettingExplanation {
         subscription: Some(subscription.clone()),
         name,
         value,
@@ -215,7 +215,7 @@ fn policy_lines(
 
 /// Returns two sentences that describe the durability of an acknowledged publish and of a confirmed
 /// ack.
-fn survival(settings: &TopicSettings) -> (String, String) {
+fn durability_sentences(settings: &TopicSettings) -> (String, String) {
     if settings.delivery.value == Delivery::NonReliable {
         return (
             "an acknowledged publish was offered to the consumers connected at that moment; \

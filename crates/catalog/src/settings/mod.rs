@@ -8,11 +8,11 @@
 mod explain;
 #[cfg(test)]
 mod tests;
-mod unheard;
+mod unsubscribed;
 
 pub use crate::limits::{Authority, LIMITS, Limit, Limits, ScopedLimits};
-pub use explain::{Explained, Explanation, explain};
-pub use unheard::Unheard;
+pub use explain::{SettingExplanation, Explanation, explain};
+pub use unsubscribed::UnsubscribedOutcome;
 
 use crate::limits::{ScopedLimit, exceeds};
 use crate::{Catalog, Topic, is_audit_topic};
@@ -145,7 +145,7 @@ impl TopicSettings {
         };
         let is_audit_log = is_audit_topic(name);
         // Earlier versions could create an audit log as a dead-letter topic, with another intent.
-        let keeps = match is_audit_log {
+        let default_retention = match is_audit_log {
             true => Retention::FOREVER,
             false => Retention::by_default(name, topic.settings.as_ref()),
         };
@@ -153,7 +153,7 @@ impl TopicSettings {
         let queue = QueuePolicy::parse(&own.queue).unwrap_or_default();
         // `keep_finished_ms` must not shorten retention on a topic that already keeps finished
         // messages.
-        let finished_ms = queue.keep_finished_ms.filter(|_| keeps.drop_finished);
+        let finished_ms = queue.keep_finished_ms.filter(|_| default_retention.drop_finished);
         let namespace = catalog.namespace(&name.namespace());
         let limit = |limit: Limit| match limit {
             // Only the broker publishes here, and a throttled audit log would lose entries.
@@ -176,11 +176,11 @@ impl TopicSettings {
                 topic.persistence(),
                 if own.persistence.is_some() { Override } else { profile },
             ),
-            retention_time_ms: layered(own.retention_time_ms.or(finished_ms), keeps.time_ms),
-            retention_bytes: layered(own.retention_bytes, keeps.bytes),
+            retention_time_ms: layered(own.retention_time_ms.or(finished_ms), default_retention.time_ms),
+            retention_bytes: layered(own.retention_bytes, default_retention.bytes),
             drop_finished: match finished_ms {
                 Some(_) => Setting::new(false, Override),
-                None => Setting::new(keeps.drop_finished, profile),
+                None => Setting::new(default_retention.drop_finished, profile),
             },
             waits_for_subscription: topic
                 .settings

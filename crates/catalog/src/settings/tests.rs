@@ -66,7 +66,7 @@ fn subscribe() -> Change {
     .into()
 }
 
-fn after(changes: Vec<Change>) -> Catalog {
+fn catalog_after(changes: Vec<Change>) -> Catalog {
     let mut catalog = Catalog::default();
     for change in changes {
         catalog.apply(&Command::new(change, WallMs(1))).expect("taken");
@@ -77,7 +77,7 @@ fn after(changes: Vec<Change>) -> Catalog {
 /// Returns the value and origin that `explain` reports for a setting of the topic or of a
 /// subscription.
 fn explained(changes: Vec<Change>, of: Option<SubscriptionName>, name: &str) -> (String, Origin) {
-    let catalog = after(changes);
+    let catalog = catalog_after(changes);
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
     let mut lines = found.settings.into_iter();
     let line = lines.find(|line| line.subscription == of && line.name == name);
@@ -103,7 +103,7 @@ fn each_limit_is_read_back_from_each_level() {
             ),
         ];
         for (changes, value, origin) in levels {
-            let catalog = after(changes.clone());
+            let catalog = catalog_after(changes.clone());
             let record = catalog.topic(&topic()).expect("made");
             let held = TopicSettings::resolve(&catalog, &topic(), record, &broker()).limit(limit);
             assert_eq!((held.value.to_string(), held.origin), (value.clone(), origin), "{limit:?}");
@@ -126,24 +126,24 @@ fn durability_and_retention_are_read_back_from_each_level() {
         ("retention_time_ms", "604800000", "for ever", "60000"),
         ("retention_bytes", "10737418240", "no limit", "no limit"),
     ] {
-        let told = |changes| explained(changes, None, name);
-        assert_eq!(told(vec![create(None)]), (of_broker.to_owned(), Origin::BrokerDefault));
-        assert_eq!(told(vec![create(queue)]), (of_intent.to_owned(), Origin::Intent));
+        let explain_setting = |changes| explained(changes, None, name);
+        assert_eq!(explain_setting(vec![create(None)]), (of_broker.to_owned(), Origin::BrokerDefault));
+        assert_eq!(explain_setting(vec![create(queue)]), (of_intent.to_owned(), Origin::Intent));
         let changes = vec![create(queue), configure(own.clone())];
-        assert_eq!(told(changes), (of_override.to_owned(), Origin::Override), "{name}");
+        assert_eq!(explain_setting(changes), (of_override.to_owned(), Origin::Override), "{name}");
     }
-    let catalog = after(vec![create(queue), configure(own)]);
+    let catalog = catalog_after(vec![create(queue), configure(own)]);
     let record = catalog.topic(&topic()).expect("made");
     let settings = TopicSettings::resolve(&catalog, &topic(), record, &broker());
     assert_eq!(settings.retention(true).time_ms, Some(60_000));
     assert_eq!(settings.retention(true).bytes, None);
     assert!(settings.retention(true).drop_finished, "the intent still says so");
-    let unheard = settings.retention(false);
-    assert_eq!((unheard.time_ms, unheard.drop_finished), (None, true), "jobs wait for a worker");
+    let unsubscribed = settings.retention(false);
+    assert_eq!((unsubscribed.time_ms, unsubscribed.drop_finished), (None, true), "jobs wait for a worker");
 }
 
 #[test]
-fn no_layer_lets_in_what_no_client_can_receive() {
+fn message_size_is_capped_at_every_layer() {
     let limit = Limit::MaxMessageSize;
     let own = TopicOverrides {
         limits: [(limit, 5_000)].into_iter().collect(),
@@ -187,29 +187,29 @@ fn each_value_of_a_failure_policy_is_read_back_from_each_level() {
         ("poison_policy", "block", "dead_letter", true, "drop"),
         ("max_unacked_messages", "64", "64", false, "9"),
     ] {
-        let told = |changes| explained(changes, Some(subscription()), name);
+        let explain_setting = |changes| explained(changes, Some(subscription()), name);
         let plain = vec![create(None), subscribe()];
-        assert_eq!(told(plain), (of_broker.to_owned(), Origin::BrokerDefault), "{name}");
+        assert_eq!(explain_setting(plain), (of_broker.to_owned(), Origin::BrokerDefault), "{name}");
         let events = vec![create(Some(Intent::EventStream)), subscribe()];
         let origin = if intent_says { Origin::Intent } else { Origin::BrokerDefault };
-        assert_eq!(told(events.clone()), (of_intent.to_owned(), origin), "{name}");
+        assert_eq!(explain_setting(events.clone()), (of_intent.to_owned(), origin), "{name}");
         let changed = [events, vec![set.clone(), window.clone()]].concat();
-        assert_eq!(told(changed), (of_override.to_owned(), Origin::Override), "{name}");
+        assert_eq!(explain_setting(changed), (of_override.to_owned(), Origin::Override), "{name}");
     }
 }
 
 #[test]
-fn what_a_publish_and_an_ack_survive_is_said_in_words() {
+fn explain_describes_publish_and_ack_durability() {
     let mut text = String::new();
     let modes = [WalSyncMode::Async, WalSyncMode::OsCacheFlush, WalSyncMode::FsyncBatch];
     for mode in modes {
         let set = TopicOverrides { wal_sync_mode: Some(mode), ..TopicOverrides::default() };
-        let catalog = after(vec![create(Some(Intent::TaskQueue)), configure(set), subscribe()]);
+        let catalog = catalog_after(vec![create(Some(Intent::TaskQueue)), configure(set), subscribe()]);
         let record = catalog.topic(&topic()).expect("made");
         let found = explain(&catalog, &topic(), record, &broker());
         text += &format!("{}\n{}\n", found.publish, found.ack);
     }
-    let catalog = after(vec![create(Some(Intent::Realtime))]);
+    let catalog = catalog_after(vec![create(Some(Intent::Realtime))]);
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
     text += &format!("{}\n{}\n", found.publish, found.ack);
     expect![[r#"
@@ -222,7 +222,7 @@ fn what_a_publish_and_an_ack_survive_is_said_in_words() {
         an acknowledged publish was offered to whoever listened at that moment; it is kept in memory only, is never delivered again, and survives nothing
         an ack has no effect: nothing is delivered again
     "#]].assert_eq(&text);
-    let catalog = after(vec![create(Some(Intent::TaskQueue)), subscribe()]);
+    let catalog = catalog_after(vec![create(Some(Intent::TaskQueue)), subscribe()]);
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
     expect!["a message that is nacked, or not acked within 30000 ms, is delivered again up to 5 times, the first after 1000 ms, each after twice the time before, at most 60000 ms; then a copy goes to `/default/t-dlq` and the cursor moves on"].assert_eq(&found.failures[0].1);
 }

@@ -21,40 +21,40 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// A connection pool with one gRPC channel per peer address.
-pub struct Links {
+pub struct PeerConnections {
     connector: Connector,
     /// Provides the client certificate in a secured cluster.
     tls: Option<TlsServer>,
     auth: Arc<BrokerAuth>,
-    made: Mutex<HashMap<String, Link>>,
+    channels: Mutex<HashMap<String, CachedChannel>>,
 }
 
 /// A cached channel and its client certificate. A channel reconnects with the certificate it was
 /// created with, so it must be replaced after a rotation.
-struct Link {
+struct CachedChannel {
     channel: Channel,
-    shown: Option<Arc<Certificate>>,
+    certificate: Option<Arc<Certificate>>,
 }
 
-impl Links {
+impl PeerConnections {
     /// Creates an empty connection pool for the broker that is advertised as `host`.
     ///
     /// # Errors
     /// A message for the operator if other brokers could not authenticate this one with these
     /// settings.
-    pub fn new(security: &SecurityOptions, host: String) -> Result<Links, String> {
+    pub fn new(security: &SecurityOptions, host: String) -> Result<PeerConnections, String> {
         let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
             (None, None, _) => (Credentials::default(), host, None),
             (Some(tls), Some(key), Some(path)) => {
                 let unreadable = |why: String| format!("cannot read {}: {why}", path.display());
                 let ca = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
                 let trust = BrokerTrust::new(&ca, key.clone()).map_err(|error| unreadable(error.to_string()))?;
-                trust.check_own(&tls.shown(), &host, Clock::wall()).map_err(|why| {
+                trust.check_own(&tls.certificate(), &host, Clock::wall()).map_err(|why| {
                     format!("other brokers would reject this broker's certificate for `{host}`: \
                          {why}; use another certificate (--tls-cert)")
                 })?;
                 let credentials = Credentials { tls: true, ca: Some(ca), ..Credentials::default() };
-                (credentials, trust.introduction(&host), Some((tls.clone(), trust)))
+                (credentials, trust.peer_credential(&host), Some((tls.clone(), trust)))
             }
             _ => return Err("brokers of a secured cluster need a CA certificate to verify each other; set it \
                  with --ca-cert".to_owned()),
@@ -70,7 +70,7 @@ impl Links {
             introduction,
         };
         let (tls, trust) = secured.unzip();
-        Ok(Links { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), made: Mutex::default() })
+        Ok(PeerConnections { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), channels: Mutex::default() })
     }
 
     /// Returns the check for calls from other brokers.
@@ -80,17 +80,17 @@ impl Links {
 
     /// Returns the channel to `address`, connecting if necessary. The channel runs on the tokio
     /// runtime of the first caller.
-    pub(crate) async fn to(&self, address: &str) -> Result<Channel, PeerConnectError> {
-        let shown = self.tls.as_ref().map(TlsServer::shown);
+    pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel, PeerConnectError> {
+        let certificate = self.tls.as_ref().map(TlsServer::certificate);
         let is_current =
-            |link: &&Link| link.shown.as_ref().map(Arc::as_ptr) == shown.as_ref().map(Arc::as_ptr);
-        if let Some(link) = self.made.lock().get(address).filter(is_current) {
+            |link: &&CachedChannel| link.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr);
+        if let Some(link) = self.channels.lock().get(address).filter(is_current) {
             return Ok(link.channel.clone());
         }
         let mut connector = self.connector.clone();
-        connector.credentials.identity = shown.as_deref().map(Certificate::identity);
+        connector.credentials.identity = certificate.as_deref().map(Certificate::identity);
         let channel = connector.connect_to_peer(address).await?;
-        self.made.lock().insert(address.to_owned(), Link { channel: channel.clone(), shown });
+        self.channels.lock().insert(address.to_owned(), CachedChannel { channel: channel.clone(), certificate });
         Ok(channel)
     }
 }

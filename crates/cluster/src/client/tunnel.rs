@@ -5,7 +5,7 @@
 //! owner runs each call through the normal handler, with the client's token. Routing and retries
 //! are in [`gateway`](crate::gateway).
 
-use super::{Peers, lost};
+use super::{Peers, owner_unreachable};
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use danube_wire::peer::Tunnelled;
@@ -24,45 +24,45 @@ use tonic::{Code, Request, Response, Status};
 pub(crate) const SEND: &str = "/danube.ProducerService/SendMessage";
 pub(crate) const ACK: &str = "/danube.ConsumerService/Ack";
 /// The first cluster format level at which every broker accepts tunnels.
-const LEVEL: u32 = 14;
+const TUNNEL_LEVEL: u32 = 14;
 /// Maximum number of calls queued for sending on one tunnel.
 const QUEUED_MAX: usize = 64;
 
 /// Returns whether calls to the gRPC method `path` use the tunnel at this cluster format level.
-pub(super) fn takes(path: &str, level: u32) -> bool {
-    level >= LEVEL && [SEND, ACK].contains(&path)
+pub(super) fn is_tunnelled(path: &str, level: u32) -> bool {
+    level >= TUNNEL_LEVEL && [SEND, ACK].contains(&path)
 }
 
 /// A bidirectional stream that carries many forwarded calls to one broker.
 pub(super) struct Tunnel {
     calls: mpsc::Sender<Tunnelled>,
-    count: AtomicU64,
-    waiting: Mutex<HashMap<u64, oneshot::Sender<Tunnelled>>>,
+    next_call_id: AtomicU64,
+    pending: Mutex<HashMap<u64, oneshot::Sender<Tunnelled>>>,
     ended: CancellationToken,
 }
 
 /// Removes a call from the tunnel's pending map when the call completes or is cancelled.
-struct Waiting<'a>(&'a Tunnel, u64);
+struct PendingCallGuard<'a>(&'a Tunnel, u64);
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingCallGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().remove(&self.1);
+        self.0.pending.lock().remove(&self.1);
     }
 }
 
 impl Tunnel {
     /// Returns the tunnel to the broker at `url`, opening one if necessary.
-    pub(super) async fn to(peers: &Peers, url: &str) -> Result<Arc<Tunnel>, Status> {
-        if let Some(open) = peers.tunnels.lock().get(url).filter(|it| !it.ended.is_cancelled()) {
+    pub(super) async fn get_or_open(peers: &Peers, url: &str) -> Result<Arc<Tunnel>, Status> {
+        if let Some(open) = peers.tunnels.lock().get(url).filter(|tunnel| !tunnel.ended.is_cancelled()) {
             return Ok(Arc::clone(open));
         }
         let client = peers.rpc_client(url).await?;
         let mut tunnels = peers.tunnels.lock();
-        tunnels.retain(|_, it| !it.ended.is_cancelled());
+        tunnels.retain(|_, tunnel| !tunnel.ended.is_cancelled());
         Ok(Arc::clone(tunnels.entry(url.to_owned()).or_insert_with(|| {
             let ((calls, queued), (count, waiting, ended)) =
                 (mpsc::channel(QUEUED_MAX), Default::default());
-            let tunnel = Arc::new(Tunnel { calls, count, waiting, ended });
+            let tunnel = Arc::new(Tunnel { calls, next_call_id: count, pending: waiting, ended });
             tokio::spawn(Arc::clone(&tunnel).run(client, queued));
             tunnel
         })))
@@ -76,9 +76,9 @@ impl Tunnel {
         let _ends = self.ended.drop_guard_ref();
         let calls = futures::stream::poll_fn(move |cx| queued.poll_recv(cx));
         let calls = Request::new(calls.take_until(self.ended.clone().cancelled_owned()));
-        let mut answers = client.tunnel(calls).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            self.waiting.lock().remove(&answer.number).map(|caller| caller.send(answer));
+        let mut responses = client.tunnel(calls).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            self.pending.lock().remove(&response.number).map(|caller| caller.send(response));
         }
         Ok(())
     }
@@ -89,26 +89,26 @@ impl Tunnel {
         path: &str,
         request: Request<Box<dyn Outgoing>>,
     ) -> Result<Response<Bytes>, Status> {
-        let (number, (tell, told)) = (self.count.fetch_add(1, Relaxed), oneshot::channel());
-        let (metadata, body) = (pack(request.metadata()), request.get_ref().encoded());
-        self.waiting.lock().insert(number, tell);
-        let _waiting = Waiting(self, number);
-        let answer = self.ended.run_until_cancelled(async {
+        let (number, (tx, rx)) = (self.next_call_id.fetch_add(1, Relaxed), oneshot::channel());
+        let (metadata, body) = (pack_metadata(request.metadata()), request.get_ref().encoded());
+        self.pending.lock().insert(number, tx);
+        let _waiting = PendingCallGuard(self, number);
+        let response = self.ended.run_until_cancelled(async {
             self.calls
                 .send(Tunnelled { number, text: path.to_owned(), code: 0, metadata, body })
                 .await
                 .ok()?;
-            told.await.ok()
+            rx.await.ok()
         });
-        let answer = answer.await.flatten().ok_or_else(|| lost("the tunnel stream to the broker has closed"))?;
-        match Code::from(answer.code) {
-            Code::Ok => Ok(Response::new(answer.body)),
-            code => Err(Status::with_metadata(code, answer.text, unpack(&answer.metadata))),
+        let response = response.await.flatten().ok_or_else(|| owner_unreachable("the tunnel stream to the broker has closed"))?;
+        match Code::from(response.code) {
+            Code::Ok => Ok(Response::new(response.body)),
+            code => Err(Status::with_metadata(code, response.text, unpack_metadata(&response.metadata))),
         }
     }
 }
 
-pub(crate) fn pack(metadata: &MetadataMap) -> Vec<Bytes> {
+pub(crate) fn pack_metadata(metadata: &MetadataMap) -> Vec<Bytes> {
     let each = metadata
         .as_ref()
         .iter()
@@ -116,7 +116,7 @@ pub(crate) fn pack(metadata: &MetadataMap) -> Vec<Bytes> {
     each.map(Bytes::copy_from_slice).collect()
 }
 
-pub(crate) fn unpack(packed: &[Bytes]) -> MetadataMap {
+pub(crate) fn unpack_metadata(packed: &[Bytes]) -> MetadataMap {
     let header = |[name, value]: &[Bytes; 2]| {
         Some((
             HeaderName::from_bytes(name).ok()?,

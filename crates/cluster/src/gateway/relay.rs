@@ -6,8 +6,8 @@
 
 pub mod session;
 
-use super::{Gateway, Place, carried, hold, may_pass, moved};
-use crate::client::lost;
+use super::{Gateway, TopicRoute, forwarded_metadata, wait_for_retry, is_retryable, owner_changed};
+use crate::client::owner_unreachable;
 use bytes::Bytes;
 use danube_broker_access::guard;
 use danube_broker_topics::topic::ConsumerStream;
@@ -29,17 +29,17 @@ use tonic::{Code, Request, Status, Streaming};
 
 const PATH: &str = "/danube.ConsumerService/ReceiveMessages";
 /// How long a relayed stream waits for its topic to have a reachable owner.
-const HOLD: Duration = Duration::from_secs(15);
+const OWNER_WAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The message stream of one consumer, local or relayed.
-pub enum Messages {
+pub enum RoutedMessages {
     /// Messages of a topic that this broker owns.
-    Here(ConsumerStream),
+    Local(ConsumerStream),
     /// Messages relayed from the broker that owns the topic.
-    There(BoxStream<'static, Result<Sent, Status>>),
+    Relayed(BoxStream<'static, Result<Sent, Status>>),
 }
 
-impl Stream for Messages {
+impl Stream for RoutedMessages {
     type Item = Result<Sent, Status>;
 
     fn poll_next(
@@ -47,66 +47,66 @@ impl Stream for Messages {
         cx: &mut task::Context<'_>,
     ) -> Poll<Option<Result<Sent, Status>>> {
         match self.get_mut() {
-            Messages::Here(stream) => {
+            RoutedMessages::Local(stream) => {
                 let next = ready!(stream.poll_next_unpin(cx));
                 Poll::Ready(next.map(|next| next.map(Sent::Stored)))
             }
-            Messages::There(stream) => stream.poll_next_unpin(cx),
+            RoutedMessages::Relayed(stream) => stream.poll_next_unpin(cx),
         }
     }
 }
 
 /// The state of one relayed consumer stream.
-struct Relay {
+struct ConsumerRelay {
     gateway: Arc<Gateway>,
     topic: TopicName,
     metadata: MetadataMap,
     request: ReceiveRequest,
     /// The topic's current owner and the stream from it, if one is open.
-    open: Option<(NodeId, Streaming<Bytes>)>,
+    upstream: Option<(NodeId, Streaming<Bytes>)>,
     /// When the relay fails if it still has no open stream.
-    until: Instant,
+    deadline: Instant,
     has_ended: bool,
 }
 
 /// Returns a relayed stream for `request`, or `None` if the local handler must answer, for example
 /// because the topic is local or the caller is not authorized.
-pub fn relay(gateway: &Arc<Gateway>, request: &Request<ReceiveRequest>) -> Option<Messages> {
+pub fn relay(gateway: &Arc<Gateway>, request: &Request<ReceiveRequest>) -> Option<RoutedMessages> {
     if !gateway.catalog.in_cluster() || was_handed_on(request.metadata()) {
         return None;
     }
     let view = gateway.catalog.view();
     let topic = ConsumerId(request.get_ref().consumer_id).topic();
     let (name, _) = view.topic_by_id(topic?)?;
-    let beside = (request.metadata(), request.extensions());
-    if Place::of(gateway, &view, name, PATH) == Place::Here
-        || !guard::may_ask(&gateway.access, &view, beside, Permission::Consume, name)
+    let parts = (request.metadata(), request.extensions());
+    if TopicRoute::resolve(gateway, &view, name, PATH) == TopicRoute::Local
+        || !guard::may_forward(&gateway.access, &view, parts, Permission::Consume, name)
     {
         return None;
     }
-    let relay = Relay {
+    let relay = ConsumerRelay {
         gateway: Arc::clone(gateway),
         topic: name.clone(),
-        metadata: carried(request.metadata(), request.extensions()),
+        metadata: forwarded_metadata(request.metadata(), request.extensions()),
         request: *request.get_ref(),
-        open: None,
-        until: Instant::now() + HOLD,
+        upstream: None,
+        deadline: Instant::now() + OWNER_WAIT_TIMEOUT,
         has_ended: false,
     };
     let messages = unfold(relay, |mut relay| async move {
         let next = relay.next().await?;
         Some((next.map(Sent::Relayed), relay))
     });
-    Some(Messages::There(messages.boxed()))
+    Some(RoutedMessages::Relayed(messages.boxed()))
 }
 
-impl Relay {
+impl ConsumerRelay {
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
         if self.has_ended {
             return None;
         }
         loop {
-            let status = match &mut self.open {
+            let status = match &mut self.upstream {
                 None => match self.reopen().await {
                     Ok(()) => continue,
                     Err(status) => status,
@@ -114,7 +114,7 @@ impl Relay {
                 Some((owner, stream)) => {
                     let next = tokio::select! {
                         next = stream.next() => next,
-                        () = moved(&self.gateway, &self.topic, *owner) => None,
+                        () = owner_changed(&self.gateway, &self.topic, *owner) => None,
                         () = self.gateway.stopping.cancelled() => {
                             return self.end(Status::unavailable("the broker is stopping; connect again"));
                         }
@@ -122,27 +122,27 @@ impl Relay {
                     match next {
                         Some(Ok(message)) => return Some(Ok(message)),
                         Some(Err(status))
-                            if !(status.code() == Code::Unavailable || may_pass(&status))
+                            if !(status.code() == Code::Unavailable || is_retryable(&status))
                                 || was_replaced(status.metadata()) =>
                         {
                             return self.end(status);
                         }
                         // The owner is stopping or has died, or the topic has moved.
                         ended => {
-                            (self.open, self.until) = (None, Instant::now() + HOLD);
+                            (self.upstream, self.deadline) = (None, Instant::now() + OWNER_WAIT_TIMEOUT);
                             match ended {
-                                Some(Err(status)) => lost(status.message()),
+                                Some(Err(status)) => owner_unreachable(status.message()),
                                 _ => continue,
                             }
                         }
                     }
                 }
             };
-            if !may_pass(&status) {
+            if !is_retryable(&status) {
                 return self.end(status);
             }
 
-            if let Err(status) = hold(&self.gateway, (self.until, 0), status.message()).await {
+            if let Err(status) = wait_for_retry(&self.gateway, (self.deadline, 0), status.message()).await {
                 return self.end(status);
             }
         }
@@ -156,18 +156,18 @@ impl Relay {
     /// Opens the stream at the topic's current owner.
     async fn reopen(&mut self) -> Result<(), Status> {
         let view = self.gateway.catalog.view();
-        let place = Place::of(&self.gateway, &view, &self.topic, PATH);
+        let route = TopicRoute::resolve(&self.gateway, &view, &self.topic, PATH);
         drop(view);
-        let (owner, url) = match place {
-            Place::There(owner, url) => (owner, url),
+        let (owner, url) = match route {
+            TopicRoute::Remote(owner, url) => (owner, url),
             // The topic has moved to this broker; relay through its own client port.
-            Place::Here => (self.gateway.catalog.node(), self.gateway.broker_url.clone()),
-            Place::Nowhere(why) => return Err(lost(&why)),
+            TopicRoute::Local => (self.gateway.catalog.node(), self.gateway.broker_url.clone()),
+            TopicRoute::Unavailable(why) => return Err(owner_unreachable(&why)),
         };
         let mut request = Request::new(Box::new(self.request) as Box<dyn Outgoing>);
         *request.metadata_mut() = self.metadata.clone();
         let stream = self.gateway.peers.forward_stream(&url, PATH, request).await?;
-        self.open = Some((owner, stream));
+        self.upstream = Some((owner, stream));
         Ok(())
     }
 }

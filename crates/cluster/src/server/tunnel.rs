@@ -1,7 +1,7 @@
 //! The owner's end of a tunnel: runs each multiplexed call as if the client had made it here.
 
-use crate::client::tunnel::{ACK, SEND, pack, unpack};
-use crate::gateway::Answer;
+use crate::client::tunnel::{ACK, SEND, pack_metadata, unpack_metadata};
+use crate::gateway::ResponseFuture;
 use bytes::Bytes;
 use danube_wire::peer::{HANDED_ON, Tunnelled};
 use danube_wire::proto::danube::consumer_service_server::ConsumerService;
@@ -14,7 +14,7 @@ use tonic::{Request, Status, Streaming};
 /// Maximum number of calls from one tunnel that are handled concurrently.
 const SERVED_MAX: usize = 16_384;
 
-pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(
+pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
     rpc: S,
     stopping: CancellationToken,
     calls: Request<Streaming<Tunnelled>>,
@@ -29,16 +29,16 @@ pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(
         async move {
             let Tunnelled { number, text, mut metadata, body, .. } = call?;
             metadata.extend(introduction.into_iter().flatten());
-            let request = Request::from_parts(unpack(&metadata), extensions, body);
-            let answer = match text.as_str() {
-                SEND => answer(request, |it| rpc.send_message(it)).await,
-                ACK => answer(request, |it| rpc.ack(it)).await,
+            let request = Request::from_parts(unpack_metadata(&metadata), extensions, body);
+            let result = match text.as_str() {
+                SEND => dispatch(request, |request| rpc.send_message(request)).await,
+                ACK => dispatch(request, |request| rpc.ack(request)).await,
                 _ => Err(Status::unimplemented("this method cannot be forwarded through a tunnel")),
             };
-            Ok(match answer {
+            Ok(match result {
                 Ok(body) => Tunnelled { number, body, ..Tunnelled::default() },
                 Err(status) => {
-                    let (text, metadata) = (status.message().to_owned(), pack(status.metadata()));
+                    let (text, metadata) = (status.message().to_owned(), pack_metadata(status.metadata()));
                     Tunnelled {
                         number,
                         text,
@@ -53,9 +53,9 @@ pub(super) fn answers<S: ProducerService + ConsumerService + Clone>(
     each.buffer_unordered(SERVED_MAX)
 }
 
-async fn answer<'a, R: Message + Default, T: Message>(
+async fn dispatch<'a, R: Message + Default, T: Message>(
     request: Request<Bytes>,
-    method: impl FnOnce(Request<R>) -> Answer<'a, T>,
+    method: impl FnOnce(Request<R>) -> ResponseFuture<'a, T>,
 ) -> Result<Bytes, Status> {
     let (metadata, extensions, body) = request.into_parts();
     Ok(method(Request::from_parts(metadata, extensions, decode(body)?)).await?.get_ref().encoded())

@@ -6,9 +6,9 @@
 use super::StorageChecks;
 use crate::background::blocking;
 use danube_broker_node::storage;
-use danube_catalog::{Catalog, Presence};
+use danube_catalog::{Catalog, RaftMemberStatus};
 use danube_core::{Fault, NodeId};
-use danube_tier::{Backend, check_folder};
+use danube_tier::{RemoteBackend, check_folder};
 use danube_wire::peer::Empty;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -36,8 +36,8 @@ pub(super) type LastPass = Arc<Mutex<Option<(Folders, Instant)>>>;
 /// Returns no folders unless the storage is a directory.
 fn folders(view: &Catalog) -> Folders {
     let folder = |node| {
-        let place = storage::place(view.storage()?, node).ok()?;
-        (place.backend() == Backend::Filesystem).then(|| (node, place.root().into()))
+        let place = storage::log_location(view.storage()?, node).ok()?;
+        (place.backend() == RemoteBackend::Filesystem).then(|| (node, place.root().into()))
     };
     view.brokers().filter_map(|(node, _)| folder(node)).collect()
 }
@@ -46,7 +46,7 @@ impl StorageChecks {
     /// Collects the checks of all live brokers; `None` for one that does not report in time.
     pub async fn check_all_folders(
         &self,
-        members: &[Presence],
+        members: &[RaftMemberStatus],
     ) -> BTreeMap<NodeId, Option<Unusable>> {
         let folders = folders(&self.catalog.view());
         let live =

@@ -16,8 +16,8 @@ impl StorageChecks {
         let view = self.catalog.view();
         let own = self.catalog.node();
         let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
-        let asked: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
-        try_join_all(asked).await.map(drop)
+        let checks: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
+        try_join_all(checks).await.map(drop)
     }
 
     async fn check(&self, node: NodeId) -> Result<(), Fault> {
@@ -46,6 +46,6 @@ impl StorageChecks {
 
     /// Returns the number of this broker's segments that exist only in remote storage.
     pub(crate) fn offloaded_segments(&self) -> Result<usize, Fault> {
-        self.storage.files_away(&self.log_dir)
+        self.storage.offloaded_file_count(&self.log_dir)
     }
 }

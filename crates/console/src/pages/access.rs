@@ -1,24 +1,24 @@
 //! The Access page: roles, role bindings and tokens.
 
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::form::{self, button};
-use crate::layout::Page;
-use crate::links::{heads, topic};
+use crate::layout::ConsolePage;
+use crate::links::{table_header, topic};
 use crate::model::{Binding, Identity, Role};
-use crate::problem::Problem;
-use crate::request::Request;
-use crate::state::Shared;
-use crate::words::{Level, chip};
+use crate::problem::ConsoleError;
+use crate::request::PageRequest;
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip};
 use maud::{Markup, html};
 use serde_json::json;
 
 const HERE: &str = "/access";
 
-pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
     let (who, on) = (request.query("who"), request.query("on"));
-    let wanted = json!({"principal": who, "on": on});
-    let Answer { data: bindings, line } =
-        shared.admin.read::<Vec<Binding>>(("security bindings", "list"), wanted).await?;
+    let arguments = json!({"principal": who, "on": on});
+    let OpResult { data: bindings, command: line } =
+        shared.admin.read::<Vec<Binding>>(("security bindings", "list"), arguments).await?;
     let roles = shared.admin.read::<Vec<Role>>(("security roles", "list"), json!({})).await?;
     let own = shared.admin.read::<Identity>(("security", "whoami"), json!({})).await?;
     let body = html! {
@@ -35,21 +35,21 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
             p.notice { @if who.or(on).is_some() { "No role bindings match this search." } @else { "There are no role bindings yet." } }
         } @else { (table(shared, &bindings, &roles.data)) }
         div.actions {
-            (form::link(known(("security bindings", "create")), &[("principal_name", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Grant a role"))
-            (form::link(known(("security", "check")), &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Check a permission"))
-            (form::link(known(("security tokens", "issue")), &[], HERE, "Issue a token"))
-            (form::link(known(("security tokens", "revoke")), &[], HERE, "Revoke tokens …"))
+            (form::link(expect_op(("security bindings", "create")), &[("principal_name", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Grant a role"))
+            (form::link(expect_op(("security", "check")), &[("principal", who.unwrap_or_default()), ("resource", on.unwrap_or_default())], HERE, "Check a permission"))
+            (form::link(expect_op(("security tokens", "issue")), &[], HERE, "Issue a token"))
+            (form::link(expect_op(("security tokens", "revoke")), &[], HERE, "Revoke tokens …"))
         }
         h2 { "Roles" }
         (table_of_roles(shared, &roles.data))
-        div.actions { (form::link(known(("security roles", "create")), &[], HERE, "Create a role")) }
+        div.actions { (form::link(expect_op(("security roles", "create")), &[], HERE, "Create a role")) }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Access".to_owned(),
         section: HERE,
         body,
-        lines: vec![line, roles.line],
-        ..Page::default()
+        commands: vec![line, roles.command],
+        ..ConsolePage::default()
     })
 }
 
@@ -63,25 +63,25 @@ fn search(who: Option<&str>, on: Option<&str>) -> Markup {
     }
 }
 
-fn table(shared: &Shared, bindings: &[Binding], roles: &[Role]) -> Markup {
+fn table(shared: &ConsoleState, bindings: &[Binding], roles: &[Role]) -> Markup {
     let permissions = |name: &str| {
         let role = roles.iter().find(|role| role.name == name);
         role.map(|role| role.permissions.join(", "))
     };
     html! {
         table.cards {
-            (heads("Role bindings", &["Principal", "Roles", "Resource", "Binding", "Action"]))
-            tbody { @for one in bindings {
+            (table_header("Role bindings", &["Principal", "Roles", "Resource", "Binding", "Action"]))
+            tbody { @for binding in bindings {
                 tr {
                     th scope="row" {
-                        (one.principal_name)
-                        span.under { @if one.principal_type == "user" { "user" } @else { "service account" } }
+                        (binding.principal_name)
+                        span.under { @if binding.principal_type == "user" { "user" } @else { "service account" } }
                     }
-                    td.chips data-label="Roles" { @for name in &one.role_names { span title=[permissions(name)] { (name) } " " } }
-                    td data-label="Resource" { (place(one)) }
-                    td data-label="Binding" { (one.id) }
+                    td.chips data-label="Roles" { @for name in &binding.role_names { span title=[permissions(name)] { (name) } " " } }
+                    td data-label="Resource" { (binding_scope(binding)) }
+                    td data-label="Binding" { (binding.id) }
                     td data-label="Action" {
-                        (button(shared, known(("security bindings", "delete")), &[("id", &one.id), ("scope", &one.scope), ("resource", &one.resource_name)], HERE, "Delete …"))
+                        (button(shared, expect_op(("security bindings", "delete")), &[("id", &binding.id), ("scope", &binding.scope), ("resource", &binding.resource_name)], HERE, "Delete …"))
                     }
                 }
             } }
@@ -90,7 +90,7 @@ fn table(shared: &Shared, bindings: &[Binding], roles: &[Role]) -> Markup {
 }
 
 /// Renders the scope of a role binding. A topic name without a wildcard links to its page.
-fn place(binding: &Binding) -> Markup {
+fn binding_scope(binding: &Binding) -> Markup {
     let name = &binding.resource_name;
     html! {
         @match binding.scope.as_str() {
@@ -102,17 +102,17 @@ fn place(binding: &Binding) -> Markup {
     }
 }
 
-fn table_of_roles(shared: &Shared, roles: &[Role]) -> Markup {
+fn table_of_roles(shared: &ConsoleState, roles: &[Role]) -> Markup {
     html! {
         table.cards {
-            (heads("Roles", &["Role", "Permissions", "Action"]))
+            (table_header("Roles", &["Role", "Permissions", "Action"]))
             tbody { @for role in roles {
                 tr {
                     th scope="row" { (role.name) }
                     td data-label="Permissions" { (role.permissions.join(", ")) }
                     td data-label="Action" {
-                        @if role.system { (chip(Level::Calm, "built in")) }
-                        @else { (button(shared, known(("security roles", "delete")), &[("name", &role.name)], HERE, "Delete …")) }
+                        @if role.system { (chip(StatusLevel::Info, "built in")) }
+                        @else { (button(shared, expect_op(("security roles", "delete")), &[("name", &role.name)], HERE, "Delete …")) }
                     }
                 }
             } }

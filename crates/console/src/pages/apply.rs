@@ -1,23 +1,23 @@
 //! The Apply page: takes a manifest, shows the plan of changes, and applies it.
 
 use crate::access::Access;
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::form;
-use crate::layout::Page;
+use crate::layout::ConsolePage;
 use crate::model::{Field, Plan, PlanItem};
-use crate::problem::Problem;
-use crate::request::Request;
-use crate::state::Shared;
-use crate::words::{Level, chip, count, sentence};
+use crate::problem::ConsoleError;
+use crate::request::PageRequest;
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, count, sentence};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
 const EXAMPLE: &str = "namespaces:\n  - agents\ntopics:\n  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n";
 
 /// Builds the page on which a manifest is entered.
-pub(crate) fn form(shared: &Shared, manifest: &str) -> Page {
-    let export = known(("", "export"));
-    Page {
+pub(crate) fn form(shared: &ConsoleState, manifest: &str) -> ConsolePage {
+    let export = expect_op(("", "export"));
+    ConsolePage {
         title: "Apply a manifest".to_owned(),
         section: "/apply",
         body: html! {
@@ -26,18 +26,18 @@ pub(crate) fn form(shared: &Shared, manifest: &str) -> Page {
             (fields(shared, manifest))
             div.actions {
                 (form::link(export, &[], "/apply", "Export as a manifest"))
-                (form::link(known(("", "drift")), &[], "/apply", "Show drift"))
+                (form::link(expect_op(("", "drift")), &[], "/apply", "Show drift"))
             }
         },
-        lines: vec!["danube ctl apply -f manifest.yaml --dry-run".to_owned()],
-        ..Page::default()
+        commands: vec!["danube ctl apply -f manifest.yaml --dry-run".to_owned()],
+        ..ConsolePage::default()
     }
 }
 
-fn fields(shared: &Shared, manifest: &str) -> Markup {
+fn fields(shared: &ConsoleState, manifest: &str) -> Markup {
     html! {
         form.fields method="post" action="/apply" {
-            (form::token(shared))
+            (form::csrf_field(shared))
             div.field {
                 label for="manifest" { "Manifest, in YAML or JSON" }
                 textarea #manifest name="manifest" rows="14" spellcheck="false" required placeholder=(EXAMPLE) { "\n" (manifest) }
@@ -51,35 +51,35 @@ fn fields(shared: &Shared, manifest: &str) -> Markup {
 ///
 /// # Errors
 /// The manifest is missing or invalid.
-pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+pub(crate) async fn plan(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
     let manifest = request
         .field("manifest")
-        .ok_or_else(|| Problem::invalid("the manifest is empty").next("go back and paste one"))?;
-    let wanted = json!({"manifest": manifest, "dry_run": true});
-    let op = known(("", "apply"));
-    let Answer { data, line } = shared.admin.read::<Plan>(("", "apply"), wanted).await?;
+        .ok_or_else(|| ConsoleError::invalid("the manifest is empty").with_remedy("go back and paste one"))?;
+    let dry_run_arguments = json!({"manifest": manifest, "dry_run": true});
+    let op = expect_op(("", "apply"));
+    let OpResult { data, command: line } = shared.admin.read::<Plan>(("", "apply"), dry_run_arguments).await?;
     let arguments = crate::admin::arguments(json!({"manifest": manifest}));
     let is_secret = op.holds_secret("manifest", &arguments["manifest"]);
     let summary = &data.summary;
     let changes = summary.create + summary.update + summary.prune;
     let body = html! {
         p.lead {
-            @if data.refused { (chip(Level::Bad, "Cannot be applied")) }
-            @else if changes == 0 { (chip(Level::Good, "Nothing to do")) }
-            @else { (chip(Level::Calm, "Planned")) }
+            @if data.refused { (chip(StatusLevel::Bad, "Cannot be applied")) }
+            @else if changes == 0 { (chip(StatusLevel::Good, "Nothing to do")) }
+            @else { (chip(StatusLevel::Info, "Planned")) }
             " " (summary.create) " to create, " (summary.update) " to update, " (summary.prune) " to prune, "
             (summary.unchanged) " unchanged"
             @if summary.conflict + summary.blocked > 0 { ", " (summary.conflict) " in conflict, " (summary.blocked) " blocked" }
             ". Owner: " (data.owner) "."
         }
-        ol.plan { @for item in &data.items { (line_of(item)) } }
+        ol.plan { @for item in &data.items { (plan_item(item)) } }
         @if !data.undeclared.is_empty() {
             p.quiet { (count(data.undeclared.len() as u64, "object", "objects")) " no longer declared by this owner: " (data.undeclared.join(", ")) ". " code { "danube ctl apply --prune" } " removes them." }
         }
         @if changes > 0 && !data.refused {
             form method="post" action=(form::path(op)) {
-                (form::token(shared))
-                (form::carried(shared, op, &arguments))
+                (form::csrf_field(shared))
+                (form::hidden_arguments(shared, op, &arguments))
                 input type="hidden" name="then" value="/topics";
                 div.actions {
                     @if shared.access == Access::On { button.action type="submit" { "Apply" } }
@@ -91,23 +91,23 @@ pub(crate) async fn plan(shared: &Shared, request: &Request) -> Result<Page, Pro
         @if is_secret { (form::secrets_omitted()) }
         (fields(shared, if is_secret { "" } else { manifest }))
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Plan".to_owned(),
         section: "/apply",
-        trail: vec![("Apply".to_owned(), "/apply".to_owned())],
+        breadcrumbs: vec![("Apply".to_owned(), "/apply".to_owned())],
         body,
-        lines: vec![line, op.command_line(&arguments)],
-        ..Page::default()
+        commands: vec![line, op.command_line(&arguments)],
+        ..ConsolePage::default()
     })
 }
 
-fn line_of(item: &PlanItem) -> Markup {
+fn plan_item(item: &PlanItem) -> Markup {
     let (level, sign) = match item.action.as_str() {
-        "create" => (Level::Good, "+"),
-        "update" => (Level::Calm, "~"),
-        "prune" => (Level::Bad, "−"),
-        "conflict" | "blocked" => (Level::Bad, "!"),
-        _ => (Level::Calm, "="),
+        "create" => (StatusLevel::Good, "+"),
+        "update" => (StatusLevel::Info, "~"),
+        "prune" => (StatusLevel::Bad, "−"),
+        "conflict" | "blocked" => (StatusLevel::Bad, "!"),
+        _ => (StatusLevel::Info, "="),
     };
     html! {
         li class={ "plan-" (item.action) } {
@@ -121,7 +121,7 @@ fn line_of(item: &PlanItem) -> Markup {
                 ul { @for field in &item.fields { li { (change(field)) } } }
             }
             @if let Some(why) = &item.why { p { (sentence(why)) } }
-            @for warning in &item.warnings { p { (chip(Level::Warn, "Warning")) " " (sentence(warning)) } }
+            @for warning in &item.warnings { p { (chip(StatusLevel::Warn, "Warning")) " " (sentence(warning)) } }
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use super::charts;
 use crate::access::Access;
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::chart::Unit;
 use crate::form;
-use crate::layout::Page;
-use crate::links::{self, figure, heads};
-use crate::model::{Cluster, Connected, Connection, LogLine, Status};
-use crate::problem::Problem;
-use crate::state::Shared;
-use crate::words::{Level, bytes, chip, count, moment, number, span, time};
+use crate::layout::ConsolePage;
+use crate::links::{self, number_cell, table_header};
+use crate::model::{Cluster, ConnectionList, Connection, LogLine, BrokerOverview};
+use crate::problem::ConsoleError;
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, bytes, chip, count, table_time, number, span, time};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -19,37 +19,37 @@ const WARNINGS: u32 = 10;
 /// Maximum number of connections shown.
 const CONNECTIONS: u32 = 20;
 
-pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
-    let cluster: Answer<Cluster> = shared.admin.read(("cluster", "status"), json!({})).await?;
-    let status: Answer<Status> = shared.admin.read(("", "overview"), json!({"limit": 0})).await?;
-    let asked = json!({"level": "warn", "limit": WARNINGS});
-    let logged: Answer<Vec<LogLine>> = shared.admin.read(("brokers", "logs"), asked).await?;
-    let asked = json!({"limit": CONNECTIONS});
-    let connected: Answer<Connected> = shared.admin.read(("brokers", "connections"), asked).await?;
-    let drawn = [
+pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
+    let cluster: OpResult<Cluster> = shared.admin.read(("cluster", "status"), json!({})).await?;
+    let status: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), json!({"limit": 0})).await?;
+    let arguments = json!({"level": "warn", "limit": WARNINGS});
+    let logged: OpResult<Vec<LogLine>> = shared.admin.read(("brokers", "logs"), arguments).await?;
+    let arguments = json!({"limit": CONNECTIONS});
+    let connected: OpResult<ConnectionList> = shared.admin.read(("brokers", "connections"), arguments).await?;
+    let specs = [
         ("Connections", Unit::Count, None, "danube_connections"),
         ("Memory", Unit::Bytes, None, "process_resident_memory_bytes"),
     ];
     let live = html! {
-        (facts(shared, &cluster.data, &status.data))
-        (charts::of_broker(shared, status.data.now, &drawn).await?)
+        (summary(shared, &cluster.data, &status.data))
+        (charts::of_broker(shared, status.data.now, &specs).await?)
         (connections(&connected.data))
         (warnings(&logged.data))
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Broker".to_owned(),
         section: "/broker",
         live: Some(live),
         body: html! {
-            div.actions { (form::link(known(("brokers", "logs")), &[], "/broker", "Search the log")) }
+            div.actions { (form::link(expect_op(("brokers", "logs")), &[], "/broker", "Search the log")) }
             (members(&cluster.data))
         },
-        lines: vec![cluster.line, connected.line, logged.line],
-        ..Page::default()
+        commands: vec![cluster.command, connected.command, logged.command],
+        ..ConsolePage::default()
     })
 }
 
-fn facts(shared: &Shared, cluster: &Cluster, data: &Status) -> Markup {
+fn summary(shared: &ConsoleState, cluster: &Cluster, data: &BrokerOverview) -> Markup {
     let log = &data.log;
     let access = match shared.access {
         Access::On => {
@@ -65,20 +65,20 @@ fn facts(shared: &Shared, cluster: &Cluster, data: &Status) -> Markup {
             div { dt { "On disk" } dd {
                 (bytes(log.bytes)) " in " (count(log.files, "file", "files")) ", "
                 @if log.failures == 0 { "no failed writes" }
-                @else { (chip(Level::Bad, &number(log.failures))) " failed writes since startup" }
+                @else { (chip(StatusLevel::Bad, &number(log.failures))) " failed writes since startup" }
             } }
             div { dt { "This console" } dd { (access) } }
         }
     }
 }
 
-fn connections(connected: &Connected) -> Markup {
+fn connections(connected: &ConnectionList) -> Markup {
     let shown = connected.connections.len() as u64;
     html! {
         section aria-labelledby="connections" {
             h2 #connections { "Connections" }
             table.cards {
-                (heads(
+                (table_header(
                     "Connections, sorted by messages in flight",
                     &["Address", "Client", "Since (UTC)", "#In flight", "Publishes to", "Consumes"],
                 ))
@@ -89,29 +89,29 @@ fn connections(connected: &Connected) -> Markup {
     }
 }
 
-fn connection(one: &Connection) -> Markup {
+fn connection(client: &Connection) -> Markup {
     let more = |named: usize, total: u64| {
         let more = total.saturating_sub(named as u64);
         html! { @if total == 0 { "—" } @else if more > 0 { span.under { "and " (number(more)) " more" } } }
     };
     html! {
         tr {
-            th scope="row" { (one.address) span.under { (one.principal) } }
+            th scope="row" { (client.address) span.under { (client.principal) } }
             td data-label="Client" {
-                (if one.wire.is_empty() { "no requests yet" } else { &one.wire })
-                span.under { (one.client) }
+                (if client.wire.is_empty() { "no requests yet" } else { &client.wire })
+                span.under { (client.client) }
             }
-            td.word data-label="Since" { (moment(one.since)) }
-            (figure("In flight", &number(one.in_flight)))
+            td.word data-label="Since" { (table_time(client.since)) }
+            (number_cell("In flight", &number(client.in_flight)))
             td data-label="Publishes to" {
-                @for topic in &one.publishes { div { (links::topic(topic)) } }
-                (more(one.publishes.len(), one.publishes_total))
+                @for topic in &client.publishes { div { (links::topic(topic)) } }
+                (more(client.publishes.len(), client.publishes_total))
             }
             td data-label="Consumes" {
-                @for known in &one.consumes {
-                    div { (links::subscription(&known.topic, &known.subscription)) " of " (known.topic) }
+                @for consumed in &client.consumes {
+                    div { (links::subscription(&consumed.topic, &consumed.subscription)) " of " (consumed.topic) }
                 }
-                (more(one.consumes.len(), one.consumes_total))
+                (more(client.consumes.len(), client.consumes_total))
             }
         }
     }
@@ -121,15 +121,15 @@ fn warnings(lines: &[LogLine]) -> Markup {
     html! {
         section aria-labelledby="warnings" {
             h2 #warnings { "Recent warnings" }
-            @if lines.is_empty() { p { (chip(Level::Good, "None")) " The broker has logged no warnings." } }
+            @if lines.is_empty() { p { (chip(StatusLevel::Good, "None")) " The broker has logged no warnings." } }
             @else {
                 table.cards {
-                    (heads("Warnings, newest first", &["Time (UTC)", "Level", "Message"]))
+                    (table_header("Warnings, newest first", &["Time (UTC)", "Level", "Message"]))
                     tbody { @for line in lines.iter().rev() {
                         tr {
-                            td.word data-label="Time" { (moment(line.at)) }
+                            td.word data-label="Time" { (table_time(line.at)) }
                             td.chips data-label="Level" {
-                                (chip(if line.level == "ERROR" { Level::Bad } else { Level::Warn }, &line.level.to_lowercase()))
+                                (chip(if line.level == "ERROR" { StatusLevel::Bad } else { StatusLevel::Warn }, &line.level.to_lowercase()))
                             }
                             td.long data-label="Message" {
                                 (line.message)
@@ -148,17 +148,17 @@ fn members(cluster: &Cluster) -> Markup {
         section aria-labelledby="brokers" {
             h2 #brokers { "Addresses" }
             table.cards {
-                (heads(
+                (table_header(
                     "Broker addresses",
                     &["Broker", "State", "Clients", "Admin API", "Metrics"],
                 ))
-                tbody { @for known in &cluster.brokers {
+                tbody { @for broker in &cluster.brokers {
                     tr {
-                        th scope="row" { (known.broker_id) }
-                        td data-label="State" { (known.broker_status) }
-                        td data-label="Clients" { code { (known.broker_addr) } }
-                        td data-label="Admin API" { code { (known.admin_addr) } }
-                        td data-label="Metrics" { code { (known.metrics_addr) } }
+                        th scope="row" { (broker.broker_id) }
+                        td data-label="State" { (broker.broker_status) }
+                        td data-label="Clients" { code { (broker.broker_addr) } }
+                        td data-label="Admin API" { code { (broker.admin_addr) } }
+                        td data-label="Metrics" { code { (broker.metrics_addr) } }
                     }
                 } }
             }

@@ -3,11 +3,11 @@
 //! Each chart ends with the current value, so it changes with every live update and is not empty
 //! for a topic that has no history.
 
-use crate::admin::Answer;
-use crate::chart::{Frame, Unit, chart};
-use crate::model::{Figures, Series, Topic};
-use crate::problem::Problem;
-use crate::state::Shared;
+use crate::admin::OpResult;
+use crate::chart::{TimeAxis, Unit, chart};
+use crate::model::{TopicStats, Series, Topic};
+use crate::problem::ConsoleError;
+use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -15,31 +15,31 @@ use std::collections::BTreeMap;
 /// The time ranges that a chart can cover. The longest equals the broker's metric retention.
 const SPANS_MS: [u64; 4] = [300_000, 600_000, 1_200_000, 3_600_000];
 /// Interval at which the broker samples its metrics.
-const PAUSE_MS: u64 = 10_000;
+const SAMPLE_INTERVAL_MS: u64 = 10_000;
 
 /// Describes one chart: title, unit, current value (`None` uses the last sample) and metric name.
-pub(super) type Drawn = (&'static str, Unit, Option<f64>, &'static str);
+pub(super) type ChartSpec = (&'static str, Unit, Option<f64>, &'static str);
 
 /// Renders charts of broker-wide metrics.
 pub(super) async fn of_broker(
-    shared: &Shared,
+    shared: &ConsoleState,
     now: u64,
-    drawn: &[Drawn],
-) -> Result<Markup, Problem> {
-    let metrics = drawn.iter().map(|(.., metric)| (*metric).to_owned()).collect();
-    charts(shared, now, metrics, drawn).await
+    specs: &[ChartSpec],
+) -> Result<Markup, ConsoleError> {
+    let metrics = specs.iter().map(|(.., metric)| (*metric).to_owned()).collect();
+    charts(shared, now, metrics, specs).await
 }
 
 /// Renders the charts of a topic, summed over its partitions.
 pub(super) async fn of_topic(
-    shared: &Shared,
+    shared: &ConsoleState,
     now: u64,
     topic: &Topic,
-    figures: &Figures,
-) -> Result<Markup, Problem> {
+    figures: &TopicStats,
+) -> Result<Markup, ConsoleError> {
     let (published, finished) = (Some(figures.in_per_s), Some(figures.out_per_s));
     let backlog = Some(figures.backlog as f64);
-    let drawn: &[Drawn] = match topic.is_kept() {
+    let specs: &[ChartSpec] = match topic.is_reliable() {
         true => &[
             ("Published", Unit::PerSecond, published, "danube_topic_messages_in_total"),
             ("Acknowledged", Unit::PerSecond, finished, "danube_subscription_ack_total"),
@@ -51,25 +51,25 @@ pub(super) async fn of_topic(
         ],
     };
     // The name of a partitioned topic selects all its partitions.
-    let of_it = |(.., metric): &Drawn| format!("{metric}{{topic=\"{}\"}}", topic.topic);
-    charts(shared, now, drawn.iter().map(of_it).collect(), drawn).await
+    let selector = |(.., metric): &ChartSpec| format!("{metric}{{topic=\"{}\"}}", topic.topic);
+    charts(shared, now, specs.iter().map(selector).collect(), specs).await
 }
 
 async fn charts(
-    shared: &Shared,
+    shared: &ConsoleState,
     now: u64,
     metrics: Vec<String>,
-    drawn: &[Drawn],
-) -> Result<Markup, Problem> {
-    let answer: Answer<Vec<Series>> =
+    specs: &[ChartSpec],
+) -> Result<Markup, ConsoleError> {
+    let history: OpResult<Vec<Series>> =
         shared.admin.read(("brokers", "figures"), json!({"metrics": metrics})).await?;
-    let frame = Frame { now, span_ms: span(now, &answer.data), pause_ms: PAUSE_MS };
+    let frame = TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
     Ok(html! {
-        div.charts { @for one in drawn { (draw(one, frame, &answer.data)) } }
+        div.charts { @for one in specs { (draw(one, frame, &history.data)) } }
     })
 }
 
-fn draw((name, unit, value, metric): &Drawn, frame: Frame, series: &[Series]) -> Markup {
+fn draw((name, unit, value, metric): &ChartSpec, frame: TimeAxis, series: &[Series]) -> Markup {
     let mut points = sum(series.iter().filter(|series| series.name == *metric));
     let last = points.last().map_or(0.0, |(_, value)| *value);
     let value = value.unwrap_or(last);
@@ -101,7 +101,7 @@ mod tests {
     use crate::model::Point;
 
     #[test]
-    fn partitions_are_added_up_time_by_time() {
+    fn partition_series_are_summed_by_timestamp() {
         let series = |points: &[(u64, f64)]| Series {
             name: "lag".into(),
             points: points.iter().map(|&(at, value)| Point { at, value }).collect(),

@@ -1,53 +1,53 @@
 //! The Cluster page: health, the load of each broker, and topic moves in progress.
 
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::form::{self, button};
-use crate::layout::Page;
-use crate::links::{self, figure, heads};
-use crate::model::{Cluster, Moves, Spread, Standing};
-use crate::problem::Problem;
+use crate::layout::ConsolePage;
+use crate::links::{self, number_cell, table_header};
+use crate::model::{Cluster, Moves, LoadDistribution, MemberStatusRow};
+use crate::problem::ConsoleError;
 use crate::request::with_query;
-use crate::state::Shared;
-use crate::words::{Level, chip, number};
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, number};
 use maud::{Markup, html};
 use serde_json::json;
 
 const HERE: &str = "/cluster";
 
-pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
-    let (cluster, spread, moves): (Answer<Cluster>, Answer<Spread>, Answer<Moves>) = tokio::try_join!(
+pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
+    let (cluster, spread, moves): (OpResult<Cluster>, OpResult<LoadDistribution>, OpResult<Moves>) = tokio::try_join!(
         shared.admin.read(("cluster", "status"), json!({})),
         shared.admin.read(("brokers", "balance"), json!({})),
         shared.admin.read(("brokers", "moves"), json!({})),
     )?;
-    let is_alone = cluster.data.mode == "standalone";
+    let is_standalone = cluster.data.mode == "standalone";
     let live = html! {
         (health(&cluster.data))
-        @if !is_alone {
+        @if !is_standalone {
             (brokers(shared, &cluster.data.members, &spread.data))
             (moving(&moves.data))
         }
     };
-    let body = html! { @if !is_alone { div.actions {
-        (form::link(known(("brokers", "rebalance")), &[], HERE, "Rebalance topics"))
-        (form::link(known(("cluster", "load-manager")), &[], HERE, "Set up the load manager"))
-        (form::link(known(("cluster", "add-node")), &[], HERE, "Add a broker"))
+    let body = html! { @if !is_standalone { div.actions {
+        (form::link(expect_op(("brokers", "rebalance")), &[], HERE, "Rebalance topics"))
+        (form::link(expect_op(("cluster", "load-manager")), &[], HERE, "Set up the load manager"))
+        (form::link(expect_op(("cluster", "add-node")), &[], HERE, "Add a broker"))
     } } };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Cluster".to_owned(),
         section: HERE,
         live: Some(live),
         body,
-        lines: vec![cluster.line, spread.line, moves.line],
-        ..Page::default()
+        commands: vec![cluster.command, spread.command, moves.command],
+        ..ConsolePage::default()
     })
 }
 
 fn health(cluster: &Cluster) -> Markup {
     let level = match cluster.health.as_str() {
-        "healthy" => Level::Good,
-        "degraded" => Level::Warn,
-        _ => Level::Bad,
+        "healthy" => StatusLevel::Good,
+        "degraded" => StatusLevel::Warn,
+        _ => StatusLevel::Bad,
     };
     html! {
         p { (chip(level, &cluster.health)) }
@@ -57,32 +57,32 @@ fn health(cluster: &Cluster) -> Markup {
     }
 }
 
-fn brokers(shared: &Shared, members: &[Standing], spread: &Spread) -> Markup {
+fn brokers(shared: &ConsoleState, members: &[MemberStatusRow], spread: &LoadDistribution) -> Markup {
     html! {
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
             table.cards {
-                (heads("Brokers", &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]))
+                (table_header("Brokers", &["Broker", "State", "Role", "#Topics", "#Local-only topics", "#Load", "Action"]))
                 tbody { @for member in members { (broker(shared, member, spread)) } }
             }
         }
     }
 }
 
-fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
+fn broker(shared: &ConsoleState, member: &MemberStatusRow, spread: &LoadDistribution) -> Markup {
     let id = member.broker_id.to_string();
-    let load = spread.brokers.iter().find(|it| it.broker_id == member.broker_id);
-    let ask = |op, field, label| form::link(known(op), &[(field, &id)], HERE, label);
+    let load = spread.brokers.iter().find(|entry| entry.broker_id == member.broker_id);
+    let op_link = |op, field, label| form::link(expect_op(op), &[(field, &id)], HERE, label);
     let (level, action) = match member.state.as_str() {
-        "active" => (Level::Good, ask(("brokers", "unload"), "broker_id", "Drain …")),
-        "silent" => (Level::Warn, html! {}),
+        "active" => (StatusLevel::Good, op_link(("brokers", "unload"), "broker_id", "Drain …")),
+        "silent" => (StatusLevel::Warn, html! {}),
         "away" if member.pinned > 0 => {
-            (Level::Bad, ask(("topics", "force-move"), "broker_id", "Force-move its topics …"))
+            (StatusLevel::Bad, op_link(("topics", "force-move"), "broker_id", "Force-move its topics …"))
         }
-        "away" => (Level::Bad, ask(("cluster", "remove-node"), "node_id", "Remove …")),
+        "away" => (StatusLevel::Bad, op_link(("cluster", "remove-node"), "node_id", "Remove …")),
         _ => {
-            let activate = known(("brokers", "activate"));
-            (Level::Calm, button(shared, activate, &[("broker_id", &id)], HERE, "Activate"))
+            let activate = expect_op(("brokers", "activate"));
+            (StatusLevel::Info, button(shared, activate, &[("broker_id", &id)], HERE, "Activate"))
         }
     };
     html! {
@@ -91,10 +91,10 @@ fn broker(shared: &Shared, member: &Standing, spread: &Spread) -> Markup {
             td.chips data-label="State" { (chip(level, &member.state)) span.under { (member.reason) } }
             td data-label="Role" { (member.role) }
             td.n data-label="Topics" {
-                a href=(with_query(&form::path(known(("topics", "list"))), &[("broker", &id)])) { (number(member.topics)) }
+                a href=(with_query(&form::path(expect_op(("topics", "list"))), &[("broker", &id)])) { (number(member.topics)) }
             }
-            (figure("Local-only topics", &number(member.pinned)))
-            (figure("Load", &load.map_or("—".to_owned(), |it| format!("{:.2}", it.load))))
+            (number_cell("Local-only topics", &number(member.pinned)))
+            (number_cell("Load", &load.map_or("—".to_owned(), |entry| format!("{:.2}", entry.load))))
             td data-label="Action" { (action) }
         }
     }
@@ -107,7 +107,7 @@ fn moving(moves: &Moves) -> Markup {
             @if moves.moves.is_empty() { p { "No topics are being moved." } }
             @else {
                 table.cards {
-                    (heads("Topics being moved to another broker", &["Topic", "From", "To", "Since", "Waiting for"]))
+                    (table_header("Topics being moved to another broker", &["Topic", "From", "To", "Since", "Waiting for"]))
                     tbody { @for one in &moves.moves { tr {
                         th scope="row" { (links::topic(&one.topic)) }
                         td data-label="From" { (one.from) }

@@ -2,13 +2,13 @@
 //! collapsed section.
 
 use crate::access::Access;
-use crate::admin::{Answer, known};
-use crate::form::{self, WHOLE};
-use crate::layout::Page;
+use crate::admin::{OpResult, expect_op};
+use crate::form::{self, FULL_FORM_FIELD};
+use crate::layout::ConsolePage;
 use crate::model::Subject;
-use crate::problem::Problem;
+use crate::problem::ConsoleError;
 use crate::request::with_query;
-use crate::state::Shared;
+use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -16,50 +16,50 @@ use serde_json::json;
 pub(super) const FORM: &str = "new-topic";
 
 /// A topic intent as it is offered on the form.
-struct Purpose {
+struct IntentChoice {
     intent: &'static str,
     name: &'static str,
     about: &'static str,
-    promises: &'static [&'static str],
+    guarantees: &'static [&'static str],
 }
 
-const PURPOSES: [Purpose; 4] = [
-    Purpose {
+const INTENT_CHOICES: [IntentChoice; 4] = [
+    IntentChoice {
         intent: "task_queue",
         name: "Task queue",
         about: "Each message is a job for one worker, such as sending an email or resizing an image.",
-        promises: &[
+        guarantees: &[
             "Each job is completed, or dead-lettered with the reason so that you can edit \
              and replay it",
             "If a worker dies, its job is redelivered to another worker",
             "Survives a power loss",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "event_stream",
         name: "Event stream",
         about: "Any number of services subscribe to events, such as placed orders.",
-        promises: &[
+        guarantees: &[
             "Every subscription gets every event at least once, at its own pace",
             "An event that keeps failing is dead-lettered, and delivery continues",
             "Survives a broker crash",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "audit_log",
         name: "Audit log",
         about: "No message may be lost or reordered, as with payments or an audit trail.",
-        promises: &[
+        guarantees: &[
             "No message is skipped: one that keeps failing blocks until you resolve it",
             "Only messages with the same key are blocked behind it",
             "Survives a power loss",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "realtime",
         name: "Real-time",
         about: "Only the latest value matters, as with positions, temperatures or heartbeats.",
-        promises: &[
+        guarantees: &[
             "Lowest latency: delivered from memory to connected consumers",
             "Not stored: disconnected consumers miss messages",
         ],
@@ -69,19 +69,19 @@ const PURPOSES: [Purpose; 4] = [
 /// Builds the topic creation page, prefilled from `given`. `refused` is the error of the previous
 /// submission, if any.
 pub(super) async fn show(
-    shared: &Shared,
+    shared: &ConsoleState,
     given: &(dyn Fn(&str) -> Option<String> + Sync),
-    refused: Option<&Problem>,
-) -> Result<Page, Problem> {
-    let op = known(("topics", "create"));
-    let subjects: Answer<Vec<Subject>> =
+    refused: Option<&ConsoleError>,
+) -> Result<ConsolePage, ConsoleError> {
+    let op = expect_op(("topics", "create"));
+    let subjects: OpResult<Vec<Subject>> =
         shared.admin.read(("schemas", "list-subjects"), json!({})).await?;
     let intent = given("intent");
     let body = html! {
-        @if let Some(problem) = refused { (crate::layout::refusal(problem)) }
+        @if let Some(problem) = refused { (crate::layout::error_notice(problem)) }
         form.fields.wide method="post" action=(form::path(op)) {
-            (form::token(shared))
-            input type="hidden" name=(WHOLE) value=(FORM);
+            (form::csrf_field(shared))
+            input type="hidden" name=(FULL_FORM_FIELD) value=(FORM);
             div.field.name {
                 label for="topic" { "Name" }
                 input #topic name="arg.topic" type="text" required autofocus autocomplete="off" autocapitalize="none" spellcheck="false"
@@ -90,9 +90,9 @@ pub(super) async fn show(
             }
             fieldset.choices {
                 legend { "Intent" }
-                @for purpose in &PURPOSES { (choice(purpose, intent.as_deref())) }
+                @for purpose in &INTENT_CHOICES { (choice(purpose, intent.as_deref())) }
             }
-            (more(given, &subjects.data))
+            (advanced_options(given, &subjects.data))
             div.actions {
                 @if shared.access == Access::On { button.action type="submit" { "Create the topic" } }
                 @else { p.notice { "The console is read-only. Run this operation in a shell." } }
@@ -100,17 +100,17 @@ pub(super) async fn show(
             }
         }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Create a topic".to_owned(),
         section: "/topics",
-        trail: vec![("Topics".to_owned(), "/topics".to_owned())],
+        breadcrumbs: vec![("Topics".to_owned(), "/topics".to_owned())],
         body,
-        lines: vec!["danube ctl topics create orders --intent task_queue".to_owned()],
-        ..Page::default()
+        commands: vec!["danube ctl topics create orders --intent task_queue".to_owned()],
+        ..ConsolePage::default()
     })
 }
 
-fn choice(purpose: &Purpose, chosen: Option<&str>) -> Markup {
+fn choice(purpose: &IntentChoice, chosen: Option<&str>) -> Markup {
     let id = format!("for-{}", purpose.intent);
     html! {
         label.choice for=(id) {
@@ -118,15 +118,15 @@ fn choice(purpose: &Purpose, chosen: Option<&str>) -> Markup {
                 checked[chosen == Some(purpose.intent)];
             span.choice-name { (purpose.name) }
             span.choice-about { (purpose.about) }
-            ul { @for promise in purpose.promises { li { (promise) } } }
+            ul { @for promise in purpose.guarantees { li { (promise) } } }
             code.quiet { (purpose.intent) }
         }
     }
 }
 
-fn more(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -> Markup {
+fn advanced_options(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -> Markup {
     let (partitions, subject) = (given("partitions"), given("schema_subject"));
-    let all = with_query(&form::path(known(("topics", "create"))), &[("then", "/topics")]);
+    let all = with_query(&form::path(expect_op(("topics", "create"))), &[("then", "/topics")]);
     html! {
         details.more open[partitions.is_some() || subject.is_some()] {
             summary { "More" }
@@ -140,8 +140,8 @@ fn more(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -
                 label for="schema" { "Schema" }
                 select #schema name="arg.schema_subject" aria-describedby="schema-help" {
                     option value="" { "none: accept any message" }
-                    @for known in subjects {
-                        option value=(known.subject) selected[subject.as_deref() == Some(known.subject.as_str())] { (known.subject) }
+                    @for entry in subjects {
+                        option value=(entry.subject) selected[subject.as_deref() == Some(entry.subject.as_str())] { (entry.subject) }
                     }
                 }
                 p.hint #schema-help { "Messages are validated against the latest version of the schema." }
@@ -156,9 +156,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_purpose_is_an_intent_that_the_pages_explain() {
-        for purpose in &PURPOSES {
-            assert!(!crate::words::intent(purpose.intent).is_empty(), "{}", purpose.intent);
+    fn every_offered_intent_has_a_description() {
+        for purpose in &INTENT_CHOICES {
+            assert!(!crate::display::intent_description(purpose.intent).is_empty(), "{}", purpose.intent);
         }
     }
 }

@@ -1,36 +1,36 @@
 //! The dead-letter pages: list dead letters grouped by failure reason, edit one, and replay one, a
 //! group or all.
 
-use super::messages::{editable, facts, read};
-use super::{Place, trail_to};
-use crate::admin::{Answer, known};
+use super::messages::{editable, metadata, read};
+use super::{TopicTabs, breadcrumbs_above};
+use crate::admin::{OpResult, expect_op};
 use crate::form::{self, button};
-use crate::layout::Page;
-use crate::links::{self, base, heads};
-use crate::model::{Letter, Message, Replay};
-use crate::payload::Body;
-use crate::problem::Problem;
+use crate::layout::ConsolePage;
+use crate::links::{self, base_topic, table_header};
+use crate::model::{DeadLetterEntry, Message, ReplayPreview};
+use crate::payload::PayloadView;
+use crate::problem::ConsoleError;
 use crate::request::topic_path;
-use crate::state::Shared;
-use crate::words::{Level, chip, count, moment, number};
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, count, table_time, number};
 use danube_ops::Effect;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::{BTreeMap, HashMap};
 
 /// Maximum number of dead letters listed on the page.
-const LETTERS_MAX: u64 = 200;
+const DEAD_LETTERS_MAX: u64 = 200;
 /// Maximum number of characters of a failure reason shown in the list.
 const REASON_LEN_MAX: usize = 200;
 
 /// Dead letters grouped by subscription and failure reason.
-type Groups<'a> = BTreeMap<(Option<&'a str>, Option<&'a str>), Vec<&'a Letter>>;
+type Groups<'a> = BTreeMap<(Option<&'a str>, Option<&'a str>), Vec<&'a DeadLetterEntry>>;
 
-pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
-    let wanted = json!({"topic": name, "dry_run": true, "limit": LETTERS_MAX});
-    let Answer { data, line } =
-        shared.admin.read::<Replay>(("topics", "replay-dlq"), wanted).await?;
-    let bodies = bodies(shared, name, &data.letters).await?;
+pub(super) async fn list(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
+    let arguments = json!({"topic": name, "dry_run": true, "limit": DEAD_LETTERS_MAX});
+    let OpResult { data, command: line } =
+        shared.admin.read::<ReplayPreview>(("topics", "replay-dlq"), arguments).await?;
+    let bodies = fetch_messages(shared, name, &data.letters).await?;
     let mut groups: Groups<'_> = BTreeMap::new();
     for letter in &data.letters {
         let of = (letter.subscription.as_deref(), letter.reason.as_deref());
@@ -39,14 +39,14 @@ pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, letters)| std::cmp::Reverse(letters.len()));
     let waiting = data.letters.len() as u64;
-    let is_cut = waiting >= LETTERS_MAX;
+    let is_truncated = waiting >= DEAD_LETTERS_MAX;
     let body = html! {
         p.lead {
-            @if waiting == 0 { (chip(Level::Good, "No dead letters")) " Messages that fail permanently appear here with the reason, and can be edited \
+            @if waiting == 0 { (chip(StatusLevel::Good, "No dead letters")) " Messages that fail permanently appear here with the reason, and can be edited \
                  and replayed." }
             @else {
-                (chip(Level::Warn, &count(waiting, "dead letter pending", "dead letters pending")))
-                @if is_cut { " Showing the first " (number(LETTERS_MAX)) "; replay them to see the rest." }
+                (chip(StatusLevel::Warn, &count(waiting, "dead letter pending", "dead letters pending")))
+                @if is_truncated { " Showing the first " (number(DEAD_LETTERS_MAX)) "; replay them to see the rest." }
             }
         }
         @if data.replayed_before > 0 {
@@ -60,49 +60,49 @@ pub(super) async fn list(shared: &Shared, name: &str) -> Result<Page, Problem> {
             section aria-labelledby="all" {
                 h2 #all { "All dead letters" }
                 div.actions {
-                    (button(shared, known(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay all …"))
-                    (form::link(known(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay with options: target topic, rate, attribute filter"))
+                    (button(shared, expect_op(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay all …"))
+                    (form::link(expect_op(("topics", "replay-dlq")), &[("topic", name)], &topic_path(name, &["dead-letters"]), "Replay with options: target topic, rate, attribute filter"))
                 }
             }
         }
     };
     // Dead letters are shown as a tab of their source topic.
     let topic = name.strip_suffix("-dlq").unwrap_or(name);
-    Ok(Page {
+    Ok(ConsolePage {
         title: topic.to_owned(),
         section: "/topics",
-        trail: trail_to(topic),
-        tabs: Place { topic, letters: Some(name.to_owned()) }.tabs("Dead letters"),
+        breadcrumbs: breadcrumbs_above(topic),
+        tabs: TopicTabs { topic, dead_letter_topic: Some(name.to_owned()) }.tabs("Dead letters"),
         body,
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
 /// Fetches the messages of these dead letters, keyed by offset.
-async fn bodies(
-    shared: &Shared,
+async fn fetch_messages(
+    shared: &ConsoleState,
     name: &str,
-    letters: &[Letter],
-) -> Result<HashMap<u64, Message>, Problem> {
+    letters: &[DeadLetterEntry],
+) -> Result<HashMap<u64, Message>, ConsoleError> {
     let (Some(first), Some(last)) = (letters.first(), letters.last()) else {
         return Ok(HashMap::new());
     };
     // The range can include dead letters that were already replayed. They are fetched but not
     // shown.
-    let count = (last.offset - first.offset).saturating_add(1).min(LETTERS_MAX * 2);
-    let wanted = json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), wanted).await?;
+    let count = (last.offset - first.offset).saturating_add(1).min(DEAD_LETTERS_MAX * 2);
+    let arguments = json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
+    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
     Ok(answer.data.into_iter().map(|message| (message.offset, message)).collect())
 }
 
 fn group(
-    shared: &Shared,
+    shared: &ConsoleState,
     name: &str,
     number: usize,
     subscription: Option<&str>,
     reason: Option<&str>,
-    letters: &[&Letter],
+    letters: &[&DeadLetterEntry],
     bodies: &HashMap<u64, Message>,
 ) -> Markup {
     let here = topic_path(name, &["dead-letters"]);
@@ -111,12 +111,12 @@ fn group(
     fields.extend(subscription.map(|subscription| ("subscription", subscription)));
     fields.extend(why.as_deref().map(|why| ("one.filter", why)));
     let id = format!("group-{number}");
-    let mut targets: Vec<&str> = letters.iter().map(|letter| base(&letter.to)).collect();
+    let mut targets: Vec<&str> = letters.iter().map(|letter| base_topic(&letter.to)).collect();
     targets.sort_unstable();
     targets.dedup();
     html! {
         section.group aria-labelledby=(id) {
-            h2 id=(id) { (short(reason.unwrap_or("No reason was given"))) }
+            h2 id=(id) { (truncate_reason(reason.unwrap_or("No reason was given"))) }
             div.bar {
                 p.quiet {
                     (count(letters.len() as u64, "dead letter", "dead letters"))
@@ -124,24 +124,24 @@ fn group(
                     @if let [to] = targets.as_slice() && !to.is_empty() { "; replays to " (links::topic(to)) }
                 }
                 @if letters.len() > 1 {
-                    (button(shared, known(("topics", "replay-dlq")), &fields, &here, "Replay this group …"))
+                    (button(shared, expect_op(("topics", "replay-dlq")), &fields, &here, "Replay this group …"))
                 }
             }
             table.cards {
-                (heads(
+                (table_header(
                     "Dead letters of this group",
                     &["Message", "Published (UTC)", "#Attempts", "Key", "Payload", "Actions"],
                 ))
                 // Newest first, like the other message lists.
                 tbody { @for letter in letters.iter().rev() {
-                    (line(shared, name, letter, bodies.get(&letter.offset)))
+                    (row(shared, name, letter, bodies.get(&letter.offset)))
                 } }
             }
         }
     }
 }
 
-fn line(shared: &Shared, name: &str, letter: &Letter, message: Option<&Message>) -> Markup {
+fn row(shared: &ConsoleState, name: &str, letter: &DeadLetterEntry, message: Option<&Message>) -> Markup {
     let offset = letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
     let here = topic_path(name, &["dead-letters"]);
@@ -152,17 +152,17 @@ fn line(shared: &Shared, name: &str, letter: &Letter, message: Option<&Message>)
                 a href=(path) { "offset\u{a0}" (letter.offset) }
                 @if letter.replay_count > 1 { span.under { "replayed " (count((letter.replay_count - 1).into(), "time", "times")) " before" } }
             }
-            td.word data-label="Published" { @if let Some(message) = message { (moment(message.publish_time)) } }
+            td.word data-label="Published" { @if let Some(message) = message { (table_time(message.publish_time)) } }
             td.n data-label="Attempts" { (message.and_then(attempts).unwrap_or("—")) }
             (links::key(letter.key.as_deref()))
             td.long data-label="Payload" {
-                @if let Some(message) = message { code { (Body::of(message).short()) } }
-                @if let Some(error) = &letter.error { p { (chip(Level::Warn, "Cannot be replayed yet")) " " (error) } }
+                @if let Some(message) = message { code { (PayloadView::of(message).preview()) } }
+                @if let Some(error) = &letter.error { p { (chip(StatusLevel::Warn, "Cannot be replayed yet")) " " (error) } }
             }
             td.doing data-label="Actions" {
                 a.action href=(path) { "Edit" }
-                (button(shared, known(("topics", "replay-dlq")), &one, &here, "Replay …"))
-                (button(shared, known(("topics", "discard")), &one, &here, "Discard …"))
+                (button(shared, expect_op(("topics", "replay-dlq")), &one, &here, "Replay …"))
+                (button(shared, expect_op(("topics", "discard")), &one, &here, "Discard …"))
             }
         }
     }
@@ -173,7 +173,7 @@ fn attempts(message: &Message) -> Option<&str> {
     message.attributes.get("x-delivery-attempt").map(String::as_str)
 }
 
-fn short(text: &str) -> String {
+fn truncate_reason(text: &str) -> String {
     match text.char_indices().nth(REASON_LEN_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -181,9 +181,9 @@ fn short(text: &str) -> String {
 }
 
 /// Builds the page of one dead letter, with a form to edit and replay its payload.
-pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Page, Problem> {
-    let Answer { data, line } = read(shared, name, offset).await?;
-    let op = known(("topics", "replay-dlq"));
+pub(super) async fn detail(shared: &ConsoleState, name: &str, offset: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, command: line } = read(shared, name, offset).await?;
+    let op = expect_op(("topics", "replay-dlq"));
     let here = topic_path(name, &["dead-letters"]);
     let offset = data.offset.to_string();
     let fields = [("topic", name), ("offset", offset.as_str())];
@@ -198,7 +198,7 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
         }
         @if let Some(text) = editable(&data) {
             form.fields method="post" action=(form::path(op)) {
-                (form::token(shared))
+                (form::csrf_field(shared))
                 input type="hidden" name="then" value=(here);
                 @for (name, value) in fields { input type="hidden" name={ "arg." (name) } value=(value); }
                 div.field {
@@ -212,25 +212,25 @@ pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Pag
             }
         } @else {
             h2 { "Payload" }
-            (Body::of(&data).whole())
+            (PayloadView::of(&data).render_full())
             p.notice { "This payload is not plain text, so it cannot be edited here. It can be replayed \
                  unchanged." }
             div.actions { (button(shared, op, &fields, &here, "Replay unchanged …")) }
         }
         h2 { "Metadata" }
-        (facts(&data))
+        (metadata(&data))
     };
     let payload = editable(&data).map(|_| "…");
     let replay = json!({"topic": name, "offset": data.offset, "payload": payload});
     let replay = op.command_line(&crate::admin::arguments(replay));
-    let mut trail = trail_to(name);
+    let mut trail = breadcrumbs_above(name);
     trail.push(("Dead letters".to_owned(), here.clone()));
-    Ok(Page {
+    Ok(ConsolePage {
         title: format!("Dead letter {}", data.offset),
         section: "/topics",
-        trail,
+        breadcrumbs: trail,
         body,
-        lines: vec![line, replay],
-        ..Page::default()
+        commands: vec![line, replay],
+        ..ConsolePage::default()
     })
 }

@@ -2,37 +2,37 @@
 //! affecting any subscription.
 
 use super::topic::describe;
-use super::{Place, trail_of_topic, trail_to};
-use crate::admin::{Answer, known};
+use super::{TopicTabs, breadcrumbs_including, breadcrumbs_above};
+use crate::admin::{OpResult, expect_op};
 use crate::form;
-use crate::layout::Page;
-use crate::links::{self, heads, partition};
+use crate::layout::ConsolePage;
+use crate::links::{self, table_header, partition};
 use crate::model::{Message, Partition, Topic};
-use crate::payload::Body;
-use crate::problem::Problem;
-use crate::request::{Request, topic_path, with_query};
-use crate::state::Shared;
-use crate::words::{bytes, moment, time};
+use crate::payload::PayloadView;
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, topic_path, with_query};
+use crate::state::ConsoleState;
+use crate::display::{bytes, table_time, time};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 
 /// Number of messages per page.
-const COUNT: u64 = 20;
+const PAGE_SIZE: u64 = 20;
 
 /// Converts the query parameters `by`, `offset` and `time` to a position argument such as
 /// `offset:7`. Returns `None` if they specify no position.
-pub(super) fn position(request: &Request) -> Option<String> {
+pub(super) fn position(request: &PageRequest) -> Option<String> {
     match request.query("by") {
         Some("offset") => Some(format!("offset:{}", request.query("offset")?.trim())),
-        Some("time") => Some(format!("time:{}", zoned(request.query("time")?))),
+        Some("time") => Some(format!("time:{}", to_rfc3339(request.query("time")?))),
         Some(word @ ("earliest" | "latest")) => Some(word.to_owned()),
         _ => None,
     }
 }
 
 /// Converts the value of a `datetime-local` input to RFC 3339, assuming UTC unless it has a zone.
-fn zoned(time: &str) -> String {
+fn to_rfc3339(time: &str) -> String {
     let time = time.trim();
     match time.len() {
         _ if time.ends_with(['Z', 'z'])
@@ -45,27 +45,27 @@ fn zoned(time: &str) -> String {
     }
 }
 
-pub(super) async fn list(shared: &Shared, request: &Request, name: &str) -> Result<Page, Problem> {
+pub(super) async fn list(shared: &ConsoleState, request: &PageRequest, name: &str) -> Result<ConsolePage, ConsoleError> {
     let described = describe(shared, name).await?;
     let topic = &described.data;
     let (body, lines) = match request.query("subscription") {
-        _ if !topic.is_kept() => (listen(name), vec![described.line]),
-        Some(subscription) => unfinished(shared, topic, subscription).await?,
+        _ if !topic.is_reliable() => (not_stored_notice(name), vec![described.command]),
+        Some(subscription) => unacked_messages(shared, topic, subscription).await?,
         None => newest(shared, request, topic).await?,
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: name.to_owned(),
         section: "/topics",
-        trail: trail_to(name),
-        tabs: Place::of(topic).tabs("Messages"),
+        breadcrumbs: breadcrumbs_above(name),
+        tabs: TopicTabs::of(topic).tabs("Messages"),
         body,
-        lines,
-        ..Page::default()
+        commands: lines,
+        ..ConsolePage::default()
     })
 }
 
 /// Renders the notice for a topic that stores no messages, with a command to consume it live.
-fn listen(name: &str) -> Markup {
+fn not_stored_notice(name: &str) -> Markup {
     html! {
         p.notice {
             "This topic stores no messages; they go only to connected consumers. To watch \
@@ -77,15 +77,15 @@ fn listen(name: &str) -> Markup {
 
 /// Renders the next unacknowledged messages of a subscription in delivery order. Also returns the
 /// equivalent commands.
-async fn unfinished(
-    shared: &Shared,
+async fn unacked_messages(
+    shared: &ConsoleState,
     topic: &Topic,
     subscription: &str,
-) -> Result<(Markup, Vec<String>), Problem> {
-    let wanted = json!({"topic": topic.topic, "subscription": subscription, "count": COUNT});
-    let Answer { data, line } =
-        shared.admin.read::<Vec<Message>>(("topics", "peek"), wanted).await?;
-    let rows: Vec<Row> = data.into_iter().map(Row::of).collect();
+) -> Result<(Markup, Vec<String>), ConsoleError> {
+    let arguments = json!({"topic": topic.topic, "subscription": subscription, "count": PAGE_SIZE});
+    let OpResult { data, command: line } =
+        shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+    let rows: Vec<MessageRow> = data.into_iter().map(MessageRow::of).collect();
     let body = html! {
         p.lead {
             "The next messages that " strong { (subscription) } " has not acknowledged, in order. "
@@ -100,29 +100,29 @@ async fn unfinished(
 /// Renders one page of the messages before the requested position, newest first. Also returns the
 /// equivalent commands.
 async fn newest(
-    shared: &Shared,
-    request: &Request,
+    shared: &ConsoleState,
+    request: &PageRequest,
     topic: &Topic,
-) -> Result<(Markup, Vec<String>), Problem> {
-    let (ends, mut lines) = ends(shared, request, topic).await?;
+) -> Result<(Markup, Vec<String>), ConsoleError> {
+    let (ends, mut lines) = end_offsets(shared, request, topic).await?;
     let mut heads = Vec::new();
     for (part, end) in topic.partitions.iter().zip(&ends) {
-        let (rows, line) = last(shared, part, *end).await?;
+        let (rows, line) = fetch_before(shared, part, *end).await?;
         lines.extend(line);
         heads.push(rows);
     }
     lines.truncate(1);
     let rows = merge(heads);
     let left: Vec<u64> =
-        topic.partitions.iter().zip(&ends).map(|(part, end)| left(&rows, part, *end)).collect();
+        topic.partitions.iter().zip(&ends).map(|(part, end)| next_end_offset(&rows, part, *end)).collect();
     let has_older = topic.partitions.iter().zip(&left).any(|(part, end)| *end > part.start_offset);
     let is_newest = topic.partitions.iter().zip(&ends).all(|(part, end)| *end >= part.next_offset);
     let here = topic_path(&topic.topic, &["messages"]);
     let before = left.iter().map(u64::to_string).collect::<Vec<_>>().join("-");
-    let publish = known(("topics", "publish"));
+    let publish = expect_op(("topics", "publish"));
     let body = html! {
         div.bar {
-            (begin(&here, request))
+            (start_position_form(&here, request))
             (form::link(publish, &[("topic", &topic.topic)], &here, "Publish a message"))
         }
         @if rows.is_empty() && is_newest {
@@ -140,11 +140,11 @@ async fn newest(
 
 /// Returns the exclusive end offset of the requested page in each partition, and the commands used
 /// to find them.
-async fn ends(
-    shared: &Shared,
-    request: &Request,
+async fn end_offsets(
+    shared: &ConsoleState,
+    request: &PageRequest,
     topic: &Topic,
-) -> Result<(Vec<u64>, Vec<String>), Problem> {
+) -> Result<(Vec<u64>, Vec<String>), ConsoleError> {
     let whole = |part: &Partition| part.next_offset;
     let before = request.query("before").unwrap_or_default().split('-').map(str::parse);
     if let Ok(before) = before.collect::<Result<Vec<u64>, _>>()
@@ -153,18 +153,18 @@ async fn ends(
         return Ok((before, Vec::new()));
     }
     let (mut ends, mut lines) = (Vec::new(), Vec::new());
-    let wanted = position(request);
+    let requested = position(request);
     for part in &topic.partitions {
-        ends.push(match (wanted.as_deref(), request.query("by")) {
+        ends.push(match (requested.as_deref(), request.query("by")) {
             (None | Some("latest"), _) => whole(part),
-            (Some("earliest"), _) => part.start_offset.saturating_add(COUNT),
+            (Some("earliest"), _) => part.start_offset.saturating_add(PAGE_SIZE),
             // The message at a requested offset is the newest one shown.
             (Some(from), by) => {
-                let asked = json!({"topic": part.name, "from": from, "count": 1});
-                let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
-                lines.push(answer.line);
-                let there = answer.data.first().map(|message| message.offset);
-                there.map_or(whole(part), |offset| offset + u64::from(by == Some("offset")))
+                let arguments = json!({"topic": part.name, "from": from, "count": 1});
+                let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+                lines.push(answer.command);
+                let found_offset = answer.data.first().map(|message| message.offset);
+                found_offset.map_or(whole(part), |offset| offset + u64::from(by == Some("offset")))
             }
         });
     }
@@ -173,24 +173,24 @@ async fn ends(
 
 /// Fetches up to one page of a partition's messages before offset `end`, newest first. Also returns
 /// the equivalent command.
-async fn last(
-    shared: &Shared,
+async fn fetch_before(
+    shared: &ConsoleState,
     part: &Partition,
     end: u64,
-) -> Result<(VecDeque<Row>, Option<String>), Problem> {
+) -> Result<(VecDeque<MessageRow>, Option<String>), ConsoleError> {
     let end = part.before_gap(end.min(part.next_offset));
-    let (mut from, mut rows, mut first) = (end.saturating_sub(COUNT), VecDeque::new(), None);
+    let (mut from, mut rows, mut first) = (end.saturating_sub(PAGE_SIZE), VecDeque::new(), None);
     from = from.max(part.start_offset);
     // A response can reach its size limit before it has all the messages.
     while from < end {
-        let asked =
+        let arguments =
             json!({"topic": part.name, "from": format!("offset:{from}"), "count": end - from});
-        let Answer { data, line } =
-            shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
+        let OpResult { data, command: line } =
+            shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
         first.get_or_insert(line);
         let Some(next) = data.last().map(|message| message.offset.saturating_add(1)) else { break };
-        let there = data.into_iter().filter(|message| message.offset < end);
-        there.map(Row::of).for_each(|row| rows.push_front(row));
+        let in_range = data.into_iter().filter(|message| message.offset < end);
+        in_range.map(MessageRow::of).for_each(|row| rows.push_front(row));
         from = next;
     }
     Ok((rows, first))
@@ -198,9 +198,9 @@ async fn last(
 
 /// Merges per-partition message lists into one page, newest first, preserving the order within each
 /// partition.
-fn merge(mut heads: Vec<VecDeque<Row>>) -> Vec<Row> {
+fn merge(mut heads: Vec<VecDeque<MessageRow>>) -> Vec<MessageRow> {
     let mut rows = Vec::new();
-    while rows.len() < COUNT as usize {
+    while rows.len() < PAGE_SIZE as usize {
         let heads = heads.iter_mut().filter(|head| !head.is_empty());
         let newest = heads.max_by_key(|head| head.front().map(|row| row.published));
         let Some(row) = newest.and_then(VecDeque::pop_front) else { break };
@@ -210,13 +210,13 @@ fn merge(mut heads: Vec<VecDeque<Row>>) -> Vec<Row> {
 }
 
 /// Returns a partition's exclusive end offset for the next (older) page.
-fn left(rows: &[Row], part: &Partition, end: u64) -> u64 {
+fn next_end_offset(rows: &[MessageRow], part: &Partition, end: u64) -> u64 {
     let shown = rows.iter().filter(|row| row.topic == part.name).map(|row| row.offset);
     shown.min().unwrap_or(end.min(part.next_offset))
 }
 
 /// One row of the message table.
-struct Row {
+struct MessageRow {
     topic: String,
     offset: u64,
     published: u64,
@@ -225,15 +225,15 @@ struct Row {
     payload: String,
 }
 
-impl Row {
-    fn of(message: Message) -> Row {
-        let payload = Body::of(&message).short();
+impl MessageRow {
+    fn of(message: Message) -> MessageRow {
+        let payload = PayloadView::of(&message).preview();
         let Message { topic, offset, publish_time, routing_key: key, size, .. } = message;
-        Row { topic, offset, published: publish_time, key, size, payload }
+        MessageRow { topic, offset, published: publish_time, key, size, payload }
     }
 }
 
-fn table(topic: &Topic, rows: &[Row]) -> Markup {
+fn table(topic: &Topic, rows: &[MessageRow]) -> Markup {
     let has_parts = topic.partitions.len() > 1;
     let columns: &[&str] = match has_parts {
         true => &["Message", "#Partition", "Published (UTC)", "Key", "#Size", "Payload"],
@@ -241,12 +241,12 @@ fn table(topic: &Topic, rows: &[Row]) -> Markup {
     };
     html! {
         table.cards {
-            (heads("Messages", columns))
+            (table_header("Messages", columns))
             tbody { @for row in rows {
                 tr {
                     th scope="row" { (links::message(&row.topic, row.offset)) }
                     @if has_parts { td.n data-label="Partition" { (partition(&row.topic)) } }
-                    td.word data-label="Published" { (moment(row.published)) }
+                    td.word data-label="Published" { (table_time(row.published)) }
                     (links::key(row.key.as_deref()))
                     td.n data-label="Size" { (bytes(row.size)) }
                     td.long data-label="Payload" { code { (row.payload) } }
@@ -256,19 +256,19 @@ fn table(topic: &Topic, rows: &[Row]) -> Markup {
     }
 }
 
-fn begin(here: &str, request: &Request) -> Markup {
+fn start_position_form(here: &str, request: &PageRequest) -> Markup {
     let words = [
         ("", "the newest"),
         ("offset", "an offset"),
         ("time", "a time (UTC)"),
         ("earliest", "the oldest"),
     ];
-    place(request, here, "Show backwards from", &words, "Show")
+    position_form(request, here, "Show backwards from", &words, "Show")
 }
 
 /// Renders a form for choosing a position in a topic. [`position`] parses its query parameters.
-pub(super) fn place(
-    request: &Request,
+pub(super) fn position_form(
+    request: &PageRequest,
     action: &str,
     label: &str,
     words: &[(&str, &str)],
@@ -300,58 +300,58 @@ pub(super) fn place(
 
 /// Fetches the message at `offset` in the topic `name`.
 pub(super) async fn read(
-    shared: &Shared,
+    shared: &ConsoleState,
     name: &str,
     offset: &str,
-) -> Result<Answer<Message>, Problem> {
-    let wanted: u64 = offset.parse().map_err(|_| {
-        Problem::not_found(format!("`{}` is not a valid offset", offset.escape_debug()))
-            .next("use an integer offset from the message list")
+) -> Result<OpResult<Message>, ConsoleError> {
+    let requested: u64 = offset.parse().map_err(|_| {
+        ConsoleError::not_found(format!("`{}` is not a valid offset", offset.escape_debug()))
+            .with_remedy("use an integer offset from the message list")
     })?;
-    let asked = json!({"topic": name, "from": format!("offset:{wanted}"), "count": 1});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
-    let found = answer.data.into_iter().find(|message| message.offset == wanted);
+    let arguments = json!({"topic": name, "from": format!("offset:{requested}"), "count": 1});
+    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+    let found = answer.data.into_iter().find(|message| message.offset == requested);
     let data = found.ok_or_else(|| {
-        Problem::not_found(format!("topic `{name}` has no message at offset {wanted}")).next(
+        ConsoleError::not_found(format!("topic `{name}` has no message at offset {requested}")).with_remedy(
             "it may have been removed by retention or not be published yet; the topic's page \
                  shows the available offsets",
         )
     })?;
-    Ok(Answer { data, line: answer.line })
+    Ok(OpResult { data, command: answer.command })
 }
 
-pub(super) async fn one(shared: &Shared, name: &str, offset: &str) -> Result<Page, Problem> {
-    let Answer { data, line } = read(shared, name, offset).await?;
-    let beside = |offset: u64| topic_path(name, &["messages", &offset.to_string()]);
+pub(super) async fn detail(shared: &ConsoleState, name: &str, offset: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, command: line } = read(shared, name, offset).await?;
+    let message_path = |offset: u64| topic_path(name, &["messages", &offset.to_string()]);
     let body = html! {
         p.quiet { (bytes(data.size)) ", decoded as " (data.encoding) }
-        (Body::of(&data).whole())
-        (facts(&data))
+        (PayloadView::of(&data).render_full())
+        (metadata(&data))
         nav.pager aria-label="Messages" {
-            a.action rel="next" href=(beside(data.offset.saturating_add(1))) { "Newer" }
-            @if data.offset > 0 { a.action rel="prev" href=(beside(data.offset - 1)) { "Older" } }
+            a.action rel="next" href=(message_path(data.offset.saturating_add(1))) { "Newer" }
+            @if data.offset > 0 { a.action rel="prev" href=(message_path(data.offset - 1)) { "Older" } }
         }
     };
-    let mut trail = trail_of_topic(name);
+    let mut trail = breadcrumbs_including(name);
     trail.push(("Messages".to_owned(), topic_path(name, &["messages"])));
-    Ok(Page {
+    Ok(ConsolePage {
         title: format!("Offset {}", data.offset),
         section: "/topics",
-        trail,
+        breadcrumbs: trail,
         body,
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
 /// Renders a message's metadata: topic, publish time, producer, key, schema and attributes.
-pub(super) fn facts(message: &Message) -> Markup {
+pub(super) fn metadata(message: &Message) -> Markup {
     let schema = message.schema_id.map(|id| match message.schema_version {
         Some(version) => format!("id {id}, version {version}"),
         None => format!("id {id}"),
     });
     // Attributes added by the broker start with `x-`. They are listed separately.
-    let (noted, own): (Vec<_>, Vec<_>) =
+    let (broker_attributes, own): (Vec<_>, Vec<_>) =
         message.attributes.iter().partition(|(name, _)| name.starts_with("x-"));
     let attribute =
         |name: &str, value: &str| html! { div { dt { code { (name) } } dd { (value) } } };
@@ -363,10 +363,10 @@ pub(super) fn facts(message: &Message) -> Markup {
             @if let Some(schema) = schema { div { dt { "Schema" } dd { (schema) } } }
             @for (name, value) in own { (attribute(name, value)) }
         }
-        @if !noted.is_empty() {
+        @if !broker_attributes.is_empty() {
             details {
                 summary { "Attributes added by the broker" }
-                dl.rows { @for (name, value) in noted { (attribute(name, value)) } }
+                dl.rows { @for (name, value) in broker_attributes { (attribute(name, value)) } }
             }
         }
     }
@@ -385,8 +385,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_of_all_partitions_come_first_and_the_next_page_goes_on_behind_them() {
-        let row = |topic: &str, offset, published| Row {
+    fn partitions_merge_newest_first_and_the_next_page_continues() {
+        let row = |topic: &str, offset, published| MessageRow {
             topic: topic.into(),
             offset,
             published,
@@ -410,24 +410,24 @@ mod tests {
             gaps: Vec::new(),
             next_offset: 10,
         };
-        assert_eq!(left(&rows[..2], &part("/n/t-part-0"), 10), 9);
-        assert_eq!(left(&rows[..2], &part("/n/t-part-1"), 6), 5);
+        assert_eq!(next_end_offset(&rows[..2], &part("/n/t-part-0"), 10), 9);
+        assert_eq!(next_end_offset(&rows[..2], &part("/n/t-part-1"), 6), 5);
         assert_eq!(
-            left(&rows[..2], &part("/n/t-part-2"), 7),
+            next_end_offset(&rows[..2], &part("/n/t-part-2"), 7),
             7,
             "no message of this partition was shown yet"
         );
     }
 
     #[test]
-    fn a_browsers_time_is_utc_unless_it_says_otherwise() {
+    fn browser_time_defaults_to_utc() {
         for (given, wanted) in [
             ("2026-11-30T12:03", "2026-11-30T12:03:00Z"),
             ("2026-11-30T12:03:05", "2026-11-30T12:03:05Z"),
             ("2026-11-30T12:03:05Z", "2026-11-30T12:03:05Z"),
             ("2026-11-30T12:03:05+01:00", "2026-11-30T12:03:05+01:00"),
         ] {
-            assert_eq!(zoned(given), wanted);
+            assert_eq!(to_rfc3339(given), wanted);
         }
     }
 }

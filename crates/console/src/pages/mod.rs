@@ -21,20 +21,20 @@ mod tasks;
 mod topic;
 mod topics;
 
-use crate::form::WHOLE;
-use crate::layout::{Page, Tab};
-use crate::links::base;
+use crate::form::FULL_FORM_FIELD;
+use crate::layout::{ConsolePage, Tab};
+use crate::links::base_topic;
 use crate::model::Topic;
-use crate::problem::Problem;
-use crate::request::{Request, local, topic_path};
-use crate::state::Shared;
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, local_target, topic_path};
+use crate::state::ConsoleState;
 use danube_ops::Op;
 
 /// Builds the page for the path of `request`.
 ///
 /// # Errors
 /// No page has that path, or an operation that the page needs fails.
-pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+pub(crate) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
     let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => overview::show(shared).await,
@@ -47,82 +47,82 @@ pub(crate) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
             match rest {
                 [] => topic::show(shared, &name).await,
                 ["messages"] => messages::list(shared, request, &name).await,
-                ["messages", offset] => messages::one(shared, &name, offset).await,
+                ["messages", offset] => messages::detail(shared, &name, offset).await,
                 ["settings"] => topic::settings_page(shared, &name).await,
                 ["dead-letters"] => dead_letters::list(shared, &name).await,
-                ["dead-letters", offset] => dead_letters::one(shared, &name, offset).await,
+                ["dead-letters", offset] => dead_letters::detail(shared, &name, offset).await,
                 ["subscriptions", subscription] => {
                     subscription::show(shared, &name, subscription).await
                 }
                 ["subscriptions", subscription, "seek"] => {
                     seek::show(shared, request, &name, subscription).await
                 }
-                _ => Err(nothing()),
+                _ => Err(page_not_found()),
             }
         }
         ["tasks"] => tasks::show(shared, request).await,
         ["schemas"] => schemas::list(shared).await,
-        ["schemas", subject] => schemas::one(shared, request, subject).await,
+        ["schemas", subject] => schemas::detail(shared, request, subject).await,
         ["namespaces"] => namespaces::list(shared).await,
-        ["namespaces", name] => namespaces::one(shared, name).await,
+        ["namespaces", name] => namespaces::detail(shared, name).await,
         ["access"] => access::show(shared, request).await,
         ["broker"] => broker::show(shared).await,
         ["cluster"] => cluster::show(shared).await,
         ["apply"] => Ok(apply::form(shared, "")),
         ["operations"] => Ok(operations::list()),
-        ["operations", verb] => operations::one(shared, request, "", verb),
-        ["operations", noun, verb] => operations::one(shared, request, noun, verb),
+        ["operations", verb] => operations::detail(shared, request, "", verb),
+        ["operations", noun, verb] => operations::detail(shared, request, noun, verb),
         ["outcomes", number] => outcome::show(shared, number),
-        _ => Err(nothing()),
+        _ => Err(page_not_found()),
     }
 }
 
 /// Renders the topic table, for tests.
 #[cfg(test)]
-pub(crate) fn table_of_topics(rows: &[crate::model::Row]) -> maud::Markup {
+pub(crate) fn table_of_topics(rows: &[crate::model::TopicRow]) -> maud::Markup {
     topics::table(rows.iter(), None, None)
 }
 
-fn nothing() -> Problem {
-    Problem::not_found("there is no page at this URL")
-        .next("start from the overview or the topic list")
+fn page_not_found() -> ConsoleError {
+    ConsoleError::not_found("there is no page at this URL")
+        .with_remedy("start from the overview or the topic list")
 }
 
 /// Builds the page that shows a rejected form again, with the user's input and the error.
 ///
 /// # Errors
 /// The data that the form needs cannot be loaded.
-pub(crate) async fn again(
-    shared: &Shared,
-    request: &Request,
+pub(crate) async fn rejected_form(
+    shared: &ConsoleState,
+    request: &PageRequest,
     op: &'static Op,
-    problem: &Problem,
-) -> Result<Page, Problem> {
+    problem: &ConsoleError,
+) -> Result<ConsolePage, ConsoleError> {
     let given = |name: &str| request.field(&format!("arg.{name}")).map(str::to_owned);
-    match request.field(WHOLE) {
+    match request.field(FULL_FORM_FIELD) {
         Some(create::FORM) => create::show(shared, &given, Some(problem)).await,
         _ => {
-            let then = local(request.field("then")).unwrap_or("/operations");
+            let then = local_target(request.field("then")).unwrap_or("/operations");
             Ok(operations::form(shared, op, &given, then, Some(problem)))
         }
     }
 }
 
 /// Builds the tab bar of a topic's pages.
-struct Place<'a> {
+struct TopicTabs<'a> {
     topic: &'a str,
     /// Name of the topic's dead-letter topic, if it has one.
-    letters: Option<String>,
+    dead_letter_topic: Option<String>,
 }
 
-impl<'a> Place<'a> {
-    fn of(topic: &'a Topic) -> Place<'a> {
-        Place { topic: &topic.topic, letters: topic.dead_letters() }
+impl<'a> TopicTabs<'a> {
+    fn of(topic: &'a Topic) -> TopicTabs<'a> {
+        TopicTabs { topic: &topic.topic, dead_letter_topic: topic.dead_letter_topic() }
     }
 
     fn tabs(&self, here: &str) -> Vec<Tab> {
         let own = |below: &[&str]| topic_path(self.topic, below);
-        let letters = self.letters.as_ref().map(|name| topic_path(name, &["dead-letters"]));
+        let letters = self.dead_letter_topic.as_ref().map(|name| topic_path(name, &["dead-letters"]));
         let tabs = [
             ("Status", Some(own(&[]))),
             ("Messages", Some(own(&["messages"]))),
@@ -130,15 +130,15 @@ impl<'a> Place<'a> {
             ("Settings", Some(own(&["settings"]))),
         ];
         let tabs = tabs.into_iter().filter_map(|(name, path)| Some((name, path?)));
-        tabs.map(|(name, path)| Tab { name, path, is_here: name == here }).collect()
+        tabs.map(|(name, path)| Tab { name, path, is_current: name == here }).collect()
     }
 }
 
 /// Returns the breadcrumbs above a topic: the topic list, then the parent of a partition or
 /// dead-letter topic.
-fn trail_to(name: &str) -> Vec<(String, String)> {
+fn breadcrumbs_above(name: &str) -> Vec<(String, String)> {
     let mut trail = vec![("Topics".to_owned(), "/topics".to_owned())];
-    let whole = base(name);
+    let whole = base_topic(name);
     let whole = whole.strip_suffix("-dlq").unwrap_or(whole);
     if whole != name {
         trail.push((whole.to_owned(), topic_path(whole, &[])));
@@ -147,8 +147,8 @@ fn trail_to(name: &str) -> Vec<(String, String)> {
 }
 
 /// Returns the breadcrumbs for a page below a topic, ending with the topic itself.
-fn trail_of_topic(name: &str) -> Vec<(String, String)> {
-    let mut trail = trail_to(name);
+fn breadcrumbs_including(name: &str) -> Vec<(String, String)> {
+    let mut trail = breadcrumbs_above(name);
     trail.push((name.to_owned(), topic_path(name, &[])));
     trail
 }

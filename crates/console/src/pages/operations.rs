@@ -3,16 +3,16 @@
 
 use crate::admin::find;
 use crate::form::{self, name, verb};
-use crate::layout::{Page, refusal};
-use crate::problem::Problem;
-use crate::request::{Request, local};
-use crate::state::Shared;
-use crate::words::{Level, capital, chip, sentence};
-use danube_ops::tools::{Level as Caller, tools};
+use crate::layout::{ConsolePage, error_notice};
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, local_target};
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, capitalize, chip, sentence};
+use danube_ops::tools::{ToolAccess as Caller, tools};
 use danube_ops::{Effect, NOUNS, OPS, Op};
 use maud::{Markup, html};
 
-pub(super) fn list() -> Page {
+pub(super) fn list() -> ConsolePage {
     let body = html! {
         p.lead { "Every operation is available as a form here, as a command of " code { "danube ctl" } ", and as a tool of " code { "danube mcp" } "." }
         @for (noun, about) in NOUNS.iter().chain(&[("", "General")]) {
@@ -20,14 +20,14 @@ pub(super) fn list() -> Page {
                 h2 id={ "noun-" (noun) } { (about) }
                 dl.rows.tight { @for op in OPS.iter().filter(|op| op.spec.path.0 == *noun) {
                     div {
-                        dt { a href=(form::path(op)) { (capital(&verb(op))) } }
+                        dt { a href=(form::path(op)) { (capitalize(&verb(op))) } }
                         dd { (sentence(&op.about())) @if op.spec.effect == Effect::Destructive { " " (effect(op)) } }
                     }
                 } }
             }
         }
     };
-    Page { title: "Operations".to_owned(), section: "/operations", body, ..Page::default() }
+    ConsolePage { title: "Operations".to_owned(), section: "/operations", body, ..ConsolePage::default() }
 }
 
 fn example(op: &Op) -> String {
@@ -38,73 +38,73 @@ fn example(op: &Op) -> String {
 }
 
 /// Returns the command line for the prefilled arguments, or `None` if there are none.
-fn typed(op: &Op, given: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+fn prefilled_command(op: &Op, given: &dyn Fn(&str) -> Option<String>) -> Option<String> {
     let command = op.command();
     let names = command.get_arguments().map(|argument| argument.get_id().as_str());
     let pairs = names.filter_map(|name| Some((format!("arg.{name}"), given(name)?))).collect();
-    let arguments = form::arguments(op, &pairs).ok().filter(|known| !known.is_empty())?;
+    let arguments = form::arguments(op, &pairs).ok().filter(|found| !found.is_empty())?;
     Some(op.command_line(&arguments))
 }
 
 fn tool(op: &Op) -> String {
-    let known = tools(Caller::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
-    known.map(|tool| tool.name()).unwrap_or_default()
+    let found = tools(Caller::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
+    found.map(|tool| tool.name()).unwrap_or_default()
 }
 
 fn effect(op: &Op) -> Markup {
     match op.spec.effect {
-        Effect::Read => chip(Level::Good, "read-only"),
-        Effect::Write => chip(Level::Calm, "write"),
-        Effect::Destructive => chip(Level::Warn, "destructive"),
+        Effect::Read => chip(StatusLevel::Good, "read-only"),
+        Effect::Write => chip(StatusLevel::Info, "write"),
+        Effect::Destructive => chip(StatusLevel::Warn, "destructive"),
     }
 }
 
 /// Builds the form page of one operation, prefilled from the query string.
-pub(super) fn one(
-    shared: &Shared,
-    request: &Request,
+pub(super) fn detail(
+    shared: &ConsoleState,
+    request: &PageRequest,
     noun: &str,
     verb: &str,
-) -> Result<Page, Problem> {
+) -> Result<ConsolePage, ConsoleError> {
     let op = find(noun, verb).ok_or_else(|| {
-        Problem::not_found(format!("there is no operation `{noun} {verb}`"))
-            .next("see the Operations page for the available operations")
+        ConsoleError::not_found(format!("there is no operation `{noun} {verb}`"))
+            .with_remedy("see the Operations page for the available operations")
     })?;
-    let then = local(request.query("then")).unwrap_or("/operations");
+    let then = local_target(request.query("then")).unwrap_or("/operations");
     Ok(form(shared, op, &|name: &str| request.query(name).map(str::to_owned), then, None))
 }
 
 /// Builds an operation's form page, prefilled from `given`. `refused` is the error of the previous
 /// submission, if any.
 pub(super) fn form(
-    shared: &Shared,
+    shared: &ConsoleState,
     op: &'static Op,
     given: &dyn Fn(&str) -> Option<String>,
     then: &str,
-    refused: Option<&Problem>,
-) -> Page {
+    refused: Option<&ConsoleError>,
+) -> ConsolePage {
     let help = op.command().bin_name(example(op)).term_width(90).render_long_help().to_string();
     let body = html! {
-        @if let Some(problem) = refused { (refusal(problem)) }
+        @if let Some(problem) = refused { (error_notice(problem)) }
         p.lead { (sentence(&op.about())) }
-        (form::of(op, given, shared, then))
+        (form::render(op, given, shared, then))
         details #reference {
             summary { h2.inline { "Reference" } }
             dl.rows {
                 div { dt { "Effect" } dd { (effect(op)) } }
-                div { dt { "Permission" } dd { (op.spec.access.needs()) } }
+                div { dt { "Permission" } dd { (op.spec.access.permission_name()) } }
                 div { dt { "MCP tool" } dd { code { (tool(op)) } } }
             }
             pre.payload tabindex="0" { (help.trim_end()) }
         }
         div.actions { a.action href=(then) { "Back" } }
     };
-    Page {
+    ConsolePage {
         title: name(op),
         section: "/operations",
-        trail: vec![("Operations".to_owned(), "/operations".to_owned())],
+        breadcrumbs: vec![("Operations".to_owned(), "/operations".to_owned())],
         body,
-        lines: vec![typed(op, given).unwrap_or_else(|| example(op))],
-        ..Page::default()
+        commands: vec![prefilled_command(op, given).unwrap_or_else(|| example(op))],
+        ..ConsolePage::default()
     }
 }

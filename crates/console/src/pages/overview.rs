@@ -3,31 +3,31 @@
 
 use super::charts;
 use super::topics::{first_steps, table};
-use crate::admin::Answer;
+use crate::admin::OpResult;
 use crate::chart::Unit;
-use crate::layout::Page;
-use crate::links::{self, base};
-use crate::model::{Attention, Status};
-use crate::problem::Problem;
+use crate::layout::ConsolePage;
+use crate::links::{self, base_topic};
+use crate::model::{AttentionItem, BrokerOverview};
+use crate::problem::ConsoleError;
 use crate::request::topic_path;
-use crate::state::Shared;
-use crate::words::{self, bytes, chip, count, number, reason, sentence, span};
+use crate::state::ConsoleState;
+use crate::display::{self, bytes, chip, count, number, describe_status, sentence, span};
 use maud::{Markup, html};
 use serde_json::json;
 
 /// Number of topics shown in the table of largest backlogs.
 const ROWS: u32 = 10;
 
-pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
-    let wanted = json!({"limit": ROWS, "sort": "backlog"});
-    let Answer { data, line } = shared.admin.read::<Status>(("", "overview"), wanted).await?;
+pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
+    let arguments = json!({"limit": ROWS, "sort": "backlog"});
+    let OpResult { data, command: line } = shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
     let total = &data.total;
-    let drawn = [
+    let specs = [
         ("Published", Unit::PerSecond, Some(total.in_per_s), "danube_broker_messages_in_total"),
         ("Acknowledged", Unit::PerSecond, Some(total.out_per_s), "danube_broker_acks_total"),
         ("Backlog", Unit::Count, Some(total.backlog as f64), "danube_broker_backlog_messages"),
     ];
-    let charts = charts::of_broker(shared, data.now, &drawn).await?;
+    let charts = charts::of_broker(shared, data.now, &specs).await?;
     let live = html! {
         @if data.topics > 0 || data.attention_total > 0 { (attention(&data)) }
         @if data.topics == 0 { (first_steps()) }
@@ -35,7 +35,7 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
             section aria-labelledby="now" {
                 h2 #now { "Activity" }
                 (charts)
-                (figures(&data))
+                (stat_tiles(&data))
             }
             section aria-labelledby="largest" {
                 h2 #largest { "Largest backlogs" }
@@ -45,22 +45,22 @@ pub(super) async fn show(shared: &Shared) -> Result<Page, Problem> {
         }
     };
     let title = "Overview".to_owned();
-    Ok(Page { title, section: "/", live: Some(live), lines: vec![line], ..Page::default() })
+    Ok(ConsolePage { title, section: "/", live: Some(live), commands: vec![line], ..ConsolePage::default() })
 }
 
 /// One entry of the "Needs attention" list. The same problem on several partitions of a topic is
 /// one entry.
-struct Line<'a> {
-    first: &'a Attention,
+struct AttentionGroup<'a> {
+    first: &'a AttentionItem,
     topic: &'a str,
     partitions: u64,
     backlog: u64,
 }
 
-fn lines(attention: &[Attention]) -> Vec<Line<'_>> {
-    let mut lines: Vec<Line<'_>> = Vec::new();
+fn group_attention(attention: &[AttentionItem]) -> Vec<AttentionGroup<'_>> {
+    let mut lines: Vec<AttentionGroup<'_>> = Vec::new();
     for one in attention {
-        let topic = base(&one.topic);
+        let topic = base_topic(&one.topic);
         let same = lines.iter_mut().find(|line| {
             (line.topic, &line.first.code, &line.first.subscription)
                 == (topic, &one.code, &one.subscription)
@@ -70,22 +70,22 @@ fn lines(attention: &[Attention]) -> Vec<Line<'_>> {
                 line.partitions += 1;
                 line.backlog += one.backlog;
             }
-            None => lines.push(Line { first: one, topic, partitions: 1, backlog: one.backlog }),
+            None => lines.push(AttentionGroup { first: one, topic, partitions: 1, backlog: one.backlog }),
         }
     }
     lines
 }
 
-fn attention(data: &Status) -> Markup {
+fn attention(data: &BrokerOverview) -> Markup {
     let rest = data.attention_total.saturating_sub(data.attention.len() as u64);
     html! {
         section aria-labelledby="attention" {
             h2 #attention { "Needs attention" }
             @if data.attention.is_empty() {
-                p.calm { (chip(words::Level::Good, "OK")) " Nothing needs attention." }
+                p.calm { (chip(display::StatusLevel::Good, "OK")) " Nothing needs attention." }
             }
             ol.attention {
-                @for one in lines(&data.attention) { (line(&one)) }
+                @for one in group_attention(&data.attention) { (attention_entry(&one)) }
             }
             @if rest > 0 {
                 p.quiet { (count(rest, "more needs", "more need")) " attention." }
@@ -94,36 +94,36 @@ fn attention(data: &Status) -> Markup {
     }
 }
 
-fn line(line: &Line<'_>) -> Markup {
-    let (one, known) = (line.first, reason(&line.first.code));
+fn attention_entry(line: &AttentionGroup<'_>) -> Markup {
+    let (one, description) = (line.first, describe_status(&line.first.code));
     // A problem on several partitions links to the page of the whole topic.
-    let place = if line.partitions > 1 { line.topic } else { &one.topic };
+    let target = if line.partitions > 1 { line.topic } else { &one.topic };
     let (path, label) = match (&one.subscription, one.code.as_str()) {
-        (_, "dead_letters") => (topic_path(place, &["dead-letters"]), "Inspect and replay"),
+        (_, "dead_letters") => (topic_path(target, &["dead-letters"]), "Inspect and replay"),
         (Some(name), code) => {
             let label = match code {
                 "key_blocked" | "blocked" => "Find the message",
                 "no_consumer" | "no_consumer_for_key" => "View consumers",
                 _ => "View details",
             };
-            (topic_path(place, &["subscriptions", name]), label)
+            (topic_path(target, &["subscriptions", name]), label)
         }
         (None, _) if one.topic.is_empty() => ("/broker".to_owned(), "View the broker"),
-        (None, _) => (topic_path(place, &[]), "View the topic"),
+        (None, _) => (topic_path(target, &[]), "View the topic"),
     };
     // Show dead letters under the name of their source topic.
     let topic = match one.code.as_str() {
-        "dead_letters" => place.strip_suffix("-dlq").unwrap_or(place),
-        _ => place,
+        "dead_letters" => target.strip_suffix("-dlq").unwrap_or(target),
+        _ => target,
     };
     html! {
         li {
-            (chip(known.level, known.word))
+            (chip(description.level, description.label))
             div {
                 p.what {
-                    @if one.topic.is_empty() { (known.advice) } @else { (links::topic(topic)) }
+                    @if one.topic.is_empty() { (description.advice) } @else { (links::topic(topic)) }
                     @if let Some(name) = &one.subscription {
-                        " › " a href=(topic_path(place, &["subscriptions", name])) { (name) }
+                        " › " a href=(topic_path(target, &["subscriptions", name])) { (name) }
                     }
                 }
                 p {
@@ -139,7 +139,7 @@ fn line(line: &Line<'_>) -> Markup {
     }
 }
 
-fn figures(data: &Status) -> Markup {
+fn stat_tiles(data: &BrokerOverview) -> Markup {
     let total = &data.total;
     let failures = count(data.log.failures, "failed write", "failed writes");
     html! {
@@ -175,7 +175,7 @@ fn figures(data: &Status) -> Markup {
             div { dt { "On disk" } dd { (bytes(data.log.bytes)) }
                 dd.quiet {
                     @if data.log.failures == 0 { "no failed writes" }
-                    @else { (chip(words::Level::Bad, &failures)) }
+                    @else { (chip(display::StatusLevel::Bad, &failures)) }
                 }
             }
         }

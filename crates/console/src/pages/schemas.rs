@@ -1,14 +1,14 @@
 //! The schema pages: subjects, their versions, and a diff between two versions.
 
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::form;
-use crate::layout::Page;
-use crate::links::heads;
+use crate::layout::ConsolePage;
+use crate::links::table_header;
 use crate::model::{ListedVersion, Subject, Version};
-use crate::problem::Problem;
-use crate::request::{Request, path, with_query};
-use crate::state::Shared;
-use crate::words::moment;
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, path, with_query};
+use crate::state::ConsoleState;
+use crate::display::table_time;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
@@ -16,8 +16,8 @@ use similar::{ChangeTag, TextDiff};
 /// Length of the fingerprint prefix shown, which is enough to distinguish versions.
 const FINGERPRINT_LEN: usize = "sha256:".len() + 12;
 
-pub(super) async fn list(shared: &Shared) -> Result<Page, Problem> {
-    let Answer { data, line } =
+pub(super) async fn list(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, command: line } =
         shared.admin.read::<Vec<Subject>>(("schemas", "list-subjects"), json!({})).await?;
     let body = html! {
         @if data.is_empty() {
@@ -25,41 +25,41 @@ pub(super) async fn list(shared: &Shared) -> Result<Page, Problem> {
                  storing them, and the console can decode Avro and Protobuf." }
         } @else {
             table.cards {
-                (heads("Subjects", &["Subject", "Type", "#Latest version", "Compatibility"]))
+                (table_header("Subjects", &["Subject", "Type", "#Latest version", "Compatibility"]))
             tbody { @for subject in &data {
                     tr {
                         th scope="row" { a href=(path(&["schemas", &subject.subject])) { (subject.subject) } }
                         td data-label="Type" { (subject.schema_type) }
                         td.n data-label="Latest version" { (subject.latest_version) }
-                        td data-label="Compatibility" { (promise(&subject.compatibility_mode)) }
+                        td data-label="Compatibility" { (describe_compatibility(&subject.compatibility_mode)) }
                     }
                 } }
             }
         }
-        div.actions { (form::link(known(("schemas", "register")), &[], "/schemas", "Register a schema")) }
+        div.actions { (form::link(expect_op(("schemas", "register")), &[], "/schemas", "Register a schema")) }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Schemas".to_owned(),
         section: "/schemas",
         body,
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
-pub(super) async fn one(
-    shared: &Shared,
-    request: &Request,
+pub(super) async fn detail(
+    shared: &ConsoleState,
+    request: &PageRequest,
     subject: &str,
-) -> Result<Page, Problem> {
-    let asked = json!({"subject": subject});
-    let Answer { data: versions, line } =
-        shared.admin.read::<Vec<ListedVersion>>(("schemas", "versions"), asked).await?;
-    let latest = versions.iter().map(|known| known.version).max().unwrap_or(1);
-    let wanted = |name| request.query(name).and_then(|text| text.parse::<u32>().ok());
-    let new = wanted("new").unwrap_or(latest);
-    let before = versions.iter().map(|known| known.version).filter(|known| *known < new).max();
-    let old = wanted("old").or(before);
+) -> Result<ConsolePage, ConsoleError> {
+    let arguments = json!({"subject": subject});
+    let OpResult { data: versions, command: line } =
+        shared.admin.read::<Vec<ListedVersion>>(("schemas", "versions"), arguments).await?;
+    let latest = versions.iter().map(|entry| entry.version).max().unwrap_or(1);
+    let version_param = |name| request.query(name).and_then(|text| text.parse::<u32>().ok());
+    let new = version_param("new").unwrap_or(latest);
+    let before = versions.iter().map(|entry| entry.version).filter(|entry| *entry < new).max();
+    let old = version_param("old").or(before);
     let latest = version(shared, subject, new).await?;
     let older = match old {
         Some(old) if old != new => Some(version(shared, subject, old).await?),
@@ -67,59 +67,59 @@ pub(super) async fn one(
     };
     let here = path(&["schemas", subject]);
     let body = html! {
-        p.lead { (latest.data.schema_type) " · " (promise(&latest.data.compatibility_mode)) }
+        p.lead { (latest.data.schema_type) " · " (describe_compatibility(&latest.data.compatibility_mode)) }
         (table(&here, &versions))
-        (choose(&here, &versions, old, new))
+        (compare_form(&here, &versions, old, new))
         @match &older {
             Some(older) => {
                 h2 { "From version " (older.data.version) " to version " (latest.data.version) }
-                (difference(&laid_out(&older.data.definition), &laid_out(&latest.data.definition)))
+                (difference(&pretty_definition(&older.data.definition), &pretty_definition(&latest.data.definition)))
             }
-            None => { h2 { "Version " (latest.data.version) } pre.payload tabindex="0" { (laid_out(&latest.data.definition)) } }
+            None => { h2 { "Version " (latest.data.version) } pre.payload tabindex="0" { (pretty_definition(&latest.data.definition)) } }
         }
         div.actions {
-            (form::link(known(("schemas", "register")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Register a version"))
-            (form::link(known(("schemas", "check")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Check compatibility"))
-            (form::link(known(("schemas", "set-compatibility")), &[("subject", subject)], &here, "Set the compatibility mode"))
-            (form::link(known(("schemas", "history")), &[("subject", subject)], &here, "History"))
-            (form::link(known(("schemas", "delete")), &[("subject", subject)], "/schemas", "Delete a version …"))
+            (form::link(expect_op(("schemas", "register")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Register a version"))
+            (form::link(expect_op(("schemas", "check")), &[("subject", subject), ("schema_type", &latest.data.schema_type)], &here, "Check compatibility"))
+            (form::link(expect_op(("schemas", "set-compatibility")), &[("subject", subject)], &here, "Set the compatibility mode"))
+            (form::link(expect_op(("schemas", "history")), &[("subject", subject)], &here, "History"))
+            (form::link(expect_op(("schemas", "delete")), &[("subject", subject)], "/schemas", "Delete a version …"))
         }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: subject.to_owned(),
         section: "/schemas",
-        trail: vec![("Schemas".to_owned(), "/schemas".to_owned())],
+        breadcrumbs: vec![("Schemas".to_owned(), "/schemas".to_owned())],
         body,
-        lines: vec![line, latest.line],
-        ..Page::default()
+        commands: vec![line, latest.command],
+        ..ConsolePage::default()
     })
 }
 
-async fn version(shared: &Shared, subject: &str, version: u32) -> Result<Answer<Version>, Problem> {
+async fn version(shared: &ConsoleState, subject: &str, version: u32) -> Result<OpResult<Version>, ConsoleError> {
     shared.admin.read(("schemas", "get"), json!({"subject": subject, "version": version})).await
 }
 
 fn table(here: &str, versions: &[ListedVersion]) -> Markup {
     html! {
         table.cards {
-            (heads("Versions", &["Version", "Registered (UTC)", "By", "Description", "Fingerprint"]))
-            tbody { @for known in versions.iter().rev() {
+            (table_header("Versions", &["Version", "Registered (UTC)", "By", "Description", "Fingerprint"]))
+            tbody { @for entry in versions.iter().rev() {
                 tr {
-                    th scope="row" { a href=(with_query(here, &[("new", &known.version.to_string())])) { "version " (known.version) } }
-                    td.word data-label="Registered" { (moment(known.created_at.saturating_mul(1_000))) }
-                    td data-label="By" { (known.created_by) }
-                    td data-label="Description" { (known.description) }
-                    td data-label="Fingerprint" { code title=(known.fingerprint) { (known.fingerprint.get(..FINGERPRINT_LEN).unwrap_or(&known.fingerprint)) "…" } }
+                    th scope="row" { a href=(with_query(here, &[("new", &entry.version.to_string())])) { "version " (entry.version) } }
+                    td.word data-label="Registered" { (table_time(entry.created_at.saturating_mul(1_000))) }
+                    td data-label="By" { (entry.created_by) }
+                    td data-label="Description" { (entry.description) }
+                    td data-label="Fingerprint" { code title=(entry.fingerprint) { (entry.fingerprint.get(..FINGERPRINT_LEN).unwrap_or(&entry.fingerprint)) "…" } }
                 }
             } }
         }
     }
 }
 
-fn choose(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) -> Markup {
+fn compare_form(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) -> Markup {
     let options = |chosen: Option<u32>| {
         html! {
-            @for known in versions { option value=(known.version) selected[chosen == Some(known.version)] { "version " (known.version) } }
+            @for entry in versions { option value=(entry.version) selected[chosen == Some(entry.version)] { "version " (entry.version) } }
         }
     };
     html! {
@@ -134,7 +134,7 @@ fn choose(here: &str, versions: &[ListedVersion], old: Option<u32>, new: u32) ->
 }
 
 /// Describes a subject's compatibility mode.
-fn promise(mode: &str) -> Markup {
+fn describe_compatibility(mode: &str) -> Markup {
     match mode {
         "none" => html! { "no compatibility check" },
         mode => html! { "new versions must be " strong { (mode) } " compatible" },
@@ -143,9 +143,9 @@ fn promise(mode: &str) -> Markup {
 
 /// Pretty-prints a JSON schema definition so that it can be compared line by line. Other formats
 /// are returned unchanged.
-fn laid_out(definition: &str) -> String {
+fn pretty_definition(definition: &str) -> String {
     match serde_json::from_str::<Value>(definition) {
-        Ok(_) => crate::payload::lay_out(definition),
+        Ok(_) => crate::payload::pretty_print(definition),
         Err(_) => definition.to_owned(),
     }
 }
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_told_by_signs_and_stays_text() {
+    fn diff_is_marked_with_signs_and_escaped() {
         let shown = difference("a\nb\n", "a\n<b>\n").into_string();
         assert!(shown.contains("  a\n<del>- b</del>\n<ins>+ &lt;b&gt;</ins>"), "{shown}");
         assert!(difference("a", "a").into_string().contains("the same"));

@@ -1,39 +1,39 @@
 //! The Seek page: choose a new cursor position for a subscription, preview the effect, then move
 //! the cursor.
 
-use super::messages::{place, position};
-use super::trail_of_topic;
-use crate::admin::{Answer, known};
+use super::messages::{position_form, position};
+use super::breadcrumbs_including;
+use crate::admin::{OpResult, expect_op};
 use crate::form::button;
-use crate::layout::Page;
-use crate::links::{figure, heads};
-use crate::model::{Message, Sought, Topic};
-use crate::payload::Body;
-use crate::problem::Problem;
-use crate::request::{Request, topic_path};
-use crate::state::Shared;
-use crate::words::{count, number, time};
+use crate::layout::ConsolePage;
+use crate::links::{number_cell, table_header};
+use crate::model::{Message, SeekPreview, Topic};
+use crate::payload::PayloadView;
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, topic_path};
+use crate::state::ConsoleState;
+use crate::display::{count, number, time};
 use maud::{Markup, html};
 use serde_json::json;
 
 pub(super) async fn show(
-    shared: &Shared,
-    request: &Request,
+    shared: &ConsoleState,
+    request: &PageRequest,
     topic: &str,
     subscription: &str,
-) -> Result<Page, Problem> {
-    let described: Answer<Topic> =
+) -> Result<ConsolePage, ConsoleError> {
+    let described: OpResult<Topic> =
         shared.admin.read(("topics", "describe"), json!({"topic": topic})).await?;
-    let wanted = position(request);
-    let op = known(("topics", "seek"));
-    let mut lines = vec![described.line.clone()];
-    let preview = match &wanted {
+    let target = position(request);
+    let op = expect_op(("topics", "seek"));
+    let mut lines = vec![described.command.clone()];
+    let preview = match &target {
         None => html! {},
         Some(to) => {
-            let asked =
+            let arguments =
                 json!({"topic": topic, "subscription": subscription, "to": to, "dry_run": true});
-            let sought: Answer<Sought> = shared.admin.read(("topics", "seek"), asked).await?;
-            let next = first(shared, &sought.data).await?;
+            let dry_run: OpResult<SeekPreview> = shared.admin.read(("topics", "seek"), arguments).await?;
+            let next = first_message(shared, &dry_run.data).await?;
             let done = json!({"topic": topic, "subscription": subscription, "to": to});
             lines = vec![op.command_line(&crate::admin::arguments(done))];
             let then = topic_path(topic, &["subscriptions", subscription]);
@@ -41,8 +41,8 @@ pub(super) async fn show(
             html! {
                 section aria-labelledby="means" {
                     h2 #means { "Preview" }
-                    @for part in &sought.data.partitions { (meaning(&described.data, part)) }
-                    @if let Some(message) = &next { (message_there(message)) }
+                    @for part in &dry_run.data.partitions { (describe_seek(&described.data, part)) }
+                    @if let Some(message) = &next { (first_message_preview(message)) }
                     div.actions {
                         (button(shared, op, &fields, &then, "Move the cursor …"))
                         a.action href=(then) { "Cancel" }
@@ -52,39 +52,39 @@ pub(super) async fn show(
         }
     };
     let body = html! {
-        (standing(&described.data, subscription))
+        (current_position(&described.data, subscription))
         (form(request, topic, subscription))
         (preview)
     };
-    let mut trail = trail_of_topic(topic);
+    let mut trail = breadcrumbs_including(topic);
     trail.push((subscription.to_owned(), topic_path(topic, &["subscriptions", subscription])));
-    Ok(Page { title: "Seek".to_owned(), section: "/topics", trail, body, lines, ..Page::default() })
+    Ok(ConsolePage { title: "Seek".to_owned(), section: "/topics", breadcrumbs: trail, body, commands: lines, ..ConsolePage::default() })
 }
 
 /// Renders a subscription's current cursor and backlog in each partition.
-fn standing(topic: &Topic, subscription: &str) -> Markup {
-    let each = topic.subscriptions.iter().filter(|known| known.name == subscription);
+fn current_position(topic: &Topic, subscription: &str) -> Markup {
+    let each = topic.subscriptions.iter().filter(|entry| entry.name == subscription);
     html! {
         table.cards {
-            (heads(
+            (table_header(
                 "Current position of the subscription",
                 &["Partition", "#Cursor", "#First offset", "#Next offset", "#Backlog"],
             ))
-            tbody { @for known in each {
-                @let part = topic.partitions.iter().find(|part| part.name == known.topic);
+            tbody { @for entry in each {
+                @let part = topic.partitions.iter().find(|part| part.name == entry.topic);
                 tr {
-                    th scope="row" { (known.topic) }
-                    (figure("Cursor", &number(known.cursor)))
+                    th scope="row" { (entry.topic) }
+                    (number_cell("Cursor", &number(entry.cursor)))
                     td.n data-label="First offset" { (part.map_or(0, |part| part.start_offset)) }
                     td.n data-label="Next offset" { (part.map_or(0, |part| part.next_offset)) }
-                    (figure("Backlog", &number(known.backlog)))
+                    (number_cell("Backlog", &number(entry.backlog)))
                 }
             } }
         }
     }
 }
 
-fn form(request: &Request, topic: &str, subscription: &str) -> Markup {
+fn form(request: &PageRequest, topic: &str, subscription: &str) -> Markup {
     let words = [
         ("offset", "an offset"),
         ("time", "a time (UTC)"),
@@ -92,12 +92,12 @@ fn form(request: &Request, topic: &str, subscription: &str) -> Markup {
         ("latest", "the latest"),
     ];
     let here = topic_path(topic, &["subscriptions", subscription, "seek"]);
-    place(request, &here, "Move the cursor to", &words, "Preview")
+    position_form(request, &here, "Move the cursor to", &words, "Preview")
 }
 
-fn meaning(topic: &Topic, part: &crate::model::SoughtPartition) -> Markup {
+fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Markup {
     let (old, new) = (part.old_offset, part.new_offset);
-    let end = topic.partitions.iter().find(|known| known.name == part.topic);
+    let end = topic.partitions.iter().find(|entry| entry.name == part.topic);
     let left = end.map_or(0, |end| end.next_offset.saturating_sub(new));
     html! {
         p {
@@ -117,20 +117,20 @@ fn meaning(topic: &Topic, part: &crate::model::SoughtPartition) -> Markup {
 
 /// Fetches the first message that would be delivered after the seek. Returns `None` if the topic
 /// has several partitions.
-async fn first(shared: &Shared, sought: &Sought) -> Result<Option<Message>, Problem> {
+async fn first_message(shared: &ConsoleState, sought: &SeekPreview) -> Result<Option<Message>, ConsoleError> {
     let [part] = sought.partitions.as_slice() else { return Ok(None) };
-    let asked =
+    let arguments =
         json!({"topic": part.topic, "from": format!("offset:{}", part.new_offset), "count": 1});
-    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), asked).await?;
+    let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
     Ok(answer.data.into_iter().next())
 }
 
-fn message_there(message: &Message) -> Markup {
+fn first_message_preview(message: &Message) -> Markup {
     html! {
         p.quiet {
             "The first message delivered will be offset " (message.offset) ", published " (time(message.publish_time))
             @if let Some(key) = &message.routing_key { ", key " (key) } ":"
         }
-        pre.payload tabindex="0" { (Body::of(message).short()) }
+        pre.payload tabindex="0" { (PayloadView::of(message).preview()) }
     }
 }

@@ -1,14 +1,14 @@
 //! The Tasks page: state, worker and progress of all unfinished tasks, or of one task tree.
 
-use crate::admin::{Answer, known};
+use crate::admin::{OpResult, expect_op};
 use crate::form::{self, button};
-use crate::layout::{Page, Tab};
-use crate::links::heads;
+use crate::layout::{ConsolePage, Tab};
+use crate::links::table_header;
 use crate::model::{Task, Tasks};
-use crate::problem::Problem;
-use crate::request::{Request, topic_path, with_query};
-use crate::state::Shared;
-use crate::words::{Level, chip, moment, number};
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, topic_path, with_query};
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, table_time, number};
 use danube_ops::tasks::{STATES, has_ended};
 use maud::{Markup, html};
 use serde_json::json;
@@ -22,54 +22,54 @@ const TABS: [(&str, Option<&str>); 5] = [
     ("Delayed", Some("delayed")),
 ];
 
-pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
     if let Some(root) = request.query("root") {
         return tree(shared, root).await;
     }
     let state = request.query("state");
-    let Answer { data, line } =
+    let OpResult { data, command: line } =
         shared.admin.read(("tasks", "list"), json!({"state": state})).await?;
     let path = |state: Option<&str>| {
-        state.map_or(HERE.to_owned(), |it| with_query(HERE, &[("state", it)]))
+        state.map_or(HERE.to_owned(), |state| with_query(HERE, &[("state", state)]))
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Tasks".to_owned(),
         section: HERE,
-        tabs: TABS.map(|(name, of)| Tab { name, path: path(of), is_here: of == state }).into(),
+        tabs: TABS.map(|(name, of)| Tab { name, path: path(of), is_current: of == state }).into(),
         live: Some(table(shared, &data, &path(state))),
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
-async fn tree(shared: &Shared, root: &str) -> Result<Page, Problem> {
-    let Answer::<Tasks> { data, line } =
+async fn tree(shared: &ConsoleState, root: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult::<Tasks> { data, command: line } =
         shared.admin.read(("tasks", "tree"), json!({"root": root})).await?;
     let here = with_query(HERE, &[("root", root)]);
     let live = html! {
         (table(shared, &data, &here))
         @if data.states.keys().any(|state| !has_ended(state)) {
-            div.actions { (button(shared, known(("tasks", "cancel")), &[("root", root)], &here, "Cancel this tree …")) }
+            div.actions { (button(shared, expect_op(("tasks", "cancel")), &[("root", root)], &here, "Cancel this tree …")) }
         }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: format!("Tree {root}"),
         section: HERE,
-        trail: vec![("Tasks".to_owned(), HERE.to_owned())],
+        breadcrumbs: vec![("Tasks".to_owned(), HERE.to_owned())],
         live: Some(live),
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
-fn table(shared: &Shared, found: &Tasks, here: &str) -> Markup {
+fn table(shared: &ConsoleState, found: &Tasks, here: &str) -> Markup {
     let counts = STATES.iter().filter_map(|state| Some((*state, *found.states.get(*state)?)));
     html! {
         p { @for (state, count) in counts { (chip(level(state), &format!("{} {}", number(count), word(state)))) " " } }
         @if found.tasks.is_empty() { p { "No matching tasks. A task is a message in a topic with the intent task_queue." } }
         @else {
             table.cards {
-                (heads("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
+                (table_header("Tasks", &["Task", "State", "Worker", "Since (UTC)", "Progress", "Actions"]))
                 tbody { @for task in &found.tasks { (row(shared, task, here)) } }
             }
         }
@@ -77,7 +77,7 @@ fn table(shared: &Shared, found: &Tasks, here: &str) -> Markup {
     }
 }
 
-fn row(shared: &Shared, task: &Task, here: &str) -> Markup {
+fn row(shared: &ConsoleState, task: &Task, here: &str) -> Markup {
     let (topic, offset) = task.id.rsplit_once('@').unwrap_or_default();
     let tree = with_query(HERE, &[("root", task.root.as_ref().unwrap_or(&task.id))]);
     let this = [
@@ -94,23 +94,23 @@ fn row(shared: &Shared, task: &Task, here: &str) -> Markup {
             td.chips data-label="State" {
                 (chip(level(&task.state), &word(&task.state)))
                 @if let Some(detail) = &task.detail { span.under { (detail) } }
-                @if let (Some(until), None) = (task.until, &task.worker) { span.under { "until " (moment(until)) } }
+                @if let (Some(until), None) = (task.until, &task.worker) { span.under { "until " (table_time(until)) } }
             }
             td.none[task.worker.is_none()] data-label="Worker" {
                 (task.worker.as_deref().unwrap_or("—"))
                 @if task.attempts > 1 { span.under { "attempt " (task.attempts) } }
             }
-            td.word.none[task.since.is_none()] data-label="Since" { (task.since.map_or(html! { "—" }, moment)) }
+            td.word.none[task.since.is_none()] data-label="Since" { (task.since.map_or(html! { "—" }, table_time)) }
             td.none[task.reported.is_none()] data-label="Progress" {
-                @if let Some(at) = task.reported { (task.status.as_deref().unwrap_or("checkpoint")) span.under { (moment(at)) } }
+                @if let Some(at) = task.reported { (task.status.as_deref().unwrap_or("checkpoint")) span.under { (table_time(at)) } }
                 @else { "—" }
             }
             td.doing data-label="Actions" {
                 @if tree != here { a.action href=(tree) { "Tree" } }
                 @if !has_ended(&task.state) {
-                    @if task.state == "parked" { (form::link(known(("tasks", "resume")), &this, here, "Resume …")) }
-                    @else if task.subscription.is_some() { (form::link(known(("tasks", "park")), &this, here, "Park …")) }
-                    (button(shared, known(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"))
+                    @if task.state == "parked" { (form::link(expect_op(("tasks", "resume")), &this, here, "Resume …")) }
+                    @else if task.subscription.is_some() { (form::link(expect_op(("tasks", "park")), &this, here, "Park …")) }
+                    (button(shared, expect_op(("tasks", "cancel")), &[("root", &task.id)], here, "Cancel …"))
                 }
             }
         }
@@ -121,11 +121,11 @@ fn word(state: &str) -> String {
     state.replace('_', "-")
 }
 
-fn level(state: &str) -> Level {
+fn level(state: &str) -> StatusLevel {
     match state {
-        "running" | "done" => Level::Good,
-        "parked" | "retrying" => Level::Warn,
-        "blocked" | "dead_lettered" | "dropped" => Level::Bad,
-        _ => Level::Calm,
+        "running" | "done" => StatusLevel::Good,
+        "parked" | "retrying" => StatusLevel::Warn,
+        "blocked" | "dead_lettered" | "dropped" => StatusLevel::Bad,
+        _ => StatusLevel::Info,
     }
 }

@@ -1,28 +1,28 @@
 //! The pages of one topic: its status (intent, rates, subscriptions, blocked messages, partitions)
 //! and its settings.
 
-use super::{Place, charts, topics, trail_to};
-use crate::admin::{Answer, known};
+use super::{TopicTabs, charts, topics, breadcrumbs_above};
+use crate::admin::{OpResult, expect_op};
 use crate::form;
-use crate::layout::Page;
-use crate::links::{self, figure, heads, partition};
-use crate::model::{Explanation, Figures, Row, Setting, Status, Subscription, Topic};
-use crate::problem::Problem;
+use crate::layout::ConsolePage;
+use crate::links::{self, number_cell, table_header, partition};
+use crate::model::{TopicExplanation, TopicStats, TopicRow, Setting, BrokerOverview, Subscription, Topic};
+use crate::problem::ConsoleError;
 use crate::request::topic_path;
-use crate::state::Shared;
-use crate::words::{
-    Level, chip, clock, intent, number, purpose, rate, reason, sentence, sharing, survives,
+use crate::state::ConsoleState;
+use crate::display::{
+    StatusLevel, chip, time_of_day, intent_description, number, intent_label, rate, describe_status, sentence, describe_subscription_type, durability,
 };
 use danube_ops::Op;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
-    let Answer { data, line } = describe(shared, name).await?;
+pub(super) async fn show(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, command: line } = describe(shared, name).await?;
     // The search matches substrings. Sorting by name puts the exact match among the first rows.
-    let wanted = json!({"search": name, "sort": "name", "limit": 5});
-    let status: Answer<Status> = shared.admin.read(("", "overview"), wanted).await?;
+    let arguments = json!({"search": name, "sort": "name", "limit": 5});
+    let status: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
     let parts = match data.partitions.as_slice() {
         [_] => Vec::new(),
         _ => topics::partitions(shared, name).await?,
@@ -31,44 +31,44 @@ pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let figures = row.map(|row| row.figures.clone()).unwrap_or_default();
     let charts = charts::of_topic(shared, status.data.now, &data, &figures).await?;
     let live = html! {
-        (now(&data, &charts, &figures, row.map_or(0, |row| row.dead_letters)))
+        (summary(&data, &charts, &figures, row.map_or(0, |row| row.dead_letters)))
         (subscriptions(&data))
         (failing(&data))
         @if !parts.is_empty() { (partitions(&data, &parts)) }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: data.topic.clone(),
         section: "/topics",
-        trail: trail_to(name),
-        tabs: Place::of(&data).tabs("Status"),
+        breadcrumbs: breadcrumbs_above(name),
+        tabs: TopicTabs::of(&data).tabs("Status"),
         live: Some(live),
         body: next_steps(&data),
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
 /// Runs `topics describe` for the topic `name`.
-pub(super) async fn describe(shared: &Shared, name: &str) -> Result<Answer<Topic>, Problem> {
+pub(super) async fn describe(shared: &ConsoleState, name: &str) -> Result<OpResult<Topic>, ConsoleError> {
     shared.admin.read(("topics", "describe"), json!({"topic": name})).await
 }
 
 /// Renders a topic's intent, durability, charts and counters.
-fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup {
+fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, letters: u64) -> Markup {
     let kept: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
             @match &data.intent {
-                Some(known) => { strong { (purpose(&known.intent)) } ". " (intent(&known.intent)) },
+                Some(entry) => { strong { (intent_label(&entry.intent)) } ". " (intent_description(&entry.intent)) },
                 None => "Created without an intent.",
             }
-            @if data.is_kept() { " An acknowledged publish " } @else { " Its messages are " }
-            (survives(&data.delivery, &data.wal_sync_mode, &data.persistence)) "."
+            @if data.is_reliable() { " An acknowledged publish " } @else { " Its messages are " }
+            (durability(&data.delivery, &data.wal_sync_mode, &data.persistence)) "."
         }
         (charts)
         dl.tiles {
-            @if data.is_kept() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
-            @if let Some(path) = data.dead_letters().map(|name| topic_path(&name, &["dead-letters"])) {
+            @if data.is_reliable() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
+            @if let Some(path) = data.dead_letter_topic().map(|name| topic_path(&name, &["dead-letters"])) {
                 div { dt { "Dead letters" } dd { a href=(path) { (number(letters)) } } }
             }
             div { dt { "Producers" } dd { (number(figures.producers)) } }
@@ -78,14 +78,14 @@ fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup
 }
 
 fn subscriptions(data: &Topic) -> Markup {
-    let mut whole: BTreeMap<&str, Vec<&Subscription>> = BTreeMap::new();
-    for known in &data.subscriptions {
-        whole.entry(&known.name).or_default().push(known);
+    let mut by_name: BTreeMap<&str, Vec<&Subscription>> = BTreeMap::new();
+    for entry in &data.subscriptions {
+        by_name.entry(&entry.name).or_default().push(entry);
     }
     html! {
         section aria-labelledby="subscriptions" {
             h2 #subscriptions { "Subscriptions" }
-            @if whole.is_empty() {
+            @if by_name.is_empty() {
                 p.notice {
                     "No subscriptions yet. A consumer creates its subscription when it first \
                      connects: "
@@ -93,11 +93,11 @@ fn subscriptions(data: &Topic) -> Markup {
                 }
             } @else {
                 table.cards {
-                    (heads(
+                    (table_header(
                         "Subscriptions and their delivery status",
                         &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Status"],
                     ))
-                    tbody { @for (name, parts) in &whole { (subscription(data, name, parts)) } }
+                    tbody { @for (name, parts) in &by_name { (subscription(data, name, parts)) } }
                 }
             }
         }
@@ -109,26 +109,26 @@ fn subscriptions(data: &Topic) -> Markup {
 fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
     let sum = |of: fn(&Subscription) -> u64| number(parts.iter().map(|part| of(part)).sum());
     let connected = |part: &Subscription| part.consumers.iter().filter(|one| one.connected).count();
-    let Some(urgent) = parts.iter().max_by_key(|part| reason(&part.why_code).level) else {
+    let Some(urgent) = parts.iter().max_by_key(|part| describe_status(&part.why_code).level) else {
         return html! {};
     };
-    let why = reason(&urgent.why_code);
+    let why = describe_status(&urgent.why_code);
     let alike = parts.iter().filter(|part| part.why_code == urgent.why_code).count();
     html! {
         tr {
             th scope="row" {
                 (links::subscription(&data.topic, name))
-                span.under title=(sharing(&urgent.r#type)) { (urgent.r#type) }
+                span.under title=(describe_subscription_type(&urgent.r#type)) { (urgent.r#type) }
             }
-            (figure("Backlog", &sum(|part| part.backlog)))
-            (figure("In flight", &sum(|part| part.in_flight)))
-            (figure("Retrying", &sum(|part| part.waiting)))
-            (figure("Blocked", &sum(|part| part.blocked)))
+            (number_cell("Backlog", &sum(|part| part.backlog)))
+            (number_cell("In flight", &sum(|part| part.in_flight)))
+            (number_cell("Retrying", &sum(|part| part.waiting)))
+            (number_cell("Blocked", &sum(|part| part.blocked)))
             td.n data-label="Consumers" { (parts.iter().map(|part| connected(part)).max().unwrap_or(0)) }
             td.chips data-label="Status" {
-                (chip(why.level, why.word))
+                (chip(why.level, why.label))
                 @if alike < parts.len() { " on " (alike) " of " (parts.len()) " partitions" }
-                @if why.level != Level::Good { span.under { (sentence(&urgent.why)) } }
+                @if why.level != StatusLevel::Good { span.under { (sentence(&urgent.why)) } }
             }
         }
     }
@@ -138,26 +138,26 @@ fn failing(data: &Topic) -> Markup {
     let all = data
         .subscriptions
         .iter()
-        .flat_map(|known| known.failing.iter().map(move |failing| (known, failing)));
+        .flat_map(|entry| entry.failing.iter().map(move |failing| (entry, failing)));
     let blocked: Vec<_> = all.filter(|(_, failing)| failing.blocked).collect();
     html! {
         @if !blocked.is_empty() {
             section aria-labelledby="blocked" {
                 h2 #blocked { "Blocked keys and messages" }
                 table.cards {
-                    (heads(
+                    (table_header(
                 "Blocking messages",
                 &["Message", "Key", "Subscription", "Since", "#Attempts", "Last reason"],
             ))
                     tbody {
-                        @for (known, failing) in blocked {
+                        @for (entry, failing) in blocked {
                             tr {
-                                th scope="row" { (links::message(&known.topic, failing.offset)) }
+                                th scope="row" { (links::message(&entry.topic, failing.offset)) }
                                 (links::key(failing.key.as_deref()))
-                                td data-label="Subscription" { (links::subscription(&known.topic, &known.name)) }
+                                td data-label="Subscription" { (links::subscription(&entry.topic, &entry.name)) }
                                 td data-label="Since" {
                                     @match failing.blocked_since {
-                                        Some(at) => (clock(at)),
+                                        Some(at) => (time_of_day(at)),
                                         None => "before the last restart",
                                     }
                                 }
@@ -176,24 +176,24 @@ fn failing(data: &Topic) -> Markup {
 fn next_steps(data: &Topic) -> Markup {
     let here = topic_path(&data.topic, &[]);
     let topic = [("topic", data.topic.as_str())];
-    let is_new = data.is_kept() && data.partitions.iter().all(|part| part.next_offset == 0);
+    let is_new = data.is_reliable() && data.partitions.iter().all(|part| part.next_offset == 0);
     html! {
         @if is_new {
             p.notice { "This topic is empty. Send a message: " (links::produce(&data.topic)) }
         }
         div.actions {
-            (form::link(known(("topics", "publish")), &topic, &here, "Publish a message"))
-            (form::link(known(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
+            (form::link(expect_op(("topics", "publish")), &topic, &here, "Publish a message"))
+            (form::link(expect_op(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
         }
     }
 }
 
-fn partitions(data: &Topic, rows: &[Row]) -> Markup {
+fn partitions(data: &Topic, rows: &[TopicRow]) -> Markup {
     html! {
         section aria-labelledby="partitions" {
             h2 #partitions { "Partitions" }
             table.cards {
-                (heads(
+                (table_header(
                     "Partition statistics",
                     &["Partition", "#Published", "#Acknowledged", "#Backlog", "#First offset", "#Next offset"],
                 ))
@@ -202,11 +202,11 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
                         @let figures = rows.iter().find(|row| row.topic == part.name).map(|row| &row.figures);
                         tr {
                             th scope="row" { a href=(topic_path(&part.name, &[])) { (partition(&part.name)) } }
-                            (figure("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
-                            (figure("Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))))
-                            (figure("Backlog", &number(figures.map_or(0, |now| now.backlog))))
-                            (figure("First offset", &number(part.start_offset)))
-                            (figure("Next offset", &number(part.next_offset)))
+                            (number_cell("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
+                            (number_cell("Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))))
+                            (number_cell("Backlog", &number(figures.map_or(0, |now| now.backlog))))
+                            (number_cell("First offset", &number(part.start_offset)))
+                            (number_cell("Next offset", &number(part.next_offset)))
                         }
                     }
                 }
@@ -217,42 +217,42 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
 
 /// Builds a topic's Settings tab: each setting with its source, and the actions that change the
 /// topic.
-pub(super) async fn settings_page(shared: &Shared, name: &str) -> Result<Page, Problem> {
-    let Answer { data, .. } = describe(shared, name).await?;
-    let wanted = json!({"topic": name});
-    let explained: Answer<Explanation> = shared.admin.read(("topics", "explain"), wanted).await?;
-    Ok(Page {
+pub(super) async fn settings_page(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, .. } = describe(shared, name).await?;
+    let arguments = json!({"topic": name});
+    let explained: OpResult<TopicExplanation> = shared.admin.read(("topics", "explain"), arguments).await?;
+    Ok(ConsolePage {
         title: data.topic.clone(),
         section: "/topics",
-        trail: trail_to(name),
-        tabs: Place::of(&data).tabs("Settings"),
+        breadcrumbs: breadcrumbs_above(name),
+        tabs: TopicTabs::of(&data).tabs("Settings"),
         body: html! {
-            (meaning(&data, &explained.data))
+            (guarantees(&data, &explained.data))
             (settings("Settings", &explained.data.settings, true))
             (actions(shared, &data))
         },
-        lines: vec![explained.line],
-        ..Page::default()
+        commands: vec![explained.command],
+        ..ConsolePage::default()
     })
 }
 
-fn actions(shared: &Shared, data: &Topic) -> Markup {
+fn actions(shared: &ConsoleState, data: &Topic) -> Markup {
     let here = topic_path(&data.topic, &["settings"]);
     let topic = [("topic", data.topic.as_str())];
     let button =
         |op: &'static Op, then: &str, label: &str| form::button(shared, op, &topic, then, label);
     html! {
         div.actions {
-            (form::link(known(("topics", "configure")), &topic, &here, "Change settings"))
-            (form::link(known(("topics", "configure-schema")), &topic, &here, "Set a schema"))
-            (button(known(("topics", "unload")), &here, "Unload the topic"))
-            @if data.is_kept() { (button(known(("topics", "purge")), &here, "Purge messages …")) }
-            (button(known(("topics", "delete")), "/topics", "Delete the topic …"))
+            (form::link(expect_op(("topics", "configure")), &topic, &here, "Change settings"))
+            (form::link(expect_op(("topics", "configure-schema")), &topic, &here, "Set a schema"))
+            (button(expect_op(("topics", "unload")), &here, "Unload the topic"))
+            @if data.is_reliable() { (button(expect_op(("topics", "purge")), &here, "Purge messages …")) }
+            (button(expect_op(("topics", "delete")), "/topics", "Delete the topic …"))
         }
     }
 }
 
-fn meaning(data: &Topic, explained: &Explanation) -> Markup {
+fn guarantees(data: &Topic, explained: &TopicExplanation) -> Markup {
     html! {
         section aria-labelledby="meaning" {
             h2 #meaning { "Guarantees" }
@@ -286,7 +286,7 @@ pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Mark
         details open[is_open] {
             summary { h2.inline { (title) } }
             table.cards {
-                (heads(title, &["Setting", "Value", "Source"]))
+                (table_header(title, &["Setting", "Value", "Source"]))
                 tbody {
                     @for setting in settings {
                         tr {
@@ -311,7 +311,7 @@ fn shows_unit(setting: &Setting) -> bool {
 /// Renders the source of a setting, highlighting overrides to set them apart from inherited values.
 fn origin(origin: &str) -> Markup {
     match origin {
-        "override" => chip(Level::Calm, "override"),
+        "override" => chip(StatusLevel::Info, "override"),
         other => html! { span.quiet { (other) } },
     }
 }

@@ -1,14 +1,14 @@
 //! The topic list. The broker does the searching, sorting and paging, so the page stays fast with
 //! ten thousand topics.
 
-use crate::admin::Answer;
-use crate::layout::Page;
-use crate::links::{self, base, figure, heads, partition};
-use crate::model::{Row, Status};
-use crate::problem::Problem;
-use crate::request::{Request, topic_path, with_query};
-use crate::state::Shared;
-use crate::words::{Level, chip, count, intent, number, purpose, rate, survives};
+use crate::admin::OpResult;
+use crate::layout::ConsolePage;
+use crate::links::{self, base_topic, number_cell, table_header, partition};
+use crate::model::{TopicRow, BrokerOverview};
+use crate::problem::ConsoleError;
+use crate::request::{PageRequest, topic_path, with_query};
+use crate::state::ConsoleState;
+use crate::display::{StatusLevel, chip, count, intent_description, number, intent_label, rate, durability};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -28,25 +28,25 @@ const ORDERS: &[(&str, &str)] = &[
     ("messages", "messages stored"),
 ];
 
-pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Problem> {
+pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
     let number_of = |name| request.query(name).and_then(|text| text.parse::<u64>().ok());
     let page = number_of("page").unwrap_or(1).clamp(1, 1_000_000);
     let sort = request.query("sort").unwrap_or("name");
     let (search, namespace) = (request.query("search"), request.query("namespace"));
-    let wanted = json!({
+    let arguments = json!({
         "search": search, "namespace": namespace, "sort": sort,
         "skip": (page > 1).then_some((page - 1) * ROWS), "limit": ROWS,
     });
-    let Answer { data, line } = shared.admin.read::<Status>(("", "overview"), wanted).await?;
+    let OpResult { data, command: line } = shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
     let open = match request.query("open") {
-        Some(topic) => Some(Open { topic, rows: partitions(shared, topic).await? }),
+        Some(topic) => Some(ExpandedTopic { topic, rows: partitions(shared, topic).await? }),
         None => None,
     };
     let pages = data.found.div_ceil(ROWS).max(1);
     let toggle = |topic: &str| {
         let is_open = request.query("open") == Some(topic);
         let open = (!is_open).then_some(("open", topic));
-        format!("{}#{}", here(request, open), anchor(topic))
+        format!("{}#{}", current_url(request, open), anchor(topic))
     };
     let live = html! {
         p.quiet role="status" {
@@ -58,11 +58,11 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
             }
             @if pages > 1 { ", page " (number(page)) " of " (number(pages)) }
         }
-        @if data.rows.is_empty() { (nothing(&data, search.is_some() || namespace.is_some())) }
+        @if data.rows.is_empty() { (empty_notice(&data, search.is_some() || namespace.is_some())) }
         @else { (table(data.fleet.iter().chain(&data.rows), open.as_ref(), Some(&toggle))) }
         @if pages > 1 { (pager(page, pages, request)) }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Topics".to_owned(),
         section: "/topics",
         top: html! {
@@ -72,31 +72,31 @@ pub(super) async fn show(shared: &Shared, request: &Request) -> Result<Page, Pro
             }
         },
         live: Some(live),
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
 /// A topic whose row is expanded to show its partitions.
-pub(super) struct Open<'a> {
+pub(super) struct ExpandedTopic<'a> {
     topic: &'a str,
-    rows: Vec<Row>,
+    rows: Vec<TopicRow>,
 }
 
 /// Fetches the statistics of each partition of `topic`, ordered by partition number.
-pub(super) async fn partitions(shared: &Shared, topic: &str) -> Result<Vec<Row>, Problem> {
-    let wanted =
+pub(super) async fn partitions(shared: &ConsoleState, topic: &str) -> Result<Vec<TopicRow>, ConsoleError> {
+    let arguments =
         json!({"search": format!("{topic}-part-"), "sort": "name", "limit": PARTITIONS_MAX});
-    let answer: Answer<Status> = shared.admin.read(("", "overview"), wanted).await?;
+    let answer: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
     let mut rows = answer.data.rows;
-    rows.retain(|row| base(&row.topic) == topic);
+    rows.retain(|row| base_topic(&row.topic) == topic);
     rows.sort_by_key(|row| partition(&row.topic).parse::<u32>().ok());
     Ok(rows)
 }
 
 /// Returns the URL of the topic list with the current search, sort and page parameters. `more` adds
 /// or replaces one parameter.
-fn here(request: &Request, more: Option<(&str, &str)>) -> String {
+fn current_url(request: &PageRequest, more: Option<(&str, &str)>) -> String {
     let kept = ["search", "namespace", "sort", "page"].into_iter();
     let kept = kept.filter(|name| more.is_none_or(|(new, _)| new != *name));
     let mut pairs: Vec<_> = kept.filter_map(|name| Some((name, request.query(name)?))).collect();
@@ -127,7 +127,7 @@ fn search_form(search: Option<&str>, namespace: Option<&str>, sort: &str) -> Mar
     }
 }
 
-fn nothing(data: &Status, is_searched: bool) -> Markup {
+fn empty_notice(data: &BrokerOverview, is_searched: bool) -> Markup {
     html! {
         @if data.topics == 0 { (first_steps()) }
         @else if data.found == 0 && is_searched {
@@ -155,27 +155,27 @@ pub(super) fn first_steps() -> Markup {
 /// Renders the topic table. `open` is the expanded topic, and `toggle` returns the URL that expands
 /// or collapses a topic.
 pub(super) fn table<'a>(
-    rows: impl Iterator<Item = &'a Row>,
-    open: Option<&Open<'_>>,
+    rows: impl Iterator<Item = &'a TopicRow>,
+    open: Option<&ExpandedTopic<'_>>,
     toggle: Option<&dyn Fn(&str) -> String>,
 ) -> Markup {
     html! {
         table.cards {
-            (heads(
+            (table_header(
                 "Topic statistics",
                 &["Topic", "Intent", "#Published", "#Acknowledged", "#Backlog", "#In flight", "#Consumers", "State"],
             ))
             tbody { @for row in rows {
-                (line(row, open, toggle))
+                (topic_row(row, open, toggle))
                 @if let Some(open) = open.filter(|open| open.topic == row.topic) {
-                    @for part in &open.rows { (part_of(part)) }
+                    @for part in &open.rows { (partition_row(part)) }
                 }
             } }
         }
     }
 }
 
-fn line(row: &Row, open: Option<&Open<'_>>, toggle: Option<&dyn Fn(&str) -> String>) -> Markup {
+fn topic_row(row: &TopicRow, open: Option<&ExpandedTopic<'_>>, toggle: Option<&dyn Fn(&str) -> String>) -> Markup {
     let is_open = open.is_some_and(|open| open.topic == row.topic);
     let partitions = count(row.partitions.into(), "partition", "partitions");
     let letters = topic_path(&format!("{}-dlq", row.topic), &["dead-letters"]);
@@ -197,12 +197,12 @@ fn line(row: &Row, open: Option<&Open<'_>>, toggle: Option<&dyn Fn(&str) -> Stri
             }
             td.chips data-label="Intent" {
                 @match &row.intent {
-                    Some(name) => span title=(intent(name)) { (purpose(name)) },
+                    Some(name) => span title=(intent_description(name)) { (intent_label(name)) },
                     None => span.quiet { "no intent" },
                 }
-                span.under { (survives(&row.delivery, &row.wal_sync_mode, &row.persistence)) }
+                span.under { (durability(&row.delivery, &row.wal_sync_mode, &row.persistence)) }
             }
-            (figures(row))
+            (stat_cells(row))
             td.chips data-label="State" {
                 (state(row))
                 @match (row.dead_letters, row.topics) {
@@ -216,46 +216,46 @@ fn line(row: &Row, open: Option<&Open<'_>>, toggle: Option<&dyn Fn(&str) -> Stri
 }
 
 /// Renders the row of a partition below its expanded topic.
-fn part_of(row: &Row) -> Markup {
+fn partition_row(row: &TopicRow) -> Markup {
     html! {
         tr.part {
             th scope="row" { a href=(topic_path(&row.topic, &[])) { "partition " (partition(&row.topic)) } }
             td {}
-            (figures(row))
+            (stat_cells(row))
             td.chips data-label="State" { (state(row)) }
         }
     }
 }
 
-fn figures(row: &Row) -> Markup {
+fn stat_cells(row: &TopicRow) -> Markup {
     let figures = &row.figures;
     html! {
-        (figure("Published", &rate(figures.in_per_s)))
-        (figure("Acknowledged", &rate(figures.out_per_s)))
-        (figure("Backlog", &number(figures.backlog)))
-        (figure("In flight", &number(figures.in_flight)))
-        (figure("Consumers", &number(figures.consumers)))
+        (number_cell("Published", &rate(figures.in_per_s)))
+        (number_cell("Acknowledged", &rate(figures.out_per_s)))
+        (number_cell("Backlog", &number(figures.backlog)))
+        (number_cell("In flight", &number(figures.in_flight)))
+        (number_cell("Consumers", &number(figures.consumers)))
     }
 }
 
-fn state(row: &Row) -> Markup {
+fn state(row: &TopicRow) -> Markup {
     let figures = &row.figures;
     match () {
         () if figures.blocked > 0 => {
-            chip(Level::Bad, &format!("{} blocked", number(figures.blocked)))
+            chip(StatusLevel::Bad, &format!("{} blocked", number(figures.blocked)))
         }
-        () if figures.backlog > 0 && figures.consumers == 0 => chip(Level::Warn, "No consumer"),
+        () if figures.backlog > 0 && figures.consumers == 0 => chip(StatusLevel::Warn, "No consumer"),
         () if figures.waiting > 0 => {
-            chip(Level::Calm, &format!("{} retrying", number(figures.waiting)))
+            chip(StatusLevel::Info, &format!("{} retrying", number(figures.waiting)))
         }
-        () if figures.backlog > 0 => chip(Level::Calm, "Working"),
-        () if figures.subscriptions == 0 => chip(Level::Calm, "No subscription"),
-        () => chip(Level::Good, "Drained"),
+        () if figures.backlog > 0 => chip(StatusLevel::Info, "Working"),
+        () if figures.subscriptions == 0 => chip(StatusLevel::Info, "No subscription"),
+        () => chip(StatusLevel::Good, "Drained"),
     }
 }
 
-fn pager(page: u64, pages: u64, request: &Request) -> Markup {
-    let at = |wanted: u64| here(request, Some(("page", &wanted.to_string())));
+fn pager(page: u64, pages: u64, request: &PageRequest) -> Markup {
+    let at = |target: u64| current_url(request, Some(("page", &target.to_string())));
     html! {
         nav.pager aria-label="Pages" {
             @if page > 1 { a.action href=(at(1)) { "First" } a.action rel="prev" href=(at(page - 1)) { "Previous" } }

@@ -7,34 +7,34 @@
 //! Invariant: for each key, at most one message has started and at most one more waits for it.
 //! Evaluating a message again, after a restart or a refetch, gives the same result.
 
-use super::records::{Ending, Keyed, TaskStep};
-use super::{Effect, Subscription};
+use super::records::{EndReason, DedupEntry, TaskStep};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{Offset, WallMs};
-use crate::task::{Keep, KeyHash, Task};
+use crate::task::{Keep, KeyHash, TaskOptions};
 
 /// Maximum number of deduplication keys per subscription. Beyond it, the keys whose windows end
 /// first are evicted.
 pub const DEDUP_KEYS_MAX: usize = 100_000;
 
-impl Subscription {
+impl DeliveryEngine {
     /// Applies deduplication to a message that was just read. Returns `true` if the message is
     /// dropped as a duplicate or must wait for an earlier one with the same key.
-    pub(super) fn gives_way(&mut self, offset: Offset, task: &Task, out: &mut Vec<Effect>) -> bool {
+    pub(super) fn deduplicate(&mut self, offset: Offset, task: &TaskOptions, out: &mut Vec<EngineEffect>) -> bool {
         let Some(key) = task.dedup_key else { return false };
         let after = match self.progress.tasks().keys.get(&key).copied() {
-            Some(known) if offset < known.offset => None,
-            Some(known) if offset == known.offset => known.after,
-            known => {
-                let Some(keyed) = self.succeed(known, offset, task, out) else {
-                    self.end(offset, Ending::Duplicate, out);
+            Some(existing) if offset < existing.offset => None,
+            Some(existing) if offset == existing.offset => existing.after,
+            existing => {
+                let Some(entry) = self.next_dedup_entry(existing, offset, task, out) else {
+                    self.finish_unacked(offset, EndReason::Duplicate, out);
                     return true;
                 };
-                self.record(TaskStep::Keyed(key, Some(keyed)).into(), out);
-                if known.is_none() {
-                    self.forget_keys(self.published(task), out);
-                    self.key_ends.insert((keyed.until, key));
+                self.record(TaskStep::Dedup(key, Some(entry)).into(), out);
+                if existing.is_none() {
+                    self.expire_dedup_keys(self.published(task), out);
+                    self.dedup_expiries.insert((entry.until, key));
                 }
-                keyed.after
+                entry.after
             }
         };
         let after = after.filter(|after| !self.progress.is_finished(*after));
@@ -44,41 +44,41 @@ impl Subscription {
 
     /// Returns the new deduplication entry if the message at `offset` should run, or `None` if it
     /// is a duplicate. With `Keep::Latest`, ends the message that it replaces.
-    fn succeed(
+    fn next_dedup_entry(
         &mut self,
-        known: Option<Keyed>,
+        existing: Option<DedupEntry>,
         offset: Offset,
-        task: &Task,
-        out: &mut Vec<Effect>,
-    ) -> Option<Keyed> {
+        task: &TaskOptions,
+        out: &mut Vec<EngineEffect>,
+    ) -> Option<DedupEntry> {
         let (policy, published) = (&self.config.queue, self.published(task));
         let window_ms = task.dedup_window_ms.unwrap_or(policy.dedup_window_ms);
-        let mut keyed =
-            Keyed { offset, after: None, until: WallMs(published.0.saturating_add(window_ms)) };
-        let Some(known) = known else { return Some(keyed) };
-        let is_finished = self.progress.is_finished(known.offset);
+        let mut entry =
+            DedupEntry { offset, after: None, until: WallMs(published.0.saturating_add(window_ms)) };
+        let Some(existing) = existing else { return Some(entry) };
+        let is_finished = self.progress.is_finished(existing.offset);
         // A job that failed permanently or was cancelled may be resubmitted immediately.
-        let is_done = !self.progress.tasks().endings.contains_key(&known.offset);
-        keyed.after = known.after.filter(|after| !self.progress.is_finished(*after));
+        let is_done = !self.progress.tasks().end_reasons.contains_key(&existing.offset);
+        entry.after = existing.after.filter(|after| !self.progress.is_finished(*after));
         match task.keep.unwrap_or(policy.dedup_keep) {
-            Keep::First if !is_finished || (is_done && published < known.until) => return None,
+            Keep::First if !is_finished || (is_done && published < existing.until) => return None,
             _ if is_finished => {}
-            _ if keyed.after.is_none() && self.has_begun(known.offset) => {
-                keyed.after = Some(known.offset)
+            _ if entry.after.is_none() && self.has_started(existing.offset) => {
+                entry.after = Some(existing.offset)
             }
-            Keep::Latest => self.end(known.offset, Ending::Duplicate, out),
+            Keep::Latest => self.finish_unacked(existing.offset, EndReason::Duplicate, out),
             Keep::First | Keep::OnceMore => return None,
         }
-        Some(keyed)
+        Some(entry)
     }
 
     /// Returns a task's publish time, capped at the broker's clock so that a producer with a fast
     /// clock cannot expire other producers' deduplication windows.
-    fn published(&self, task: &Task) -> WallMs {
+    fn published(&self, task: &TaskOptions) -> WallMs {
         Some(task.published).filter(|at| at.0 > 0).map_or(self.clock.1, |at| at.min(self.clock.1))
     }
 
-    fn has_begun(&self, offset: Offset) -> bool {
+    fn has_started(&self, offset: Offset) -> bool {
         self.slots.find(offset).is_some_and(|id| self.slots.get(id).state().is_out())
             || self.progress.attempts(offset).is_some()
             || self.progress.tasks().saved.contains_key(&offset)
@@ -86,26 +86,26 @@ impl Subscription {
 
     /// Checks up to two deduplication keys for expiry. It runs once per new key, so keys can be
     /// removed faster than they are added.
-    fn forget_keys(&mut self, now: WallMs, out: &mut Vec<Effect>) {
+    fn expire_dedup_keys(&mut self, now: WallMs, out: &mut Vec<EngineEffect>) {
         for _ in 0..2 {
-            let is_full = self.key_ends.len() >= DEDUP_KEYS_MAX;
-            let Some(&(at, key)) = self.key_ends.first().filter(|(at, _)| is_full || *at <= now)
+            let is_full = self.dedup_expiries.len() >= DEDUP_KEYS_MAX;
+            let Some(&(at, key)) = self.dedup_expiries.first().filter(|(at, _)| is_full || *at <= now)
             else {
                 return;
             };
-            self.key_ends.remove(&(at, key));
+            self.dedup_expiries.remove(&(at, key));
             match self.needed_until(key, now).filter(|_| !is_full) {
-                Some(until) => drop(self.key_ends.insert((until, key))),
-                None => self.record(TaskStep::Keyed(key, None).into(), out),
+                Some(until) => drop(self.dedup_expiries.insert((until, key))),
+                None => self.record(TaskStep::Dedup(key, None).into(), out),
             }
         }
     }
 
     fn needed_until(&self, key: KeyHash, now: WallMs) -> Option<WallMs> {
-        let known = self.progress.tasks().keys.get(&key)?;
-        match known.after.into_iter().chain([known.offset]).all(|it| self.progress.is_finished(it))
+        let existing = self.progress.tasks().keys.get(&key)?;
+        match existing.after.into_iter().chain([existing.offset]).all(|offset| self.progress.is_finished(offset))
         {
-            true => Some(known.until).filter(|until| now < *until),
+            true => Some(existing.until).filter(|until| now < *until),
             false => Some(WallMs(now.0.saturating_add(self.config.queue.dedup_window_ms))),
         }
     }

@@ -9,9 +9,9 @@
 //! Invariant: a wall-clock time counts as reached only after the driver has reported such a clock
 //! reading.
 
-use super::gate::Gate;
+use super::dispatcher::Dispatcher;
 use super::records::take_range;
-use super::{Effect, Subscription};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::rate::RateLimit;
 use std::cmp::Reverse;
@@ -24,15 +24,15 @@ pub(super) const DEFERRED_MAX: usize = 4_000_000;
 const RECALLED_MAX: usize = 256;
 /// Maximum interval between wall-clock checks while messages wait for a delivery time, in
 /// milliseconds, in case the system clock is adjusted.
-const LOOK_MS: u64 = 10_000;
+const CLOCK_CHECK_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
-pub(super) struct Deferred {
+pub(super) struct DeferredMessages {
     by_time: BinaryHeap<Reverse<(WallMs, Offset)>>,
     /// Messages whose delivery time passed before the engine started. They are released at a
     /// limited rate.
     pub overdue: VecDeque<Offset>,
-    pace: RateLimit,
+    overdue_limit: RateLimit,
     /// Maps an unfinished message to the duplicate that waits for it to finish.
     pub followers: BTreeMap<Offset, Offset>,
     /// Deferred messages that are being read back from the log.
@@ -41,27 +41,27 @@ pub(super) struct Deferred {
     pub timer: Option<Tick>,
 }
 
-impl Default for Deferred {
-    fn default() -> Deferred {
+impl Default for DeferredMessages {
+    fn default() -> DeferredMessages {
         let (by_time, overdue, followers, recalled) = Default::default();
-        Deferred { by_time, overdue, pace: RateLimit::new(0), followers, recalled, timer: None }
+        DeferredMessages { by_time, overdue, overdue_limit: RateLimit::new(0), followers, recalled, timer: None }
     }
 }
 
-impl Deferred {
-    pub fn until(&mut self, at: WallMs, offset: Offset) {
+impl DeferredMessages {
+    pub fn defer_until(&mut self, at: WallMs, offset: Offset) {
         self.by_time.push(Reverse((at, offset)));
     }
 
     /// Makes a deferred message due immediately.
     pub fn release(&mut self, offset: Offset) {
-        self.until(WallMs(0), offset);
+        self.defer_until(WallMs(0), offset);
     }
 
     /// Releases the messages that were waiting for the offsets `first..end` to finish.
     pub fn finish(&mut self, first: Offset, end: Offset) {
-        take_range(&mut self.followers, first, end, |it| {
-            self.by_time.push(Reverse((WallMs(0), it)))
+        take_range(&mut self.followers, first, end, |follower| {
+            self.by_time.push(Reverse((WallMs(0), follower)))
         });
     }
 
@@ -84,18 +84,18 @@ impl Deferred {
             self.by_time.pop();
             return Ok(offset);
         }
-        let wait_ms = self.pace.wait_ms(now);
+        let wait_ms = self.overdue_limit.wait_ms(now);
         if let Some(offset) = self.overdue.pop_front_if(|_| wait_ms == 0) {
-            self.pace.take(1);
+            self.overdue_limit.take(1);
             return Ok(offset);
         }
         let paced = self.overdue.front().map(|_| now.after_ms(wait_ms));
-        let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(LOOK_MS)));
+        let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(CLOCK_CHECK_MS)));
         Err(paced.into_iter().chain(due).min())
     }
 }
 
-impl Subscription {
+impl DeliveryEngine {
     /// Queues deferred messages that are due for a read from the log, as far as the look-ahead has
     /// capacity.
     pub(super) fn recall(&mut self, now: Tick) {
@@ -104,18 +104,18 @@ impl Subscription {
             return;
         }
         self.drop_finished();
-        self.deferred.pace.set(self.config.queue.overdue_per_second);
+        self.deferred.overdue_limit.set(self.config.queue.overdue_per_second);
         // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
         // them.
-        let is_full = matches!(self.gate, Gate::InOrder(_)) && self.bodies.are_full(&self.config);
+        let is_full = matches!(self.dispatcher, Dispatcher::InOrder(_)) && self.bodies.is_full(&self.config);
         while self.members.any_open()
             && !is_full
-            && self.room() > 0
+            && self.lookahead_capacity() > 0
             && self.deferred.recalled.len() < RECALLED_MAX
         {
             match self.deferred.pop(now, self.clock) {
                 Ok(offset) if self.is_deferred(offset) && self.deferred.recalled.insert(offset) => {
-                    self.bodies.want(offset)
+                    self.bodies.request(offset)
                 }
                 Ok(_) => {}
                 Err(timer) => {
@@ -156,12 +156,12 @@ impl Subscription {
 
     /// Defers a message that was just read if its delivery time `at` is in the future, or passed
     /// before the engine started. Returns whether it was deferred.
-    pub(super) fn waits_for(&mut self, at: WallMs, offset: Offset, is_recalled: bool) -> bool {
+    pub(super) fn defer_if_not_due(&mut self, at: WallMs, offset: Offset, is_recalled: bool) -> bool {
         let is_overdue = !is_recalled
             && offset < self.first_tail
-            && at < self.wall(self.loaded.unwrap_or_default());
+            && at < self.wall(self.started_at.unwrap_or_default());
         match (self.clock.1 < at, is_overdue) {
-            (true, _) => self.deferred.until(at, offset),
+            (true, _) => self.deferred.defer_until(at, offset),
             (false, true) => self.deferred.overdue.push_back(offset),
             (false, false) => return false,
         }
@@ -170,11 +170,11 @@ impl Subscription {
 
     /// Returns whether a message that was just read is still parked. If its park timeout has
     /// expired, resumes it with its default value.
-    pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<Effect>) -> bool {
+    pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) -> bool {
         let Some(parked) = self.progress.tasks().parked(offset) else { return false };
-        let stays = parked.until.is_none_or(|until| self.waits_for(until, offset, true));
+        let stays = parked.until.is_none_or(|until| self.defer_if_not_due(until, offset, true));
         if !stays {
-            self.save(offset, out, |saved| saved.parked = None);
+            self.update_saved_state(offset, out, |saved| saved.parked = None);
         }
         stays
     }

@@ -4,12 +4,12 @@
 //! matching [`EngineEffect::Release`] or [`EngineEffect::Evict`].
 
 use super::event::AttemptId;
-use super::progress::Step;
+use super::progress::ProgressStep;
 use crate::ids::{ConsumerId, Offset};
 
 /// An action that the delivery engine asks its driver in the broker to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum EngineEffect {
     /// Read messages from the log, then report `Fetched` or `FetchFailed`. At most one fetch is
     /// outstanding.
     Fetch {
@@ -31,7 +31,7 @@ pub enum Effect {
     /// Cancel an entry in a consumer's send queue, because its message was settled in another way
     /// or a seek occurred. It must not be sent, but it occupies capacity until the driver skips it
     /// in queue order and reports it as `Drained`.
-    Void {
+    CancelQueued {
         consumer: ConsumerId,
         /// The ticket from the `Deliver` effect that queued the entry.
         ticket: u64,
@@ -57,7 +57,7 @@ pub enum Effect {
         max: u32,
     },
     /// Append a change of the subscription's progress to the journal.
-    Record(Step),
+    Record(ProgressStep),
     /// Copy a message to the dead-letter topic, then report `DeadLettered` or `DeadLetterFailed`.
     DeadLetter {
         offset: Offset,
@@ -67,12 +67,12 @@ pub enum Effect {
         reason: Option<String>,
     },
     /// Record an event in metrics or logs.
-    Note(Note),
+    Note(DeliveryNotice),
 }
 
 /// A delivery event that is reported only for metrics and logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Note {
+pub enum DeliveryNotice {
     /// A client negatively acknowledged the message.
     Nack(Offset),
     /// The message was not acked or nacked within the policy's `ack_timeout_ms`.

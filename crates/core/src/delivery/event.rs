@@ -8,12 +8,12 @@
 
 use crate::ids::{ConsumerId, Offset};
 use crate::policy::FailurePolicy;
-use crate::task::{QueuePolicy, Task};
+use crate::task::{QueuePolicy, TaskOptions};
 use std::sync::Arc;
 
 /// An input to a subscription's delivery engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
+pub enum EngineEvent {
     /// The readable end of the log advanced.
     Tail {
         /// The offset after the last message.
@@ -32,7 +32,7 @@ pub enum Event {
     Fetched {
         /// The messages read, in offset order. Any other offset between the start of the fetch and
         /// `next` is missing from the log, and is skipped and reported as a gap.
-        items: Vec<Item>,
+        items: Vec<FetchedMessage>,
         /// The offset at which the next fetch starts.
         next: Offset,
     },
@@ -44,7 +44,7 @@ pub enum Event {
         from: Offset,
         /// The messages read, in offset order. Any other offset in `from..next` is no longer in the
         /// log, and is skipped and reported as a gap.
-        items: Vec<Item>,
+        items: Vec<FetchedMessage>,
         /// The offset after the last one read. Requested offsets from here on are requested again.
         next: Offset,
     },
@@ -65,7 +65,7 @@ pub enum Event {
     Opened {
         consumer: ConsumerId,
         /// Capacity of the stream's send queue, in messages.
-        room: u32,
+        capacity: u32,
     },
     /// The consumer's client library prefetches messages and cannot report which of them the
     /// application has received. A delivery then counts as an attempt, and its ack timeout starts,
@@ -74,7 +74,7 @@ pub enum Event {
     /// The consumer is a task worker: it receives no more messages than it can run at once, and
     /// each delivery is a lease that survives reconnects and broker restarts. Report this in the
     /// same step as `Opened`.
-    Works {
+    WorkerOpened {
         consumer: ConsumerId,
         /// Maximum number of messages that the worker may hold at once.
         concurrency: u32,
@@ -82,10 +82,10 @@ pub enum Event {
     /// A worker is not reading the messages [stranded](super::DeliveryEngine::stranded) in its send
     /// queue, so they are offered to other workers. The driver has already cancelled those entries.
     /// The worker receives nothing until it drains them.
-    Busy { consumer: ConsumerId },
+    WorkerBusy { consumer: ConsumerId },
     /// A reconnected worker has renewed all leases that it holds. Its other leases are for
     /// deliveries that never reached it, and are released.
-    Reclaimed { consumer: ConsumerId },
+    LeasesReclaimed { consumer: ConsumerId },
     /// The connection took messages from a consumer's send queue, in delivery order.
     Drained { consumer: ConsumerId, count: u32 },
     /// A consumer's stream ended.
@@ -129,7 +129,7 @@ pub enum Event {
         offset: Offset,
         /// The delivery attempt that the heartbeat is for, if the client's protocol identifies it.
         attempt: Option<AttemptId>,
-        report: Box<Report>,
+        report: Box<TaskHeartbeat>,
     },
     /// A task is suspended until it is resumed. A delivery in flight ends and does not count as an
     /// attempt.
@@ -137,7 +137,7 @@ pub enum Event {
         offset: Offset,
         /// The current delivery attempt, if the request comes from the worker that holds it.
         attempt: Option<AttemptId>,
-        park: Box<Park>,
+        park: Box<ParkOptions>,
     },
     /// A parked (suspended) task is resumed and can be delivered again.
     Resumed {
@@ -193,7 +193,7 @@ pub enum Event {
 
 /// The metadata of a message read from the log. The delivery engine never sees the body.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Item {
+pub struct FetchedMessage {
     pub offset: Offset,
     /// The message's routing key, or its producer's name if it has none. If the engine [schedules
     /// fairly](super::DeliveryEngine::is_fair), this is the fairness key.
@@ -201,12 +201,12 @@ pub struct Item {
     /// Size of the message body in bytes.
     pub len: u32,
     /// The task options from the message's attributes, if it has any.
-    pub task: Option<Box<Task>>,
+    pub task: Option<Box<TaskOptions>>,
 }
 
 /// The heartbeat that a client sends for a task that it is still running.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Report {
+pub struct TaskHeartbeat {
     /// Requested lease time from now, in milliseconds. 0 means the ack timeout or the remaining
     /// lease time, whichever is longer.
     pub by_ms: u64,
@@ -218,7 +218,7 @@ pub struct Report {
 
 /// The options for parking (suspending) a task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Park {
+pub struct ParkOptions {
     /// A human-readable description of what the task is waiting for.
     pub reason: Arc<str>,
     /// Time after which the task resumes automatically, in milliseconds.
@@ -245,9 +245,9 @@ pub struct AttemptId {
 /// The delivery engine's result for one event. Events that do not come from clients always yield
 /// `Applied`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum EventOutcome {
     /// The event took effect.
-    Taken,
+    Applied,
     /// The ack or nack named no delivery attempt, and its message is already finished, unknown or
     /// not in flight. The compatible API reports success.
     Unchanged,

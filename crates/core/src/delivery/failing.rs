@@ -1,13 +1,13 @@
 //! Lists the failing messages of a subscription, for diagnostics.
 
-use super::Subscription;
-use super::slot::{Slot, State};
+use super::DeliveryEngine;
+use super::slot::{Slot, SlotState};
 use crate::ids::{Offset, Tick};
 use std::sync::Arc;
 
 /// An unfinished message with at least one failed delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailingMessage {
     pub offset: Offset,
     /// The message's key, if the subscription tracks keys and has read the message since the last
     /// restart.
@@ -24,23 +24,23 @@ pub struct Failing {
     pub in_ms: Option<u64>,
 }
 
-impl Subscription {
+impl DeliveryEngine {
     /// Returns up to `len_max` unfinished messages that have failed: blocking ones first, then the
     /// rest by offset. Takes time linear in the number of failed messages.
-    pub fn failing(&self, now: Tick, len_max: usize) -> Vec<Failing> {
+    pub fn failing(&self, now: Tick, len_max: usize) -> Vec<FailingMessage> {
         let failures = || self.progress.failures().filter(|(_, a)| a.count > 0 || a.blocked);
         let blocked = failures().filter(|(_, attempts)| attempts.blocked);
         let others = failures().filter(|(_, attempts)| !attempts.blocked);
-        let told = blocked.chain(others).take(len_max).map(|(offset, attempts)| {
+        let messages = blocked.chain(others).take(len_max).map(|(offset, attempts)| {
             let slot = self.slots.find(offset).map(|id| self.slots.get(id));
-            let key = slot.map(|slot| self.gate.key(slot.key)).filter(|key| !key.is_empty());
+            let key = slot.map(|slot| self.dispatcher.key(slot.key)).filter(|key| !key.is_empty());
             let (mut for_ms, mut in_ms) = (None, None);
             match slot.map(Slot::state) {
-                Some(State::Blocked { since }) => for_ms = Some(now.0.saturating_sub(since.0)),
-                Some(State::Delayed { until }) => in_ms = Some(until.0.saturating_sub(now.0)),
+                Some(SlotState::Blocked { since }) => for_ms = Some(now.0.saturating_sub(since.0)),
+                Some(SlotState::Delayed { until }) => in_ms = Some(until.0.saturating_sub(now.0)),
                 _ => {}
             }
-            Failing {
+            FailingMessage {
                 offset,
                 key,
                 attempts: attempts.count,
@@ -50,6 +50,6 @@ impl Subscription {
                 in_ms,
             }
         });
-        told.collect()
+        messages.collect()
     }
 }

@@ -10,10 +10,10 @@
 //! a throttled key does not slow down the others.
 
 use super::bodies::READ_LEN_MAX;
-use super::list::List;
+use super::list::SlotList;
 use super::slot::{KeyId, NIL, SlotId, Slots};
 use crate::ids::Tick;
-use crate::task::{KeyLimits, Priorities, Priority, QueuePolicy, Task};
+use crate::task::{KeyLimits, PriorityMode, Priority, QueuePolicy, TaskOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -27,17 +27,17 @@ const NANOS_PER_MS: u128 = 1_000_000;
 
 /// A key's position in the schedule: its virtual start time, then its arrival number as a
 /// tie-breaker.
-type Place = (u128, u64);
+type SchedulePosition = (u128, u64);
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct Fair {
+pub(super) struct FairDispatcher {
     policy: Arc<QueuePolicy>,
-    numbers: BTreeMap<Arc<str>, KeyId>,
-    lanes: Vec<Lane>,
+    key_ids: BTreeMap<Arc<str>, KeyId>,
+    queues: Vec<FairKeyQueue>,
     unused: Vec<KeyId>,
     /// Priority and cost of each message, indexed by slot id.
     ranks: Vec<(Priority, u32)>,
-    levels: [Level; LEVELS],
+    levels: [PriorityLevel; LEVELS],
     /// The virtual clock for weighted scheduling among priority levels.
     clock: u128,
     arrivals: u64,
@@ -45,12 +45,12 @@ pub(super) struct Fair {
     timers: BTreeSet<(Tick, KeyId)>,
     now: Tick,
     /// Whether dispatching is paused for all keys.
-    is_shut: bool,
+    is_paused: bool,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Level {
-    line: BTreeMap<Place, KeyId>,
+struct PriorityLevel {
+    schedule: BTreeMap<SchedulePosition, KeyId>,
     /// The virtual clock for scheduling among the keys of this priority level.
     clock: u128,
     /// The virtual time of this priority level's next turn.
@@ -58,14 +58,14 @@ struct Level {
 }
 
 #[derive(Debug, Clone)]
-struct Lane {
+struct FairKeyQueue {
     key: Arc<str>,
     /// The limits requested in the attributes of this key's latest messages.
-    asked: KeyLimits,
-    ready: [List; LEVELS],
+    requested_limits: KeyLimits,
+    ready: [SlotList; LEVELS],
     /// The key's schedule position for each priority level. The arrival number is 0 while the key
     /// is not scheduled there.
-    places: [Place; LEVELS],
+    positions: [SchedulePosition; LEVELS],
     /// Number of tracked messages with this key. `out` counts those that are queued or in flight.
     held: u32,
     out: u32,
@@ -74,13 +74,13 @@ struct Lane {
     timer: Option<Tick>,
 }
 
-impl Fair {
+impl FairDispatcher {
     pub fn set_policy(&mut self, policy: &Arc<QueuePolicy>) {
         let is_other_rate = self.policy.per_key.rate != policy.per_key.rate;
         self.policy = Arc::clone(policy);
-        for key in self.numbers.values().copied().collect::<Vec<_>>() {
+        for key in self.key_ids.values().copied().collect::<Vec<_>>() {
             if is_other_rate {
-                self.lanes[key as usize].full_at = 0;
+                self.queues[key as usize].full_at = 0;
             }
             self.refresh(key);
         }
@@ -89,61 +89,61 @@ impl Fair {
     /// Returns the id of `key`, allocating one if needed. The caller must then add a message with
     /// this key.
     pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
-        if let Some(known) = self.numbers.get(key) {
-            return *known;
+        if let Some(id) = self.key_ids.get(key) {
+            return *id;
         }
-        let lane = Lane {
+        let queue = FairKeyQueue {
             key: Arc::clone(key),
-            asked: KeyLimits::default(),
-            ready: [List::EMPTY; LEVELS],
-            places: [(0, 0); LEVELS],
+            requested_limits: KeyLimits::default(),
+            ready: [SlotList::EMPTY; LEVELS],
+            positions: [(0, 0); LEVELS],
             held: 0,
             out: 0,
             full_at: 0,
             timer: None,
         };
-        let id = self.unused.pop().unwrap_or(self.lanes.len() as KeyId);
-        match self.lanes.get_mut(id as usize) {
-            Some(unused) => *unused = lane,
-            None => self.lanes.push(lane),
+        let id = self.unused.pop().unwrap_or(self.queues.len() as KeyId);
+        match self.queues.get_mut(id as usize) {
+            Some(unused) => *unused = queue,
+            None => self.queues.push(queue),
         }
-        self.numbers.insert(Arc::clone(key), id);
+        self.key_ids.insert(Arc::clone(key), id);
         id
     }
 
     pub fn key(&self, id: KeyId) -> Arc<str> {
-        Arc::clone(&self.lanes[id as usize].key)
+        Arc::clone(&self.queues[id as usize].key)
     }
 
     /// Adds a message in any state to its key's queue.
-    pub fn enter(&mut self, slots: &mut Slots, id: SlotId, task: Option<&Task>) {
+    pub fn insert(&mut self, slots: &mut Slots, id: SlotId, task: Option<&TaskOptions>) {
         let slot = *slots.get(id);
         let rank = task.map_or_else(Default::default, |task| (task.priority, task.cost));
         self.ranks.resize(self.ranks.len().max(id as usize + 1), rank);
         self.ranks[id as usize] = rank;
-        let lane = &mut self.lanes[slot.key as usize];
-        lane.asked = task.map_or(lane.asked, |task| task.limits.or(lane.asked));
-        lane.held += 1;
-        lane.out += u32::from(slot.state().is_out());
+        let queue = &mut self.queues[slot.key as usize];
+        queue.requested_limits = task.map_or(queue.requested_limits, |task| task.limits.or(queue.requested_limits));
+        queue.held += 1;
+        queue.out += u32::from(slot.state().is_out());
         if slot.is_ready() {
-            lane.ready[rank.0 as usize].insert_before(slots, id, NIL);
+            queue.ready[rank.0 as usize].insert_before(slots, id, NIL);
         }
         self.refresh(slot.key);
     }
 
-    pub fn leave(&mut self, slots: &mut Slots, id: SlotId) {
+    pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
         let slot = *slots.get(id);
         if slot.is_ready() {
             self.list(slots, id).remove(slots, id);
         }
-        let lane = &mut self.lanes[slot.key as usize];
-        lane.held -= 1;
-        lane.out -= u32::from(slot.state().is_out());
+        let queue = &mut self.queues[slot.key as usize];
+        queue.held -= 1;
+        queue.out -= u32::from(slot.state().is_out());
         self.refresh(slot.key);
     }
 
     /// Requeues a previously dispatched message ahead of the others with the same key and priority.
-    pub fn come_back(&mut self, slots: &mut Slots, id: SlotId) {
+    pub fn requeue(&mut self, slots: &mut Slots, id: SlotId) {
         let list = self.list(slots, id);
         list.insert_before(slots, id, list.first);
         self.refresh(slots.get(id).key);
@@ -156,8 +156,8 @@ impl Fair {
 
     /// Increments or decrements the number of a key's messages that are queued or in flight.
     pub fn set_out(&mut self, key: KeyId, is_out: bool) {
-        let lane = &mut self.lanes[key as usize];
-        lane.out = if is_out { lane.out + 1 } else { lane.out - 1 };
+        let queue = &mut self.queues[key as usize];
+        queue.out = if is_out { queue.out + 1 } else { queue.out - 1 };
         self.refresh(key);
     }
 
@@ -166,24 +166,24 @@ impl Fair {
     pub fn charge(&mut self, slots: &Slots, id: SlotId) {
         let (priority, cost) = self.ranks[id as usize];
         let (rank, cost) = (priority as usize, u128::from(cost.max(1)));
-        let (lane, level) = (&mut self.lanes[slots.get(id).key as usize], &mut self.levels[rank]);
-        let limits = self.policy.limits(&lane.key).or(lane.asked);
-        level.line.remove(&lane.places[rank]);
-        level.clock = lane.places[rank].0;
+        let (queue, level) = (&mut self.queues[slots.get(id).key as usize], &mut self.levels[rank]);
+        let limits = self.policy.limits(&queue.key).or(queue.requested_limits);
+        level.schedule.remove(&queue.positions[rank]);
+        level.clock = queue.positions[rank].0;
         let stride = (cost * STRIDE).div_ceil(limits.weight.unwrap_or(1).max(1).into());
-        lane.places[rank] = (level.clock + stride, 0);
+        queue.positions[rank] = (level.clock + stride, 0);
         self.clock = self.clock.max(level.next);
         level.next = self.clock + (1 << rank);
         if let Some(rate) = limits.rate {
             let takes = cost * nanos(rate.period_ms) / u128::from(rate.count.max(1));
-            lane.full_at = lane.full_at.max(nanos(self.now.0)).saturating_add(takes);
+            queue.full_at = queue.full_at.max(nanos(self.now.0)).saturating_add(takes);
         }
     }
 
     /// Advances the dispatcher's clock, reschedules keys whose rate limit has recovered, and pauses
     /// or resumes dispatching.
-    pub fn wake(&mut self, now: Tick, is_shut: bool) {
-        (self.now, self.is_shut) = (now, is_shut);
+    pub fn wake(&mut self, now: Tick, is_paused: bool) {
+        (self.now, self.is_paused) = (now, is_paused);
         while let Some(&(_, key)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.refresh(key);
         }
@@ -196,87 +196,87 @@ impl Fair {
     /// Returns the next message to dispatch under priority and fair scheduling.
     pub fn first(&self) -> Option<SlotId> {
         let mut waiting =
-            (0..LEVELS).filter(|rank| !self.is_shut && !self.levels[*rank].line.is_empty());
+            (0..LEVELS).filter(|rank| !self.is_paused && !self.levels[*rank].schedule.is_empty());
         let rank = match self.policy.priorities {
-            Some(Priorities::Weighted) => {
+            Some(PriorityMode::Weighted) => {
                 waiting.min_by_key(|rank| self.levels[*rank].next.max(self.clock))?
             }
-            Some(Priorities::Strict) | None => waiting.next()?,
+            Some(PriorityMode::Strict) | None => waiting.next()?,
         };
-        let (_, key) = self.levels[rank].line.first_key_value()?;
-        Some(self.lanes[*key as usize].ready[rank].first)
+        let (_, key) = self.levels[rank].schedule.first_key_value()?;
+        Some(self.queues[*key as usize].ready[rank].first)
     }
 
     /// Returns the message `first` and those likely to be dispatched after it, so that their bodies
     /// can be read together.
     pub fn upcoming(&self, slots: &Slots, first: SlotId) -> Vec<SlotId> {
         let rank = self.ranks[first as usize].0 as usize;
-        let lanes = self.levels[rank].line.values().take(READ_LEN_MAX as usize);
-        let of_each = READ_LEN_MAX as usize / lanes.len().max(1);
+        let keys = self.levels[rank].schedule.values().take(READ_LEN_MAX as usize);
+        let of_each = READ_LEN_MAX as usize / keys.len().max(1);
         let behind = |id: &SlotId| Some(slots.get(*id).next).filter(|next| *next != NIL);
-        let heads = lanes.map(|key| self.lanes[*key as usize].ready[rank].first);
+        let heads = keys.map(|key| self.queues[*key as usize].ready[rank].first);
         heads.flat_map(|head| std::iter::successors(Some(head), behind).take(of_each)).collect()
     }
 
     /// Returns the concurrency or rate limit that currently holds back a key, if any.
     pub fn limit(&self, key: KeyId) -> Option<KeyLimit> {
-        let lane = &self.lanes[key as usize];
-        let limits = self.policy.limits(&lane.key).or(lane.asked);
-        if let Some(max) = limits.concurrency.filter(|max| lane.out >= *max) {
+        let queue = &self.queues[key as usize];
+        let limits = self.policy.limits(&queue.key).or(queue.requested_limits);
+        if let Some(max) = limits.concurrency.filter(|max| queue.out >= *max) {
             return Some(KeyLimit::Concurrency { max });
         }
         // One token is enough: a costlier message overdraws the bucket, which delays the next one.
         let rate = limits.rate?;
         let all_but_one =
             nanos(rate.period_ms) - nanos(rate.period_ms) / u128::from(rate.count.max(1));
-        let at = tick(lane.full_at.saturating_sub(all_but_one));
+        let at = tick(queue.full_at.saturating_sub(all_but_one));
         (self.now < at).then(|| KeyLimit::Rate { in_ms: at.0 - self.now.0 })
     }
 
-    fn list(&mut self, slots: &Slots, id: SlotId) -> &mut List {
-        &mut self.lanes[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
+    fn list(&mut self, slots: &Slots, id: SlotId) -> &mut SlotList {
+        &mut self.queues[slots.get(id).key as usize].ready[self.ranks[id as usize].0 as usize]
     }
 
     /// Updates a key's schedule positions and timer after its state changed, and frees the key once
     /// it is unused.
     fn refresh(&mut self, key: KeyId) {
         let limit = self.limit(key);
-        let lane = &mut self.lanes[key as usize];
-        for ((level, place), ready) in self.levels.iter_mut().zip(&mut lane.places).zip(lane.ready)
+        let queue = &mut self.queues[key as usize];
+        for ((level, position), ready) in self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
         {
-            let (is_in_line, belongs) = (place.1 > 0, limit.is_none() && !ready.is_empty());
-            if belongs && !is_in_line {
+            let (is_scheduled, belongs) = (position.1 > 0, limit.is_none() && !ready.is_empty());
+            if belongs && !is_scheduled {
                 self.arrivals += 1;
                 // Start one round after the current turn. Otherwise a stream of new keys would keep
                 // the virtual clock from advancing.
-                *place = (
-                    if place.0 > level.clock { place.0 } else { level.clock + STRIDE },
+                *position = (
+                    if position.0 > level.clock { position.0 } else { level.clock + STRIDE },
                     self.arrivals,
                 );
-                level.line.insert(*place, key);
-            } else if is_in_line && !belongs {
-                level.line.remove(place);
-                place.1 = 0;
+                level.schedule.insert(*position, key);
+            } else if is_scheduled && !belongs {
+                level.schedule.remove(position);
+                position.1 = 0;
             }
         }
         let timer = match limit {
             // Keep an empty key until its bucket has refilled, so that the rate limit cannot be
             // reset.
-            _ if lane.held == 0 => Some(tick(lane.full_at)).filter(|full| self.now < *full),
+            _ if queue.held == 0 => Some(tick(queue.full_at)).filter(|full| self.now < *full),
             Some(KeyLimit::Rate { in_ms }) => Some(self.now.after_ms(in_ms)),
             Some(KeyLimit::Concurrency { .. }) | None => None,
         };
-        if let Some(before) = std::mem::replace(&mut lane.timer, timer) {
+        if let Some(before) = std::mem::replace(&mut queue.timer, timer) {
             self.timers.remove(&(before, key));
         }
         self.timers.extend(timer.map(|at| (at, key)));
-        if lane.held == 0 && timer.is_none() {
-            self.numbers.remove(&lane.key);
+        if queue.held == 0 && timer.is_none() {
+            self.key_ids.remove(&queue.key);
             self.unused.push(key);
         }
-        if self.numbers.is_empty() {
+        if self.key_ids.is_empty() {
             // Release the memory left over from a burst.
-            (self.lanes, self.unused, self.ranks) = Default::default();
+            (self.queues, self.unused, self.ranks) = Default::default();
         }
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_pattern_is_no_trap() {
+    fn a_hostile_pattern_does_not_take_exponential_time() {
         assert!(!matches(&"*a".repeat(200), &"a".repeat(199)));
         assert!(!matches(&format!("{}b", "a*".repeat(200)), &"a".repeat(4_000)));
     }

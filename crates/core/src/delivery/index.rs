@@ -13,37 +13,37 @@ const PAGE_LEN: usize = 1 << PAGE_BITS;
 
 /// A paged map from message offset to slot id.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Index {
-    pages: SmallMap<u64, Page>,
+pub(super) struct SlotIndex {
+    pages: SmallMap<u64, IndexPage>,
 }
 
 #[derive(Debug, Clone)]
-struct Page {
+struct IndexPage {
     /// A bitmap of the page's offsets that have a slot.
     taken: u32,
     slots: Box<[SlotId; PAGE_LEN]>,
 }
 
-impl Index {
+impl SlotIndex {
     pub fn get(&self, offset: Offset) -> Option<SlotId> {
-        let (page, place) = split(offset);
+        let (page, bit) = split(offset);
         let page = self.pages.get(&page)?;
-        (page.taken & 1 << place != 0).then(|| page.slots[place])
+        (page.taken & 1 << bit != 0).then(|| page.slots[bit])
     }
 
     pub fn insert(&mut self, offset: Offset, id: SlotId) {
-        let (page, place) = split(offset);
-        let empty = || Page { taken: 0, slots: Box::new([0; PAGE_LEN]) };
+        let (page, bit) = split(offset);
+        let empty = || IndexPage { taken: 0, slots: Box::new([0; PAGE_LEN]) };
         let page = self.pages.get_or_insert_with(page, empty);
-        debug_assert!(page.taken & 1 << place == 0, "offset {offset} has two slots");
-        page.taken |= 1 << place;
-        page.slots[place] = id;
+        debug_assert!(page.taken & 1 << bit == 0, "offset {offset} has two slots");
+        page.taken |= 1 << bit;
+        page.slots[bit] = id;
     }
 
     pub fn remove(&mut self, offset: Offset) {
-        let (number, place) = split(offset);
+        let (number, bit) = split(offset);
         if let Some(page) = self.pages.get_mut(&number) {
-            page.taken &= !(1 << place);
+            page.taken &= !(1 << bit);
             if page.taken == 0 {
                 self.pages.remove(&number);
             }
@@ -53,8 +53,8 @@ impl Index {
     /// Returns the slot ids in offset order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.pages.values().flat_map(|page| {
-            let places = (0..PAGE_LEN).filter(|place| page.taken & 1 << place != 0);
-            places.map(|place| page.slots[place])
+            let bits = (0..PAGE_LEN).filter(|bit| page.taken & 1 << bit != 0);
+            bits.map(|bit| page.slots[bit])
         })
     }
 }
@@ -72,7 +72,7 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_map(steps in prop::collection::vec((0_u64..200, any::<bool>()), 0..300)) {
-            let (mut index, mut model) = (Index::default(), BTreeMap::new());
+            let (mut index, mut model) = (SlotIndex::default(), BTreeMap::new());
             for (step, (offset, is_in)) in steps.into_iter().enumerate() {
                 if is_in && !model.contains_key(&offset) {
                     index.insert(Offset(offset), step as SlotId);

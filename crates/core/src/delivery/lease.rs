@@ -6,21 +6,21 @@
 //!
 //! Invariant: a journaled lease exists exactly while its message is dispatched to that holder.
 
-use super::event::{Answer, AttemptId, Report};
-use super::on_extend::saturated;
+use super::event::{EventOutcome, AttemptId, TaskHeartbeat};
+use super::on_extend::saturating_ms;
 use super::records::{Lease, TaskStep};
-use super::slot::{AWAY, SlotId, State, StreamNo};
-use super::{Effect, Subscription};
+use super::slot::{DISCONNECTED, SlotId, SlotState, StreamId};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
 
 /// How long a lease is kept for a disconnected consumer, in milliseconds.
-pub const AWAY_MS_MAX: u64 = 15_000;
+pub const RECONNECT_GRACE_MS_MAX: u64 = 15_000;
 /// Shortest lease extension that is journaled, in milliseconds, unless an earlier extension of that
 /// lease was journaled.
 const RECORDED_MS_MIN: u64 = 10_000;
 
-impl Subscription {
+impl DeliveryEngine {
     /// Returns the journaled lease of the message at `offset`, if any.
     pub fn lease(&self, offset: Offset) -> Option<&Lease> {
         self.progress.tasks().leases.get(&offset)
@@ -33,49 +33,49 @@ impl Subscription {
         self.lease_epoch = (self.clock.1.0 as u32).wrapping_mul(0x9e37_79b1);
         for (offset, lease) in self.progress.tasks().leases.clone() {
             self.roots.extend(lease.root.map(|root| (offset, root)));
-            let key = self.gate.key_id(&lease.key);
+            let key = self.dispatcher.key_id(&lease.key);
             let id = self.slots.insert(offset, key, lease.attempt, 0);
-            self.gate.enter(&mut self.slots, id, None);
-            self.put(id, State::InFlight { stream: AWAY, until: now.after_ms(AWAY_MS_MAX) });
+            self.dispatcher.insert(&mut self.slots, id, None);
+            self.transition(id, SlotState::InFlight { stream: DISCONNECTED, until: now.after_ms(RECONNECT_GRACE_MS_MAX) });
             let held_ms =
-                self.wall(now).0.saturating_sub(lease.since.0).saturating_add(AWAY_MS_MAX);
+                self.wall(now).0.saturating_sub(lease.since.0).saturating_add(RECONNECT_GRACE_MS_MAX);
             let slot = self.slots.get_mut(id);
-            (slot.has_body, slot.held_ms) = (false, saturated(held_ms));
+            (slot.has_body, slot.held_ms) = (false, saturating_ms(held_ms));
         }
     }
 
-    pub(super) fn on_works(&mut self, consumer: ConsumerId, concurrency: u32) {
+    pub(super) fn on_worker_opened(&mut self, consumer: ConsumerId, concurrency: u32) {
         let Some(number) = self.streams.number(consumer) else { return };
         if let Some(stream) = self.streams.get_mut(number) {
             stream.concurrency = Some(concurrency.max(1));
-            self.gate.room_changed(number, stream.has_room());
+            self.dispatcher.capacity_changed(number, stream.has_capacity());
         }
     }
 
     /// Enables durable leases for prefetching clients, including for the messages that they already
     /// hold.
-    pub(super) fn on_uses_leases(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    pub(super) fn on_uses_leases(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         if std::mem::replace(&mut self.uses_leases, true) {
             return;
         }
-        for id in self.slots_that(|slot| slot.state().is_out() && self.lease(slot.offset).is_none())
+        for id in self.find_slots(|slot| slot.state().is_out() && self.lease(slot.offset).is_none())
         {
             let stream = self.holder(id).and_then(|holder| self.streams.of(holder.consumer));
-            if stream.is_some_and(|stream| stream.ahead.is_some()) {
-                self.grant(now, id, out);
+            if stream.is_some_and(|stream| stream.prefetched.is_some()) {
+                self.grant_lease(now, id, out);
             }
         }
     }
 
     /// Journals the lease of a new delivery, which its consumer has not extended yet.
-    pub(super) fn grant(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+    pub(super) fn grant_lease(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
         let holder = AttemptId { epoch: self.lease_epoch, ..holder };
         self.record_lease(id, holder, self.wall(now), WallMs(0), out);
     }
 
     /// Journals that the lease of an in-flight message lasts until `end`.
-    fn promise(&mut self, id: SlotId, end: Tick, out: &mut Vec<Effect>) {
+    fn record_extension(&mut self, id: SlotId, end: Tick, out: &mut Vec<EngineEffect>) {
         let Some(holder) = self.holder(id) else { return };
         let until = self.wall(end);
         let since = WallMs(until.0.saturating_sub(self.slots.get(id).held_ms.into()));
@@ -88,10 +88,10 @@ impl Subscription {
         AttemptId { number: attempt, consumer, epoch }: AttemptId,
         since: WallMs,
         until: WallMs,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         let slot = self.slots.get(id);
-        let (key, root) = (self.gate.key(slot.key), self.roots.get(&slot.offset).cloned());
+        let (key, root) = (self.dispatcher.key(slot.key), self.roots.get(&slot.offset).cloned());
         let lease = Lease { consumer, attempt, epoch, since, until, key, root };
         self.record(TaskStep::Leased(slot.offset, lease).into(), out);
     }
@@ -108,7 +108,7 @@ impl Subscription {
         // A holder without a stream may be about to open one on that connection.
         let Some(holder) = self.streams.of(lease.consumer) else { return false };
         let was_out_before = lease.attempt > 1
-            || self.progress.tasks().saved.get(&offset).is_some_and(|it| it.answer.is_some());
+            || self.progress.tasks().saved.get(&offset).is_some_and(|saved| saved.answer.is_some());
         holder.concurrency.is_some()
             || (was_out_before
                 && !is_own(holder.consumer)
@@ -125,37 +125,37 @@ impl Subscription {
         let may_move = !self.progress.tasks().leases.is_empty()
             && self.slots.counts().queued > 0
             && self.config.kind == SubscriptionType::Shared
-            && workers().any(|it| it.has_room() && it.queued().next().is_none());
+            && workers().any(|stream| stream.has_capacity() && stream.queued().next().is_none());
         if !may_move {
             return Vec::new();
         }
         workers()
-            .filter(|it| !it.is_busy)
-            .filter_map(|it| Some((it.consumer, it.queued().next()?.1)))
+            .filter(|stream| !stream.is_busy)
+            .filter_map(|stream| Some((stream.consumer, stream.queued().next()?.1)))
             .collect()
     }
 
-    pub(super) fn on_busy(&mut self, consumer: ConsumerId, out: &mut Vec<Effect>) {
+    pub(super) fn on_worker_busy(&mut self, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
         let Some(number) = self.streams.number(consumer) else { return };
         let Some(stream) = self.streams.get_mut(number) else { return };
         let queued: Vec<_> = stream.queued().collect();
         stream.is_busy = !queued.is_empty();
-        self.gate.room_changed(number, stream.has_room());
+        self.dispatcher.capacity_changed(number, stream.has_capacity());
         for (id, ticket) in queued.into_iter().rev() {
             if self.is_queued(id, number, ticket) {
-                self.give_back(id, out);
+                self.release_delivery(id, out);
             }
         }
     }
 
     /// Keeps a leased message in flight for a grace period after its consumer's stream broke.
     pub(super) fn keep_for_holder(&mut self, now: Tick, id: SlotId) {
-        let last = now.after_ms(AWAY_MS_MAX);
-        self.hold(id, AWAY, |until| until.min(last));
+        let last = now.after_ms(RECONNECT_GRACE_MS_MAX);
+        self.update_lease(id, DISCONNECTED, |until| until.min(last));
     }
 
     /// Moves a reconnected consumer's existing leases to its new stream.
-    pub(super) fn inherit(&mut self, now: Tick, consumer: ConsumerId, number: StreamNo) {
+    pub(super) fn reattach_leases(&mut self, now: Tick, consumer: ConsumerId, number: StreamId) {
         let own =
             self.progress.tasks().leases.iter().filter(|(_, lease)| lease.consumer == consumer);
         let own: Vec<_> = own.map(|(offset, lease)| (*offset, lease.until)).collect();
@@ -164,21 +164,21 @@ impl Subscription {
             else {
                 continue;
             };
-            stream.inherited.insert(offset);
+            stream.unrenewed_leases.insert(offset);
             let left_ms =
                 promised.0.saturating_sub(self.wall(now).0).min(self.config.queue.lease_ms_max);
-            self.hold(id, number, |until| until.max(now.after_ms(left_ms)));
+            self.update_lease(id, number, |until| until.max(now.after_ms(left_ms)));
         }
     }
 
     /// Treats the never-extended leases of a reconnected prefetching client as still buffered, so
     /// that their ack timeouts start one after another as before.
-    pub(super) fn inherit_ahead(&mut self, number: StreamNo) {
-        let inherited = self.streams.get(number).into_iter().flat_map(|it| &it.inherited);
+    pub(super) fn reattach_prefetched(&mut self, number: StreamId) {
+        let inherited = self.streams.get(number).into_iter().flat_map(|stream| &stream.unrenewed_leases);
         let granted = |offset: &Offset| {
-            let lease = self.lease(*offset).filter(|it| !it.is_extended())?;
+            let lease = self.lease(*offset).filter(|lease| !lease.is_extended())?;
             let id = self.slots.find(*offset)?;
-            matches!(self.slots.get(id).state(), State::InFlight { stream, .. } if stream == number)
+            matches!(self.slots.get(id).state(), SlotState::InFlight { stream, .. } if stream == number)
                 .then_some((lease.since, id))
         };
         let mut buffered: Vec<_> = inherited.filter_map(granted).collect();
@@ -187,21 +187,21 @@ impl Subscription {
             self.tickets += 1;
             let (slot, ticket) = (self.slots.get_mut(id), self.tickets);
             slot.attempts = slot.attempts.saturating_sub(1);
-            self.put(id, State::Queued { stream: number, ticket });
-            if let Some(ahead) = self.streams.get_mut(number).and_then(|it| it.ahead.as_mut()) {
+            self.transition(id, SlotState::Queued { stream: number, ticket });
+            if let Some(ahead) = self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut()) {
                 ahead.push_back((id, ticket));
             }
         }
     }
 
-    pub(super) fn on_reclaimed(&mut self, consumer: ConsumerId, out: &mut Vec<Effect>) {
+    pub(super) fn on_reclaimed(&mut self, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
         let stream = self.streams.number(consumer).and_then(|number| self.streams.get_mut(number));
-        for offset in stream.map(|stream| std::mem::take(&mut stream.inherited)).unwrap_or_default()
+        for offset in stream.map(|stream| std::mem::take(&mut stream.unrenewed_leases)).unwrap_or_default()
         {
             if let Some(id) = self.slots.find(offset)
                 && self.lease(offset).is_some_and(|lease| lease.consumer == consumer)
             {
-                self.give_back(id, out);
+                self.release_delivery(id, out);
             }
         }
     }
@@ -214,14 +214,14 @@ impl Subscription {
         offset: Offset,
         attempt: Option<AttemptId>,
         by_ms: u64,
-        out: &mut Vec<Effect>,
-    ) -> Answer {
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
         let answer = self.on_extended(now, offset, attempt, by_ms, out);
-        if let Answer::Extended { for_ms } = answer
-            && self.lease(offset).is_some_and(|it| for_ms >= RECORDED_MS_MIN || it.is_extended())
+        if let EventOutcome::Extended { for_ms } = answer
+            && self.lease(offset).is_some_and(|lease| for_ms >= RECORDED_MS_MIN || lease.is_extended())
             && let Some(id) = self.slots.find(offset)
         {
-            self.promise(id, now.after_ms(for_ms), out);
+            self.record_extension(id, now.after_ms(for_ms), out);
         }
         answer
     }
@@ -231,21 +231,21 @@ impl Subscription {
         now: Tick,
         offset: Offset,
         attempt: Option<AttemptId>,
-        report: Report,
-        out: &mut Vec<Effect>,
-    ) -> Answer {
-        let Report { by_ms, checkpoint, status } = report;
-        let Some(id) = self.slots.find(offset) else { return Answer::Stale };
+        report: TaskHeartbeat,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let TaskHeartbeat { by_ms, checkpoint, status } = report;
+        let Some(id) = self.slots.find(offset) else { return EventOutcome::Stale };
         let left_ms =
             self.slots.get(id).state().timer().map_or(0, |until| until.0.saturating_sub(now.0));
         let by_ms =
             if by_ms > 0 { by_ms } else { left_ms.max(self.config.policy.ack_timeout_ms).max(1) };
         let answer = self.on_extended(now, offset, attempt, by_ms, out);
-        let Answer::Extended { for_ms } = answer else { return answer };
-        self.promise(id, now.after_ms(for_ms), out);
+        let EventOutcome::Extended { for_ms } = answer else { return answer };
+        self.record_extension(id, now.after_ms(for_ms), out);
         if checkpoint.is_some() || status.is_some() {
             let reported = self.wall(now);
-            self.save(offset, out, |saved| {
+            self.update_saved_state(offset, out, |saved| {
                 saved.reported = reported;
                 saved.checkpoint = checkpoint.unwrap_or_else(|| saved.checkpoint.clone());
                 saved.status = status.unwrap_or_else(|| saved.status.clone());

@@ -7,13 +7,13 @@ use super::slot::{NIL, SlotId, Slots};
 
 /// A doubly linked list of ready messages, with the links stored in their slots.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct List {
+pub(super) struct SlotList {
     pub first: SlotId,
     pub last: SlotId,
 }
 
-impl List {
-    pub const EMPTY: List = List { first: NIL, last: NIL };
+impl SlotList {
+    pub const EMPTY: SlotList = SlotList { first: NIL, last: NIL };
 
     pub fn is_empty(self) -> bool {
         self.first == NIL
@@ -63,8 +63,8 @@ mod tests {
     fn lists_stay_in_offset_order() {
         let mut slots = Slots::default();
         let ids: Vec<SlotId> = (0..6).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
-        let mut list = List::EMPTY;
-        let shown = |slots: &Slots, list: List| {
+        let mut list = SlotList::EMPTY;
+        let shown = |slots: &Slots, list: SlotList| {
             let mut shown = Vec::new();
             let mut id = list.first;
             while id != NIL {

@@ -4,7 +4,7 @@
 //! [`dispatcher`](super::dispatcher) decides which message is next.
 
 use super::glob;
-use super::ring::Ring;
+use super::ring::HashRing;
 use crate::ids::{ConsumerId, Tick};
 use crate::policy::SubscriptionType;
 use crate::small_map::SmallMap;
@@ -16,55 +16,55 @@ pub const OPEN_GRACE_MS: u64 = 10_000;
 
 /// The consumers of one subscription.
 #[derive(Debug, Clone, Default)]
-pub struct Members {
-    by_id: SmallMap<ConsumerId, Member>,
+pub struct ConsumerSet {
+    by_id: SmallMap<ConsumerId, AttachedConsumer>,
     /// Consumers with an open stream, keyed by their position in the attach order.
-    line: SmallMap<u64, ConsumerId>,
+    open_by_position: SmallMap<u64, ConsumerId>,
     /// The last position assigned in the attach order.
-    next_place: u64,
+    last_position: u64,
     /// The consumer that receives all messages in `Exclusive` and `Failover`. It stays active while
     /// its stream is open.
     active: Option<ConsumerId>,
     /// Attach-order position of the consumer that was served last in the `Shared` round-robin.
     served: Option<u64>,
     /// The hash rings that assign keys to consumers, built on first use.
-    rings: Option<Rings>,
+    rings: Option<KeyRings>,
 }
 
 /// The consistent hash rings of the consumers with an open stream.
 #[derive(Debug, Clone, Default)]
-struct Rings {
+struct KeyRings {
     /// The ring of consumers without key filters.
-    unfiltered: Ring,
+    unfiltered: HashRing,
     /// The ring of consumers with key filters.
-    filtered: Ring,
+    filtered: HashRing,
 }
 
-impl Rings {
-    fn of(&mut self, member: &Member) -> &mut Ring {
+impl KeyRings {
+    fn of(&mut self, member: &AttachedConsumer) -> &mut HashRing {
         if member.key_filters.is_empty() { &mut self.unfiltered } else { &mut self.filtered }
     }
 }
 
 #[derive(Debug, Clone)]
-struct Member {
+struct AttachedConsumer {
     key_filters: Vec<String>,
     /// The consumer's position in the attach order. It moves to the end when its stream closes.
-    place: u64,
+    position: u64,
     is_open: bool,
     /// The time until which the consumer counts as live although it has not opened a stream.
     expected_until: Option<Tick>,
 }
 
-impl Member {
-    fn wants(&self, key: &str) -> bool {
+impl AttachedConsumer {
+    fn accepts(&self, key: &str) -> bool {
         self.key_filters.is_empty() || self.key_filters.iter().any(|glob| glob::matches(glob, key))
     }
 }
 
 /// The result of choosing a consumer for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Pick {
+pub enum ConsumerPick {
     /// The message goes to this consumer.
     To(ConsumerId),
     /// This consumer should receive the message but has no capacity.
@@ -78,12 +78,12 @@ pub enum Pick {
 
 /// The error for a consumer that tries to join an `Exclusive` subscription that is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ExclusiveConflict {
     /// The live consumer that holds the subscription.
     pub holder: ConsumerId,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for ExclusiveConflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -94,15 +94,15 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl Members {
+impl ConsumerSet {
     /// Adds a consumer, or replaces the key filters of one that is already attached.
     pub fn attach(&mut self, now: Tick, consumer: ConsumerId, key_filters: Vec<String>) {
         let mut member = match self.by_id.remove(&consumer) {
             Some(member) => {
                 self.leave_ring(consumer, &member);
-                Member { key_filters, ..member }
+                AttachedConsumer { key_filters, ..member }
             }
-            None => Member { key_filters, place: self.end(), is_open: false, expected_until: None },
+            None => AttachedConsumer { key_filters, position: self.next_position(), is_open: false, expected_until: None },
         };
         if member.is_open {
             self.join_ring(consumer, &member);
@@ -115,15 +115,15 @@ impl Members {
     /// Marks a consumer's stream as open. An unknown consumer is first attached without key
     /// filters.
     pub fn open(&mut self, consumer: ConsumerId) {
-        let mut member = self.by_id.remove(&consumer).unwrap_or_else(|| Member {
+        let mut member = self.by_id.remove(&consumer).unwrap_or_else(|| AttachedConsumer {
             key_filters: Vec::new(),
-            place: self.end(),
+            position: self.next_position(),
             is_open: false,
             expected_until: None,
         });
         if !member.is_open {
             member.is_open = true;
-            self.line.insert(member.place, consumer);
+            self.open_by_position.insert(member.position, consumer);
             self.join_ring(consumer, &member);
         }
         member.expected_until = None;
@@ -133,11 +133,11 @@ impl Members {
 
     /// Marks a consumer's stream as closed and moves the consumer to the end of the attach order.
     pub fn close(&mut self, consumer: ConsumerId) {
-        let place = self.end();
+        let position = self.next_position();
         let Some(mut member) = self.by_id.remove(&consumer) else { return };
         self.leave_ring(consumer, &member);
-        self.line.remove(&member.place);
-        member.place = place;
+        self.open_by_position.remove(&member.position);
+        member.position = position;
         member.is_open = false;
         member.expected_until = None;
         self.by_id.insert(consumer, member);
@@ -156,30 +156,30 @@ impl Members {
         &mut self,
         kind: SubscriptionType,
         key: &str,
-        has_room: impl Fn(ConsumerId) -> bool,
-    ) -> Pick {
+        has_capacity: impl Fn(ConsumerId) -> bool,
+    ) -> ConsumerPick {
         let owner = match kind {
-            SubscriptionType::Shared => return self.next_in_turn(has_room),
+            SubscriptionType::Shared => return self.next_in_turn(has_capacity),
             SubscriptionType::Exclusive | SubscriptionType::Failover => self.active,
             SubscriptionType::KeyShared => match self.owner(key) {
-                None if self.has_wisher(key) => None,
-                None => return Pick::NoMatch,
+                None if self.may_be_wanted_later(key) => None,
+                None => return ConsumerPick::NoMatch,
                 owner => owner,
             },
         };
         match owner {
-            Some(consumer) if has_room(consumer) => Pick::To(consumer),
-            Some(consumer) => Pick::Full(consumer),
-            None => Pick::NoConsumer,
+            Some(consumer) if has_capacity(consumer) => ConsumerPick::To(consumer),
+            Some(consumer) => ConsumerPick::Full(consumer),
+            None => ConsumerPick::NoConsumer,
         }
     }
 
     /// Returns whether an eligible consumer has capacity for the next message. Not for `KeyShared`
     /// subscriptions.
-    pub fn has_taker(&self, kind: SubscriptionType, has_room: impl Fn(ConsumerId) -> bool) -> bool {
+    pub fn has_available_consumer(&self, kind: SubscriptionType, has_capacity: impl Fn(ConsumerId) -> bool) -> bool {
         match kind {
-            SubscriptionType::Shared => self.line.values().any(|consumer| has_room(*consumer)),
-            _ => self.active.is_some_and(has_room),
+            SubscriptionType::Shared => self.open_by_position.values().any(|consumer| has_capacity(*consumer)),
+            _ => self.active.is_some_and(has_capacity),
         }
     }
 
@@ -193,13 +193,13 @@ impl Members {
         kind: SubscriptionType,
         now: Tick,
         consumer: ConsumerId,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ExclusiveConflict> {
         if kind != SubscriptionType::Exclusive {
             return Ok(());
         }
         let mut others = self.by_id.iter().filter(|(id, _)| **id != consumer);
         match others.find(|(_, member)| is_live(member, now)) {
-            Some((holder, _)) => Err(Refusal { holder: *holder }),
+            Some((holder, _)) => Err(ExclusiveConflict { holder: *holder }),
             None => Ok(()),
         }
     }
@@ -218,12 +218,12 @@ impl Members {
 
     /// Returns whether any consumer has an open stream.
     pub fn any_open(&self) -> bool {
-        !self.line.is_empty()
+        !self.open_by_position.is_empty()
     }
 
     /// Returns the consumers with an open stream, in attach order.
     pub fn open_consumers(&self) -> impl Iterator<Item = ConsumerId> {
-        self.line.values().copied()
+        self.open_by_position.values().copied()
     }
 
     /// Returns the number of attached consumers, with or without a stream.
@@ -241,16 +241,16 @@ impl Members {
         self.active
     }
 
-    fn next_in_turn(&mut self, has_room: impl Fn(ConsumerId) -> bool) -> Pick {
-        let start = self.served.map_or(0, |place| place.saturating_add(1));
-        let mut turn = self.line.range(start..).chain(self.line.range(..start));
-        let Some((_, first)) = turn.clone().next() else { return Pick::NoConsumer };
-        match turn.find(|(_, consumer)| has_room(**consumer)) {
-            Some((place, consumer)) => {
-                self.served = Some(*place);
-                Pick::To(*consumer)
+    fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
+        let start = self.served.map_or(0, |position| position.saturating_add(1));
+        let mut turn = self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
+        let Some((_, first)) = turn.clone().next() else { return ConsumerPick::NoConsumer };
+        match turn.find(|(_, consumer)| has_capacity(**consumer)) {
+            Some((position, consumer)) => {
+                self.served = Some(*position);
+                ConsumerPick::To(*consumer)
             }
-            None => Pick::Full(*first),
+            None => ConsumerPick::Full(*first),
         }
     }
 
@@ -259,48 +259,48 @@ impl Members {
     fn owner(&mut self, key: &str) -> Option<ConsumerId> {
         let by_id = &self.by_id;
         let rings = self.rings.get_or_insert_with(|| {
-            let mut rings = Rings::default();
+            let mut rings = KeyRings::default();
             for (consumer, member) in by_id.iter().filter(|(_, member)| member.is_open) {
                 rings.of(member).insert(*consumer);
             }
             rings
         });
-        let asks = |consumer: ConsumerId| by_id.get(&consumer).is_some_and(|m| m.wants(key));
-        rings.filtered.owner(key, asks).or_else(|| rings.unfiltered.owner(key, |_| true))
+        let accepts_key = |consumer: ConsumerId| by_id.get(&consumer).is_some_and(|m| m.accepts(key));
+        rings.filtered.owner(key, accepts_key).or_else(|| rings.unfiltered.owner(key, |_| true))
     }
 
     /// Returns whether a message with `key` must be kept rather than skipped: either a disconnected
     /// consumer accepts the key, or no consumer is connected at all.
-    fn has_wisher(&self, key: &str) -> bool {
-        self.line.is_empty() || self.by_id.values().any(|member| member.wants(key))
+    fn may_be_wanted_later(&self, key: &str) -> bool {
+        self.open_by_position.is_empty() || self.by_id.values().any(|member| member.accepts(key))
     }
 
     fn elect(&mut self) {
         let is_open = |id: &ConsumerId| self.by_id.get(id).is_some_and(|member| member.is_open);
         if !self.active.as_ref().is_some_and(is_open) {
-            self.active = self.line.values().next().copied();
+            self.active = self.open_by_position.values().next().copied();
         }
     }
 
-    fn end(&mut self) -> u64 {
-        self.next_place += 1;
-        self.next_place
+    fn next_position(&mut self) -> u64 {
+        self.last_position += 1;
+        self.last_position
     }
 
-    fn join_ring(&mut self, consumer: ConsumerId, member: &Member) {
+    fn join_ring(&mut self, consumer: ConsumerId, member: &AttachedConsumer) {
         if let Some(rings) = &mut self.rings {
             rings.of(member).insert(consumer);
         }
     }
 
-    fn leave_ring(&mut self, consumer: ConsumerId, member: &Member) {
+    fn leave_ring(&mut self, consumer: ConsumerId, member: &AttachedConsumer) {
         if let Some(rings) = &mut self.rings {
             rings.of(member).remove(consumer);
         }
     }
 }
 
-fn is_live(member: &Member, now: Tick) -> bool {
+fn is_live(member: &AttachedConsumer, now: Tick) -> bool {
     member.is_open || member.expected_until.is_some_and(|until| now < until)
 }
 
@@ -313,8 +313,8 @@ mod tests {
     const B: ConsumerId = ConsumerId(2);
     const C: ConsumerId = ConsumerId(3);
 
-    fn open(consumers: &[ConsumerId]) -> Members {
-        let mut members = Members::default();
+    fn open(consumers: &[ConsumerId]) -> ConsumerSet {
+        let mut members = ConsumerSet::default();
         for consumer in consumers {
             members.attach(Tick(0), *consumer, Vec::new());
             members.open(*consumer);
@@ -322,8 +322,8 @@ mod tests {
         members
     }
 
-    fn filtered(filters: &[(ConsumerId, &[&str])]) -> Members {
-        let mut members = Members::default();
+    fn filtered(filters: &[(ConsumerId, &[&str])]) -> ConsumerSet {
+        let mut members = ConsumerSet::default();
         for (consumer, globs) in filters {
             members.attach(Tick(0), *consumer, globs.iter().map(|g| (*g).to_owned()).collect());
             members.open(*consumer);
@@ -336,18 +336,18 @@ mod tests {
         let mut members = open(&[A, B, C]);
         let mut turn = |full: ConsumerId| members.pick(Shared, "k", |c| c != full);
         let none = ConsumerId(0);
-        assert_eq!([turn(none), turn(none), turn(none), turn(none)], [A, B, C, A].map(Pick::To));
-        assert_eq!([turn(B), turn(none)], [C, A].map(Pick::To));
-        assert_eq!(members.pick(Shared, "k", |_| false), Pick::Full(B));
-        assert_eq!(members.pick(Shared, "k", |_| true), Pick::To(B), "a refused turn is not lost");
-        assert_eq!(open(&[]).pick(Shared, "k", |_| true), Pick::NoConsumer);
+        assert_eq!([turn(none), turn(none), turn(none), turn(none)], [A, B, C, A].map(ConsumerPick::To));
+        assert_eq!([turn(B), turn(none)], [C, A].map(ConsumerPick::To));
+        assert_eq!(members.pick(Shared, "k", |_| false), ConsumerPick::Full(B));
+        assert_eq!(members.pick(Shared, "k", |_| true), ConsumerPick::To(B), "a refused turn is not lost");
+        assert_eq!(open(&[]).pick(Shared, "k", |_| true), ConsumerPick::NoConsumer);
     }
 
     #[test]
     fn the_active_consumer_stays_until_its_stream_ends_and_comes_back_last() {
         let mut members = open(&[B, A, C]);
-        assert_eq!(members.pick(Failover, "k", |_| true), Pick::To(B));
-        assert_eq!(members.pick(Failover, "k", |_| false), Pick::Full(B));
+        assert_eq!(members.pick(Failover, "k", |_| true), ConsumerPick::To(B));
+        assert_eq!(members.pick(Failover, "k", |_| false), ConsumerPick::Full(B));
         members.open(B);
         assert_eq!(members.active(), Some(B), "a takeover by the same name keeps the place");
         members.close(B);
@@ -360,8 +360,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_to_attach_is_active_unless_somebody_else_already_is() {
-        let mut members = Members::default();
+    fn the_first_to_attach_is_active_unless_another_already_is() {
+        let mut members = ConsumerSet::default();
         for consumer in [B, A] {
             members.attach(Tick(0), consumer, Vec::new());
         }
@@ -374,10 +374,10 @@ mod tests {
 
     #[test]
     fn exclusive_admits_another_name_once_the_holder_is_gone() {
-        let mut members = Members::default();
+        let mut members = ConsumerSet::default();
         assert_eq!(members.admits(Exclusive, Tick(0), A), Ok(()));
         members.attach(Tick(0), A, Vec::new());
-        let refused = Err(Refusal { holder: A });
+        let refused = Err(ExclusiveConflict { holder: A });
         assert_eq!(members.admits(Exclusive, Tick(9_999), B), refused, "it may still open");
         assert_eq!(members.admits(Exclusive, Tick(10_000), B), Ok(()), "it never did");
         members.open(A);
@@ -394,32 +394,32 @@ mod tests {
         let mut members = filtered(&[(A, &["eu-*", "us-?"]), (B, &[])]);
         let mut to = |key: &str| members.pick(KeyShared, key, |_| true);
         for key in ["eu-1", "eu-2", "eu-", "us-1"] {
-            assert_eq!(to(key), Pick::To(A), "{key}");
+            assert_eq!(to(key), ConsumerPick::To(A), "{key}");
         }
-        assert_eq!([to("us-12"), to("x"), to("")], [Pick::To(B); 3]);
+        assert_eq!([to("us-12"), to("x"), to("")], [ConsumerPick::To(B); 3]);
     }
 
     #[test]
-    fn a_key_is_unmatched_only_if_nobody_attached_wants_it() {
+    fn a_key_is_unmatched_only_if_no_attached_consumer_accepts_it() {
         let mut members = filtered(&[(A, &["a*"]), (B, &["b*"])]);
-        assert_eq!(members.pick(KeyShared, "c", |_| true), Pick::NoMatch);
+        assert_eq!(members.pick(KeyShared, "c", |_| true), ConsumerPick::NoMatch);
         members.close(A);
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), Pick::NoConsumer, "it may come back");
-        assert_eq!(members.pick(KeyShared, "c", |_| true), Pick::NoMatch);
+        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoConsumer, "it may come back");
+        assert_eq!(members.pick(KeyShared, "c", |_| true), ConsumerPick::NoMatch);
         members.detach(A);
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), Pick::NoMatch);
+        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoMatch);
         members.detach(B);
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), Pick::NoConsumer);
+        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoConsumer);
     }
 
     #[test]
     fn new_filters_apply_at_once_and_keep_the_stream() {
         let mut members = filtered(&[(A, &["a*"]), (B, &["b*"])]);
         members.attach(Tick(5), A, vec!["c*".to_owned()]);
-        assert_eq!(members.pick(KeyShared, "c1", |_| true), Pick::To(A));
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), Pick::NoMatch);
+        assert_eq!(members.pick(KeyShared, "c1", |_| true), ConsumerPick::To(A));
+        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoMatch);
         members.attach(Tick(5), A, Vec::new());
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), Pick::To(A));
-        assert_eq!(members.pick(KeyShared, "b1", |_| true), Pick::To(B));
+        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::To(A));
+        assert_eq!(members.pick(KeyShared, "b1", |_| true), ConsumerPick::To(B));
     }
 }

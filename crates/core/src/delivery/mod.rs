@@ -32,10 +32,10 @@ mod event;
 mod failing;
 mod fair;
 mod fetch;
-mod gate;
+mod dispatcher;
 pub mod glob;
 mod index;
-mod lanes;
+mod per_key;
 mod lease;
 mod list;
 pub mod members;
@@ -52,51 +52,51 @@ pub mod records;
 pub mod ring;
 mod slot;
 mod stall;
-mod standing;
+mod task_status;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod why;
+mod wait_reason;
 
 pub use dedup::DEDUP_KEYS_MAX;
-pub use effect::{Effect, Note};
-pub use event::{Answer, AttemptId, Event, Item, Park, Report};
-pub use failing::Failing;
+pub use effect::{EngineEffect, DeliveryNotice};
+pub use event::{EventOutcome, AttemptId, EngineEvent, FetchedMessage, ParkOptions, TaskHeartbeat};
+pub use failing::FailingMessage;
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
-pub use lease::AWAY_MS_MAX;
-pub use members::{Members, Pick, Refusal};
+pub use lease::RECONNECT_GRACE_MS_MAX;
+pub use members::{ConsumerSet, ConsumerPick, ExclusiveConflict};
 pub use on_nack::REASON_LEN_MAX;
-pub use progress::{Attempts, Progress, ProgressRecord, Step};
-pub use stall::LATE_MS;
-pub use standing::{Phase, Standing};
+pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
+pub use stall::OVERDUE_MS;
+pub use task_status::{TaskPhase, TaskDeliveryStatus};
 pub use timers::DELAYED_MAX;
-pub use why::{Owed, Stats, Why};
+pub use wait_reason::{OverdueOperation, DeliveryStats, WaitReason};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::{FailurePolicy, SubscriptionType};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 use crate::rate::RateLimit;
 use crate::task::{KeyHash, QueuePolicy};
-use bodies::Bodies;
-use deferred::Deferred;
-use fetch::Reader;
-use gate::{Gate, Next};
-use poison::FailedCopy;
+use bodies::BodyCache;
+use deferred::DeferredMessages;
+use fetch::ReadAhead;
+use dispatcher::{Dispatcher, DispatchDecision};
+use poison::DeadLetterFailure;
 use records::take_range;
-use slot::{SlotId, Slots, State, StreamNo};
+use slot::{SlotId, Slots, SlotState, StreamId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use stream::Streams;
-use timers::Timers;
+use stream::ConsumerStreams;
+use timers::SlotTimers;
 
 /// Default memory budget for the cached message bodies of one subscription, in bytes.
 pub const BODY_BYTES_MAX: u64 = 16 << 20;
 
 /// The settings of a subscription's delivery engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct EngineConfig {
     /// The subscription type, which never changes.
     pub kind: SubscriptionType,
     pub policy: FailurePolicy,
@@ -117,13 +117,13 @@ pub struct Config {
     pub queue: Arc<QueuePolicy>,
     /// Whether to journal the outcome of messages that finish without an ack, such as cancelled or
     /// dead-lettered ones.
-    pub records_endings: bool,
+    pub records_end_reasons: bool,
 }
 
-impl Config {
+impl EngineConfig {
     /// Creates a configuration with default look-ahead and memory limits.
-    pub fn new(kind: SubscriptionType, policy: FailurePolicy, window_max: u32) -> Config {
-        let mut config = Config {
+    pub fn new(kind: SubscriptionType, policy: FailurePolicy, window_max: u32) -> EngineConfig {
+        let mut config = EngineConfig {
             kind,
             policy,
             window_max,
@@ -131,7 +131,7 @@ impl Config {
             delayed_max: DELAYED_MAX,
             body_bytes_max: BODY_BYTES_MAX,
             queue: Arc::default(),
-            records_endings: false,
+            records_end_reasons: false,
         };
         config.set_window(window_max);
         config
@@ -159,35 +159,35 @@ impl Config {
 
 /// The delivery state machine of one subscription on one topic partition.
 #[derive(Debug, Clone)]
-pub struct Subscription {
-    config: Config,
+pub struct DeliveryEngine {
+    config: EngineConfig,
     progress: Progress,
     /// The offset after the last message in the log.
     tail: Offset,
-    members: Members,
-    streams: Streams,
+    members: ConsumerSet,
+    streams: ConsumerStreams,
     slots: Slots,
-    timers: Timers,
-    gate: Gate,
-    reader: Reader,
-    bodies: Bodies,
-    failed_copies: BTreeMap<Offset, FailedCopy>,
+    timers: SlotTimers,
+    dispatcher: Dispatcher,
+    reader: ReadAhead,
+    bodies: BodyCache,
+    failed_copies: BTreeMap<Offset, DeadLetterFailure>,
     /// Ranges of offsets that are missing from the log, mapping each exclusive end to its start.
     gaps: BTreeMap<Offset, Offset>,
     /// Incremented by each seek, to invalidate earlier deliveries.
     epoch: u32,
     /// Time of the engine's first step. Redelivery delays restored from the journal count from
     /// here.
-    loaded: Option<Tick>,
+    started_at: Option<Tick>,
     /// Messages below this offset may have been in flight when the broker last stopped. 0 after a
     /// seek.
-    suspect_end: Offset,
+    maybe_delivered_end: Offset,
     /// The last ticket issued to identify a send queue entry.
     tickets: u64,
     /// A range of offsets that finished in the current step and is not journaled yet.
-    run: Option<(Offset, Offset)>,
+    unrecorded_range: Option<(Offset, Offset)>,
     /// Streams of prefetching clients whose last in-flight message ended in the current step.
-    idle: Vec<StreamNo>,
+    idle_streams: Vec<StreamId>,
     /// The dispatch rate limit, in messages per second.
     rate: RateLimit,
     /// When dispatch may continue, if the rate limit is holding back a message.
@@ -197,28 +197,28 @@ pub struct Subscription {
     /// The end of the log when the engine started. 0 after a seek.
     first_tail: Offset,
     /// Fair dispatch is paused until the log has been read up to this offset.
-    horizon: Offset,
+    catch_up_end: Offset,
     /// The epoch that the next granted lease will carry.
     lease_epoch: u32,
     /// Whether deliveries to prefetching clients are journaled as leases; see
     /// [`EngineEvent::UsesLeases`].
     uses_leases: bool,
-    deferred: Deferred,
+    deferred: DeferredMessages,
     /// The task tree root id of each message that was read and is not finished.
     roots: BTreeMap<Offset, Arc<str>>,
     /// Deduplication keys, ordered by the earliest time at which they can expire.
-    key_ends: BTreeSet<(WallMs, KeyHash)>,
+    dedup_expiries: BTreeSet<(WallMs, KeyHash)>,
 }
 
-impl Subscription {
+impl DeliveryEngine {
     /// Creates an engine that resumes from `progress` in a log that ends at `tail`. It has no
     /// consumers and does nothing until its first step.
-    pub fn new(config: Config, progress: Progress, tail: Offset) -> Subscription {
-        Subscription {
-            gate: Gate::new(config.kind),
-            reader: Reader::at(progress.cursor()),
-            suspect_end: suspect_end(&progress, config.lookahead_max).min(tail),
-            key_ends: progress
+    pub fn new(config: EngineConfig, progress: Progress, tail: Offset) -> DeliveryEngine {
+        DeliveryEngine {
+            dispatcher: Dispatcher::new(config.kind),
+            reader: ReadAhead::at(progress.cursor()),
+            maybe_delivered_end: maybe_delivered_end(&progress, config.lookahead_max).min(tail),
+            dedup_expiries: progress
                 .tasks()
                 .keys
                 .iter()
@@ -227,26 +227,26 @@ impl Subscription {
             config,
             progress,
             tail,
-            members: Members::default(),
-            streams: Streams::default(),
+            members: ConsumerSet::default(),
+            streams: ConsumerStreams::default(),
             slots: Slots::default(),
-            timers: Timers::default(),
-            bodies: Bodies::default(),
+            timers: SlotTimers::default(),
+            bodies: BodyCache::default(),
             failed_copies: BTreeMap::new(),
             gaps: BTreeMap::new(),
             epoch: 0,
-            loaded: None,
+            started_at: None,
             tickets: 0,
-            run: None,
-            idle: Vec::new(),
+            unrecorded_range: None,
+            idle_streams: Vec::new(),
             rate: RateLimit::new(0),
             paused_until: None,
             clock: Default::default(),
             first_tail: tail,
-            horizon: Offset(0),
+            catch_up_end: Offset(0),
             lease_epoch: 0,
             uses_leases: false,
-            deferred: Deferred::default(),
+            deferred: DeferredMessages::default(),
             roots: BTreeMap::new(),
         }
     }
@@ -264,9 +264,9 @@ impl Subscription {
     }
 
     /// Handles one event and appends the resulting effects to `out`. `now` must never decrease.
-    pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) -> Answer {
-        let mut answer = Answer::Unchanged;
-        self.step_all(now, std::iter::once(event), |it| answer = it, out);
+    pub fn step(&mut self, now: Tick, event: EngineEvent, out: &mut Vec<EngineEffect>) -> EventOutcome {
+        let mut answer = EventOutcome::Unchanged;
+        self.step_all(now, std::iter::once(event), |result| answer = result, out);
         answer
     }
 
@@ -275,87 +275,87 @@ impl Subscription {
     pub fn step_all(
         &mut self,
         now: Tick,
-        events: impl IntoIterator<Item = Event>,
-        mut tell: impl FnMut(Answer),
-        out: &mut Vec<Effect>,
+        events: impl IntoIterator<Item = EngineEvent>,
+        mut on_outcome: impl FnMut(EventOutcome),
+        out: &mut Vec<EngineEffect>,
     ) {
-        if self.loaded.is_none() {
-            self.loaded = Some(now);
+        if self.started_at.is_none() {
+            self.started_at = Some(now);
             self.restore_leases(now);
         }
         for event in events {
-            tell(self.take(now, event, out));
+            on_outcome(self.handle_event(now, event, out));
         }
-        while let Some(number) = self.idle.pop() {
-            self.hand_over(now, number, out);
+        while let Some(number) = self.idle_streams.pop() {
+            self.start_next_prefetched(now, number, out);
         }
         // Journal the finished offsets before the deliveries that they make possible.
-        self.record_run(out);
+        self.record_finished_range(out);
         self.dispatch(now, out);
-        self.record_run(out);
+        self.record_finished_range(out);
         self.evict_newest(out);
         self.recall(now);
         self.read_bodies(now, out);
         self.fetch(now, out);
     }
 
-    fn take(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) -> Answer {
+    fn handle_event(&mut self, now: Tick, event: EngineEvent, out: &mut Vec<EngineEffect>) -> EventOutcome {
         match event {
-            Event::Tail { next } => self.tail = self.tail.max(next),
-            Event::Gap { first, end } => self.on_gap(first, end),
-            Event::Fetched { items, next } => self.on_fetched(now, items, next, out),
-            Event::FetchFailed => self.reader.failed(now),
-            Event::Refetched { from, items, next } => {
+            EngineEvent::Tail { next } => self.tail = self.tail.max(next),
+            EngineEvent::Gap { first, end } => self.on_gap(first, end),
+            EngineEvent::Fetched { items, next } => self.on_fetched(now, items, next, out),
+            EngineEvent::FetchFailed => self.reader.failed(now),
+            EngineEvent::Refetched { from, items, next } => {
                 self.on_refetched(now, from, items, next, out);
             }
-            Event::RefetchFailed { from } => self.refetch_failed(now, from),
-            Event::Attached { consumer, key_filters } => {
+            EngineEvent::RefetchFailed { from } => self.refetch_failed(now, from),
+            EngineEvent::Attached { consumer, key_filters } => {
                 self.members.attach(now, consumer, key_filters);
-                self.gate.members_changed(&self.slots);
+                self.dispatcher.members_changed(&self.slots);
             }
-            Event::Opened { consumer, room } => self.on_opened(now, consumer, room, out),
-            Event::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
-            Event::Works { consumer, concurrency } => self.on_works(consumer, concurrency),
-            Event::Busy { consumer } => self.on_busy(consumer, out),
-            Event::Reclaimed { consumer } => self.on_reclaimed(consumer, out),
-            Event::Drained { consumer, count } => self.on_drained(now, consumer, count, out),
-            Event::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
-            Event::Detached { consumer } => self.on_detached(now, consumer, out),
-            Event::Acked { offset, attempt } => return self.on_acked(now, offset, attempt, out),
-            Event::Nacked { offset, attempt, delay_ms, reason } => {
+            EngineEvent::Opened { consumer, capacity } => self.on_opened(now, consumer, capacity, out),
+            EngineEvent::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
+            EngineEvent::WorkerOpened { consumer, concurrency } => self.on_worker_opened(consumer, concurrency),
+            EngineEvent::WorkerBusy { consumer } => self.on_worker_busy(consumer, out),
+            EngineEvent::LeasesReclaimed { consumer } => self.on_reclaimed(consumer, out),
+            EngineEvent::Drained { consumer, count } => self.on_drained(now, consumer, count, out),
+            EngineEvent::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
+            EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
+            EngineEvent::Acked { offset, attempt } => return self.on_acked(now, offset, attempt, out),
+            EngineEvent::Nacked { offset, attempt, delay_ms, reason } => {
                 return self.on_nacked(now, offset, attempt, delay_ms, reason, out);
             }
-            Event::Extended { offset, attempt, by_ms } => {
+            EngineEvent::Extended { offset, attempt, by_ms } => {
                 return self.on_renewed(now, offset, attempt, by_ms, out);
             }
-            Event::Reported { offset, attempt, report } => {
+            EngineEvent::Reported { offset, attempt, report } => {
                 return self.on_reported(now, offset, attempt, *report, out);
             }
-            Event::Parked { offset, attempt, park } => {
+            EngineEvent::Parked { offset, attempt, park } => {
                 return self.on_parked(now, offset, attempt, *park, out);
             }
-            Event::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
-            Event::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
-            Event::Reorders => self.on_reorders(out),
-            Event::UsesLeases => self.on_uses_leases(now, out),
-            Event::QueueChanged(policy) => self.on_queue_changed(policy),
-            Event::DeadLettered { offset } => self.on_dead_lettered(offset, out),
-            Event::DeadLetterFailed { offset, reason } => {
+            EngineEvent::Resumed { offset, answer } => return self.on_resumed(offset, answer, out),
+            EngineEvent::Cancelled { root, offset } => self.on_cancelled(&root, offset, out),
+            EngineEvent::Reorders => self.on_reorders(out),
+            EngineEvent::UsesLeases => self.on_uses_leases(now, out),
+            EngineEvent::QueueChanged(policy) => self.on_queue_changed(policy),
+            EngineEvent::DeadLettered { offset } => self.on_dead_lettered(offset, out),
+            EngineEvent::DeadLetterFailed { offset, reason } => {
                 self.on_dead_letter_failed(now, offset, reason, out);
             }
-            Event::PolicyChanged(policy) => self.on_policy_changed(now, policy, out),
-            Event::WindowChanged(window_max) => self.config.set_window(window_max),
-            Event::RateChanged(per_second) => self.rate.set(per_second),
-            Event::Seek { to } => self.on_seek(to, out),
-            Event::Purged { to } => self.on_purged(to, out),
-            Event::Deadline => self.on_deadline(now, out),
+            EngineEvent::PolicyChanged(policy) => self.on_policy_changed(now, policy, out),
+            EngineEvent::WindowChanged(window_max) => self.config.set_window(window_max),
+            EngineEvent::RateChanged(per_second) => self.rate.set(per_second),
+            EngineEvent::Seek { to } => self.on_seek(to, out),
+            EngineEvent::Purged { to } => self.on_purged(to, out),
+            EngineEvent::Deadline => self.on_deadline(now, out),
         }
-        Answer::Taken
+        EventOutcome::Applied
     }
 
     /// Returns when the driver must send [`EngineEvent::Deadline`]. Any step can change this time.
     pub fn next_deadline(&self) -> Option<Tick> {
-        let bucket = if let Gate::Fair(gate) = &self.gate { gate.next_timer() } else { None };
+        let bucket = if let Dispatcher::Fair(dispatcher) = &self.dispatcher { dispatcher.next_timer() } else { None };
         let retries = [self.reader.retry(), self.bodies.retry(), self.deferred.timer, bucket];
         let waits = retries.into_iter().flatten().chain(self.paused_until);
         self.timers.next().into_iter().chain(waits).min()
@@ -366,7 +366,7 @@ impl Subscription {
     /// # Errors
     /// Returns [`ExclusiveConflict`] if the subscription is `Exclusive` and another consumer is
     /// live.
-    pub fn admits(&self, now: Tick, consumer: ConsumerId) -> Result<(), Refusal> {
+    pub fn admits(&self, now: Tick, consumer: ConsumerId) -> Result<(), ExclusiveConflict> {
         self.members.admits(self.config.kind, now, consumer)
     }
 
@@ -376,18 +376,18 @@ impl Subscription {
         self.members.has_live(now)
     }
 
-    pub fn members(&self) -> &Members {
+    pub fn members(&self) -> &ConsumerSet {
         &self.members
     }
 
-    pub fn config(&self) -> &Config {
+    pub fn config(&self) -> &EngineConfig {
         &self.config
     }
 
     /// Returns the heap memory that delivering a message touches, for CPU cache prefetching.
-    pub fn lines(&self) -> impl Iterator<Item = Lines> {
-        let streams = self.streams.lines().into_iter();
-        streams.chain(self.slots.lines()).chain([Lines::list(&self.bodies.newest)])
+    pub fn cache_lines(&self) -> impl Iterator<Item = CacheLines> {
+        let streams = self.streams.cache_lines().into_iter();
+        streams.chain(self.slots.cache_lines()).chain([CacheLines::list(&self.bodies.newest)])
     }
 
     /// Returns the seek epoch, which each seek increments. Deliveries from an earlier epoch are
@@ -403,172 +403,172 @@ impl Subscription {
 
     /// Dispatches messages until the unacked window, the rate limit, the dispatcher or the
     /// consumers' capacity prevents it.
-    fn dispatch(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    fn dispatch(&mut self, now: Tick, out: &mut Vec<EngineEffect>) {
         self.paused_until = None;
         let is_catching_up = self.is_catching_up();
-        if let Gate::Fair(gate) = &mut self.gate {
-            gate.wake(now, is_catching_up || self.slots.counts().blocked > 0);
+        if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher {
+            dispatcher.wake(now, is_catching_up || self.slots.counts().blocked > 0);
         }
         while self.has_window() {
             let wait_ms = self.rate.wait_ms(now);
             if wait_ms > 0 {
                 // Set a timer only if the rate limit is the sole obstacle.
-                let has_taker = self.gate.has_taker(&self.slots, &self.members, &self.streams);
-                self.paused_until = has_taker.then(|| now.after_ms(wait_ms));
+                let can_dispatch = self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
+                self.paused_until = can_dispatch.then(|| now.after_ms(wait_ms));
                 return;
             }
-            match self.gate.next(&self.slots, &mut self.members, &self.streams) {
-                Next::Send(id, consumer) => self.deliver(now, id, consumer, out),
-                Next::Unmatched(id) => {
-                    out.push(Effect::Note(Note::Unmatched(self.slots.get(id).offset)));
+            match self.dispatcher.next(&self.slots, &mut self.members, &self.streams) {
+                DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
+                DispatchDecision::Unmatched(id) => {
+                    out.push(EngineEffect::Note(DeliveryNotice::Unmatched(self.slots.get(id).offset)));
                     self.finish(id, out);
                 }
-                Next::Read(id) => {
-                    for id in self.gate.to_read(&self.slots, id, self.bodies.are_full(&self.config))
+                DispatchDecision::Read(id) => {
+                    for id in self.dispatcher.to_read(&self.slots, id, self.bodies.is_full(&self.config))
                     {
-                        self.want_body(id);
+                        self.request_body(id);
                     }
                 }
-                Next::Wait => return,
+                DispatchDecision::Wait => return,
             }
         }
     }
 
-    fn deliver(&mut self, now: Tick, id: SlotId, consumer: ConsumerId, out: &mut Vec<Effect>) {
+    fn deliver(&mut self, now: Tick, id: SlotId, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
         let number = self.streams.number(consumer).expect("the gate sends to open streams");
         self.tickets += 1;
         self.rate.take(1);
         let ticket = self.tickets;
-        self.put(id, State::Queued { stream: number, ticket });
+        self.transition(id, SlotState::Queued { stream: number, ticket });
         if let Some(stream) = self.streams.get_mut(number) {
             stream.push(id, ticket);
-            if !stream.has_room() {
-                self.gate.room_changed(number, false);
+            if !stream.has_capacity() {
+                self.dispatcher.capacity_changed(number, false);
             }
-            if stream.concurrency.is_some() || (self.uses_leases && stream.ahead.is_some()) {
-                stream.inherited.remove(&self.slots.get(id).offset);
-                self.grant(now, id, out);
+            if stream.concurrency.is_some() || (self.uses_leases && stream.prefetched.is_some()) {
+                stream.unrenewed_leases.remove(&self.slots.get(id).offset);
+                self.grant_lease(now, id, out);
             }
         }
         let slot = self.slots.get(id);
         let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
-        out.push(Effect::Deliver { consumer, offset, attempt, ticket });
+        out.push(EngineEffect::Deliver { consumer, offset, attempt, ticket });
         self.evict_sent(id, out);
     }
 
     /// Changes a message's state, and updates the dispatcher, timers and stream counters to match.
-    fn put(&mut self, id: SlotId, next: State) {
+    fn transition(&mut self, id: SlotId, next: SlotState) {
         let before = self.slots.get(id).state();
-        if before == State::Ready && next != State::Ready {
-            self.gate.take(&mut self.slots, id);
+        if before == SlotState::Ready && next != SlotState::Ready {
+            self.dispatcher.take(&mut self.slots, id);
         }
-        self.let_go(before);
+        self.end_in_flight(before);
         self.timers.stop(&mut self.slots, id);
         self.slots.set(id, next);
         self.timers.start(&mut self.slots, id);
-        if let State::InFlight { stream: number, .. } = next
+        if let SlotState::InFlight { stream: number, .. } = next
             && let Some(stream) = self.streams.get_mut(number)
         {
             stream.in_flight += 1;
             if stream.concurrency.is_some() {
-                self.gate.room_changed(number, stream.has_room());
+                self.dispatcher.capacity_changed(number, stream.has_capacity());
             }
         }
-        if let Gate::Fair(gate) = &mut self.gate
+        if let Dispatcher::Fair(dispatcher) = &mut self.dispatcher
             && before.is_out() != next.is_out()
         {
-            gate.set_out(self.slots.get(id).key, next.is_out());
+            dispatcher.set_out(self.slots.get(id).key, next.is_out());
         }
-        if before != State::Ready && next == State::Ready {
-            let was_delayed = matches!(before, State::Delayed { .. });
-            self.gate.come_back(&mut self.slots, id, was_delayed);
+        if before != SlotState::Ready && next == SlotState::Ready {
+            let was_delayed = matches!(before, SlotState::Delayed { .. });
+            self.dispatcher.requeue(&mut self.slots, id, was_delayed);
         }
-        let is_blocked = matches!(next, State::Blocked { .. });
-        if is_blocked || matches!(before, State::Blocked { .. }) {
-            self.gate.set_blocked(self.slots.get(id).offset, is_blocked);
+        let is_blocked = matches!(next, SlotState::Blocked { .. });
+        if is_blocked || matches!(before, SlotState::Blocked { .. }) {
+            self.dispatcher.set_blocked(self.slots.get(id).offset, is_blocked);
         }
     }
 
-    fn let_go(&mut self, state: State) {
-        if let State::InFlight { stream: number, .. } = state
+    fn end_in_flight(&mut self, state: SlotState) {
+        if let SlotState::InFlight { stream: number, .. } = state
             && let Some(stream) = self.streams.get_mut(number)
         {
             stream.in_flight -= 1;
             if stream.concurrency.is_some() {
-                self.gate.room_changed(number, stream.has_room());
+                self.dispatcher.capacity_changed(number, stream.has_capacity());
             }
-            if stream.in_flight == 0 && stream.ahead.is_some() {
-                self.idle.push(number);
+            if stream.in_flight == 0 && stream.prefetched.is_some() {
+                self.idle_streams.push(number);
             }
         }
     }
 
     /// Cancels a message's send queue entry, if it has one.
-    fn void(&mut self, id: SlotId, out: &mut Vec<Effect>) {
-        if let State::Queued { stream, ticket } = self.slots.get(id).state()
+    fn cancel_queued(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        if let SlotState::Queued { stream, ticket } = self.slots.get(id).state()
             && let Some(stream) = self.streams.get(stream)
         {
-            out.push(Effect::Void { consumer: stream.consumer, ticket });
+            out.push(EngineEffect::CancelQueued { consumer: stream.consumer, ticket });
         }
     }
 
     /// Stops tracking a message and releases its body, without marking it as finished.
-    fn forget(&mut self, id: SlotId, out: &mut Vec<Effect>) {
-        self.void(id, out);
-        self.gate.leave(&mut self.slots, id);
+    fn untrack(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        self.cancel_queued(id, out);
+        self.dispatcher.remove(&mut self.slots, id);
         self.timers.stop(&mut self.slots, id);
         let slot = self.slots.remove(id);
-        self.bodies.wanted -= u32::from(slot.is_wanted);
-        self.let_go(slot.state());
+        self.bodies.requested -= u32::from(slot.is_body_requested);
+        self.end_in_flight(slot.state());
         if !self.failed_copies.is_empty() {
             self.failed_copies.remove(&slot.offset);
         }
         if slot.has_body {
             self.bodies.bytes -= u64::from(slot.len);
-            out.push(Effect::Release { offset: slot.offset });
+            out.push(EngineEffect::Release { offset: slot.offset });
         }
     }
 
     /// Marks a tracked message as finished and frees its slot, whatever its state.
-    fn finish(&mut self, id: SlotId, out: &mut Vec<Effect>) {
+    fn finish(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let offset = self.slots.get(id).offset;
-        self.forget(id, out);
+        self.untrack(id, out);
         self.finish_range(offset, offset.next(), out);
     }
 
     /// Marks the offsets `first..end` as finished. Adjacent ranges from one step are merged into
     /// one journal record.
-    fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<Effect>) {
-        self.progress.apply(&Step::Finished { first, end });
+    fn finish_range(&mut self, first: Offset, end: Offset, out: &mut Vec<EngineEffect>) {
+        self.progress.apply(&ProgressStep::Finished { first, end });
         take_range(&mut self.roots, first, end, drop);
         self.deferred.finish(first, end);
         // A gap in the log is journaled together with the message that follows it.
         let first = self.gaps.get(&first).copied().unwrap_or(first);
-        match &mut self.run {
+        match &mut self.unrecorded_range {
             Some((_, run_end)) if *run_end == first => *run_end = end,
             _ => {
-                self.record_run(out);
-                self.run = Some((first, end));
+                self.record_finished_range(out);
+                self.unrecorded_range = Some((first, end));
             }
         }
     }
 
-    fn record_run(&mut self, out: &mut Vec<Effect>) {
-        if let Some((first, end)) = self.run.take() {
-            out.push(Effect::Record(Step::Finished { first, end }));
+    fn record_finished_range(&mut self, out: &mut Vec<EngineEffect>) {
+        if let Some((first, end)) = self.unrecorded_range.take() {
+            out.push(EngineEffect::Record(ProgressStep::Finished { first, end }));
         }
     }
 
     /// Applies and journals a progress change. Use `finish_range` for finished offsets.
-    fn record(&mut self, step: Step, out: &mut Vec<Effect>) {
+    fn record(&mut self, step: ProgressStep, out: &mut Vec<EngineEffect>) {
         self.progress.apply(&step);
-        out.push(Effect::Record(step));
+        out.push(EngineEffect::Record(step));
     }
 }
 
 /// Returns the end of the offset range that may have been in flight before a restart. The range
 /// covers one look-ahead of unfinished messages, plus those that were delayed or parked.
-fn suspect_end(progress: &Progress, lookahead_max: u32) -> Offset {
+fn maybe_delivered_end(progress: &Progress, lookahead_max: u32) -> Offset {
     let delayed = progress.failures().filter(|(_, attempts)| attempts.delay_ms > 0).count();
     let delayed = delayed + progress.tasks().saved.len();
     let mut end = progress.cursor().plus(u64::from(lookahead_max) + delayed as u64);

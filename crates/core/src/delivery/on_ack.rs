@@ -9,41 +9,41 @@
 //! Invariant: an ack has no effect if its message is finished or cannot have been delivered since
 //! the last seek, or if it names an attempt that has ended.
 
-use super::event::{Answer, AttemptId};
-use super::slot::{SlotId, State};
-use super::{Effect, Subscription};
+use super::event::{EventOutcome, AttemptId};
+use super::slot::{SlotId, SlotState};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{Offset, Tick};
 
-impl Subscription {
+impl DeliveryEngine {
     pub(super) fn on_acked(
         &mut self,
         now: Tick,
         offset: Offset,
         attempt: Option<AttemptId>,
-        out: &mut Vec<Effect>,
-    ) -> Answer {
-        let survived = offset < self.suspect_end;
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let maybe_delivered = offset < self.maybe_delivered_end;
         match (self.slots.find(offset), attempt) {
-            (Some(id), None) if !self.slots.get(id).is_known && !survived => Answer::Unchanged,
-            (Some(id), Some(attempt)) if !self.is_current(id, attempt) => Answer::Stale,
+            (Some(id), None) if !self.slots.get(id).was_dispatched && !maybe_delivered => EventOutcome::Unchanged,
+            (Some(id), Some(attempt)) if !self.is_current(id, attempt) => EventOutcome::Stale,
             (Some(id), _) => {
-                if let State::Queued { stream, ticket } = self.slots.get(id).state() {
-                    self.seen(now, stream, ticket, out);
+                if let SlotState::Queued { stream, ticket } = self.slots.get(id).state() {
+                    self.start_prefetched_before(now, stream, ticket, out);
                 }
                 self.finish(id, out);
-                Answer::Taken
+                EventOutcome::Applied
             }
-            (None, Some(_)) => Answer::Stale,
-            (None, None) if self.progress.is_finished(offset) => Answer::Unchanged,
+            (None, Some(_)) => EventOutcome::Stale,
+            (None, None) if self.progress.is_finished(offset) => EventOutcome::Unchanged,
             // A late ack from before the task was parked must not finish it.
-            (None, None) if self.parked(offset).is_some() => Answer::Unchanged,
+            (None, None) if self.parked(offset).is_some() => EventOutcome::Unchanged,
             // The message has not been read since the restart, but may have been delivered before
             // it.
-            (None, None) if survived || self.progress.attempts(offset).is_some() => {
+            (None, None) if maybe_delivered || self.progress.attempts(offset).is_some() => {
                 self.finish_range(offset, offset.next(), out);
-                Answer::Taken
+                EventOutcome::Applied
             }
-            (None, None) => Answer::Unchanged,
+            (None, None) => EventOutcome::Unchanged,
         }
     }
 
@@ -56,9 +56,9 @@ impl Subscription {
     pub(super) fn holder(&self, id: SlotId) -> Option<AttemptId> {
         let slot = self.slots.get(id);
         let (stream, number) = match slot.state() {
-            State::InFlight { stream, .. } => (stream, slot.attempts),
+            SlotState::InFlight { stream, .. } => (stream, slot.attempts),
             // The client's response may arrive before the `Drained` event for this delivery.
-            State::Queued { stream, .. } => (stream, slot.attempts.saturating_add(1)),
+            SlotState::Queued { stream, .. } => (stream, slot.attempts.saturating_add(1)),
             _ => return None,
         };
         Some(match self.lease(slot.offset) {

@@ -3,68 +3,68 @@
 //! Invariant: only the current holder can extend a lease, never beyond the configured total, and an
 //! expired lease cannot be revived.
 
-use super::event::{Answer, AttemptId};
-use super::slot::{SlotId, State, StreamNo};
-use super::{Effect, Subscription};
+use super::event::{EventOutcome, AttemptId};
+use super::slot::{SlotId, SlotState, StreamId};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{Offset, Tick};
 
-impl Subscription {
+impl DeliveryEngine {
     pub(super) fn on_extended(
         &mut self,
         now: Tick,
         offset: Offset,
         attempt: Option<AttemptId>,
         by_ms: u64,
-        out: &mut Vec<Effect>,
-    ) -> Answer {
-        let Some(id) = self.slots.find(offset) else { return Answer::Stale };
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
+        let Some(id) = self.slots.find(offset) else { return EventOutcome::Stale };
         if attempt.is_some_and(|attempt| !self.is_current(id, attempt)) {
-            return Answer::Stale;
+            return EventOutcome::Stale;
         }
-        if let State::Queued { stream, ticket } = self.slots.get(id).state() {
+        if let SlotState::Queued { stream, ticket } = self.slots.get(id).state() {
             // The request arrived before the `Drained` event for this delivery. If it refers to an
             // earlier delivery instead, the connection may still send the new one.
             if by_ms == 0 {
-                self.void(id, out);
+                self.cancel_queued(id, out);
             }
-            self.seen(now, stream, ticket, out);
-            self.start(now, id, stream, out);
+            self.start_prefetched_before(now, stream, ticket, out);
+            self.start_attempt(now, id, stream, out);
         }
-        let State::InFlight { stream, until } = self.slots.get(id).state() else {
-            return Answer::Stale;
+        let SlotState::InFlight { stream, until } = self.slots.get(id).state() else {
+            return EventOutcome::Stale;
         };
         // The lease has expired, even if the `Deadline` event has not been handled yet.
         if until <= now {
-            return Answer::Stale;
+            return EventOutcome::Stale;
         }
         if by_ms == 0 {
-            self.give_back(id, out);
-            return Answer::Taken;
+            self.release_delivery(id, out);
+            return EventOutcome::Applied;
         }
         if let Some(stream) = self.streams.get_mut(stream) {
-            stream.inherited.remove(&offset);
+            stream.unrenewed_leases.remove(&offset);
         }
         let (queue, policy) = (&self.config.queue, &self.config.policy);
         let so_far_ms = u64::from(self.slots.get(id).held_ms).saturating_sub(until.0 - now.0);
         let left_ms = queue.lease_total_ms_max.max(policy.ack_timeout_ms).saturating_sub(so_far_ms);
         let for_ms = by_ms.min(queue.lease_ms_max).min(left_ms);
-        self.hold(id, stream, |_| now.after_ms(for_ms));
-        Answer::Extended { for_ms }
+        self.update_lease(id, stream, |_| now.after_ms(for_ms));
+        EventOutcome::Extended { for_ms }
     }
 
     /// Changes the stream or the lease expiry of an in-flight message, and keeps its original
     /// delivery time.
-    pub(super) fn hold(&mut self, id: SlotId, stream: StreamNo, end: impl FnOnce(Tick) -> Tick) {
+    pub(super) fn update_lease(&mut self, id: SlotId, stream: StreamId, end: impl FnOnce(Tick) -> Tick) {
         let slot = self.slots.get_mut(id);
-        let State::InFlight { until: before, .. } = slot.state() else { return };
+        let SlotState::InFlight { until: before, .. } = slot.state() else { return };
         let until = end(before);
         slot.held_ms =
-            saturated(until.0.saturating_add(slot.held_ms.into()).saturating_sub(before.0));
-        self.put(id, State::InFlight { stream, until });
+            saturating_ms(until.0.saturating_add(slot.held_ms.into()).saturating_sub(before.0));
+        self.transition(id, SlotState::InFlight { stream, until });
     }
 }
 
 /// Converts milliseconds to `u32`, saturating at about 49 days.
-pub(super) fn saturated(ms: u64) -> u32 {
+pub(super) fn saturating_ms(ms: u64) -> u32 {
     u32::try_from(ms).unwrap_or(u32::MAX)
 }

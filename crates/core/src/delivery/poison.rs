@@ -3,9 +3,9 @@
 //! Invariant: the cursor passes a dead-lettered message only after its copy is durable. A failed
 //! copy is retried with exponential backoff.
 
-use super::records::Ending;
-use super::slot::{SlotId, State};
-use super::{Effect, Note, Step, Subscription};
+use super::records::EndReason;
+use super::slot::{SlotId, SlotState};
+use super::{EngineEffect, DeliveryNotice, ProgressStep, DeliveryEngine};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
@@ -17,16 +17,16 @@ const DEAD_LETTER_RETRY_MS_MAX: u64 = 30_000;
 
 /// The failed attempts to write a message to the dead-letter topic.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FailedCopy {
+pub(super) struct DeadLetterFailure {
     pub tries: u32,
     /// The error of the last attempt.
     pub error: String,
 }
 
-impl Subscription {
+impl DeliveryEngine {
     /// Dead-letters, blocks or drops a message that has exhausted its redeliveries, according to
     /// the policy.
-    pub(super) fn condemn(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+    pub(super) fn apply_poison_policy(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let offset = self.slots.get(id).offset;
         match self.config.policy.poison_policy {
             PoisonPolicy::DeadLetter => {
@@ -36,22 +36,22 @@ impl Subscription {
             }
             PoisonPolicy::Block => self.block(now, id, out),
             PoisonPolicy::Drop | PoisonPolicy::None => {
-                out.push(Effect::Note(Note::Dropped(offset)));
+                out.push(EngineEffect::Note(DeliveryNotice::Dropped(offset)));
                 // Untrack first, so that no revocation is sent for a delivery that has already
                 // ended.
-                self.forget(id, out);
-                self.end(offset, Ending::Dropped, out);
+                self.untrack(id, out);
+                self.finish_unacked(offset, EndReason::Dropped, out);
             }
         }
     }
 
-    fn block(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+    fn block(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get(id);
         let offset = slot.offset;
-        if !matches!(slot.state(), State::Blocked { .. }) {
+        if !matches!(slot.state(), SlotState::Blocked { .. }) {
             self.set_recorded_block(offset, true, out);
-            self.put(id, State::Blocked { since: now });
-            out.push(Effect::Note(Note::Blocked(offset)));
+            self.transition(id, SlotState::Blocked { since: now });
+            out.push(EngineEffect::Note(DeliveryNotice::Blocked(offset)));
         }
     }
 
@@ -60,36 +60,36 @@ impl Subscription {
         &mut self,
         offset: Offset,
         blocked: bool,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         if let Some(attempts) = self.progress.attempts(offset)
             && attempts.blocked != blocked
         {
             let (attempt, reason) = (attempts.count, attempts.reason.clone());
-            self.record(Step::Failed { offset, attempt, blocked, reason }, out);
+            self.record(ProgressStep::Failed { offset, attempt, blocked, reason }, out);
         }
     }
 
     /// Requests the dead-letter copy of a message, or first a refetch of its body if that is
     /// evicted.
-    pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<Effect>) {
-        self.put(id, State::DeadLettering { retry: None });
+    pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        self.transition(id, SlotState::DeadLettering { retry: None });
         let slot = self.slots.get(id);
         if !slot.has_body {
-            return self.want_body(id);
+            return self.request_body(id);
         }
         let (offset, attempt) = (slot.offset, slot.attempts);
         let reason = self.progress.attempts(offset).map(|attempts| attempts.reason.clone());
         let reason = reason.filter(|reason| !reason.is_empty());
-        out.push(Effect::DeadLetter { offset, attempt, reason });
+        out.push(EngineEffect::DeadLetter { offset, attempt, reason });
     }
 
-    pub(super) fn on_dead_lettered(&mut self, offset: Offset, out: &mut Vec<Effect>) {
+    pub(super) fn on_dead_lettered(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let Some(id) = self.slots.find(offset) else { return };
         let slot = self.slots.get(id);
-        if matches!(slot.state(), State::DeadLettering { .. }) && !slot.is_wanted {
-            out.push(Effect::Note(Note::DeadLetter(offset)));
-            self.end(offset, Ending::DeadLettered, out);
+        if matches!(slot.state(), SlotState::DeadLettering { .. }) && !slot.is_body_requested {
+            out.push(EngineEffect::Note(DeliveryNotice::DeadLetter(offset)));
+            self.finish_unacked(offset, EndReason::DeadLettered, out);
         }
     }
 
@@ -98,11 +98,11 @@ impl Subscription {
         now: Tick,
         offset: Offset,
         error: String,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         let Some(id) = self.slots.find(offset) else { return };
         let slot = self.slots.get(id);
-        if slot.state() != (State::DeadLettering { retry: None }) || slot.is_wanted {
+        if slot.state() != (SlotState::DeadLettering { retry: None }) || slot.is_body_requested {
             return;
         }
         let attempts = slot.attempts;
@@ -111,15 +111,15 @@ impl Subscription {
             .checked_shl(failed.tries)
             .map_or(u64::MAX, |factor| DEAD_LETTER_RETRY_MS.saturating_mul(factor))
             .min(DEAD_LETTER_RETRY_MS_MAX);
-        *failed = FailedCopy { tries: failed.tries.saturating_add(1), error };
-        self.put(id, State::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
-        out.push(Effect::Note(Note::DeadLetterFailed(offset)));
+        *failed = DeadLetterFailure { tries: failed.tries.saturating_add(1), error };
+        self.transition(id, SlotState::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
+        out.push(EngineEffect::Note(DeliveryNotice::DeadLetterFailed(offset)));
         // The policy may have changed while the copy was being written.
         let policy = &self.config.policy;
         let is_still_wanted =
             policy.is_exhausted(attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;
         if !is_still_wanted {
-            self.judge_again(now, id, out);
+            self.reapply_policy(now, id, out);
         }
     }
 }

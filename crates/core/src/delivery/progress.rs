@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProgressRecord {
     pub subscription: SubscriptionId,
-    pub step: Step,
+    pub step: ProgressStep,
 }
 
 /// A change to the durable progress of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum ProgressStep {
     /// All offsets of `first .. end` are finished: acknowledged, dead-lettered, dropped or skipped.
     Finished {
         /// First finished offset.
@@ -62,9 +62,9 @@ pub enum Step {
     Task(Box<TaskStep>),
 }
 
-impl From<TaskStep> for Step {
-    fn from(step: TaskStep) -> Step {
-        Step::Task(Box::new(step))
+impl From<TaskStep> for ProgressStep {
+    fn from(step: TaskStep) -> ProgressStep {
+        ProgressStep::Task(Box::new(step))
     }
 }
 
@@ -156,34 +156,34 @@ impl Progress {
 
     /// Returns steps that rebuild this progress from any state. Journal them when it is uncertain
     /// which earlier records were written.
-    pub fn restate(&self) -> Vec<Step> {
-        let mut steps = vec![Step::Moved { cursor: self.cursor }];
+    pub fn snapshot_steps(&self) -> Vec<ProgressStep> {
+        let mut steps = vec![ProgressStep::Moved { cursor: self.cursor }];
         steps.extend(
-            self.finished.iter().map(|(first, end)| Step::Finished { first: *first, end: *end }),
+            self.finished.iter().map(|(first, end)| ProgressStep::Finished { first: *first, end: *end }),
         );
         for (offset, attempts) in &self.attempts {
-            steps.push(Step::Failed {
+            steps.push(ProgressStep::Failed {
                 offset: *offset,
                 attempt: attempts.count,
                 blocked: attempts.blocked,
                 reason: attempts.reason.clone(),
             });
             if attempts.delay_ms > 0 {
-                steps.push(Step::Delayed { offset: *offset, delay_ms: attempts.delay_ms });
+                steps.push(ProgressStep::Delayed { offset: *offset, delay_ms: attempts.delay_ms });
             }
         }
-        steps.extend(self.tasks.restate().map(Step::from));
+        steps.extend(self.tasks.snapshot_steps().map(ProgressStep::from));
         steps
     }
 
     /// Applies one journaled change to the progress.
-    pub fn apply(&mut self, step: &Step) {
-        if let Step::Failed { offset, .. } | Step::Delivered { offset, .. } = step {
+    pub fn apply(&mut self, step: &ProgressStep) {
+        if let ProgressStep::Failed { offset, .. } | ProgressStep::Delivered { offset, .. } = step {
             self.tasks.leases.remove(offset);
         }
         match step {
-            Step::Finished { first, end } => self.finish(*first, *end),
-            Step::Failed { offset, attempt, blocked, reason } => {
+            ProgressStep::Finished { first, end } => self.finish(*first, *end),
+            ProgressStep::Failed { offset, attempt, blocked, reason } => {
                 if !self.is_finished(*offset) {
                     let attempts = Attempts {
                         count: *attempt,
@@ -194,22 +194,22 @@ impl Progress {
                     self.attempts.insert(*offset, attempts);
                 }
             }
-            Step::Delivered { offset, attempt: 0 } => {
+            ProgressStep::Delivered { offset, attempt: 0 } => {
                 self.attempts.remove(offset);
             }
-            Step::Delivered { offset, attempt } => {
+            ProgressStep::Delivered { offset, attempt } => {
                 if !self.is_finished(*offset) {
                     let attempts = self.attempts.entry(*offset).or_default();
                     (attempts.count, attempts.blocked, attempts.delay_ms) = (*attempt, false, 0);
                 }
             }
-            Step::Delayed { offset, delay_ms } => {
+            ProgressStep::Delayed { offset, delay_ms } => {
                 if let Some(attempts) = self.attempts.get_mut(offset) {
                     attempts.delay_ms = *delay_ms;
                 }
             }
-            Step::Moved { cursor } => *self = Progress::at(*cursor),
-            Step::Task(step) => match **step {
+            ProgressStep::Moved { cursor } => *self = Progress::at(*cursor),
+            ProgressStep::Task(step) => match **step {
                 TaskStep::Leased(offset, _) | TaskStep::Saved(offset, _)
                     if self.is_finished(offset) => {}
                 _ => self.tasks.apply(step),
@@ -229,7 +229,7 @@ impl Progress {
             self.cursor = end;
             return;
         }
-        let (first, end) = self.swallow(first, end);
+        let (first, end) = self.merge_ranges(first, end);
         if first <= self.cursor {
             self.cursor = end;
         } else {
@@ -240,7 +240,7 @@ impl Progress {
 
     /// Removes all finished ranges that overlap or touch `first..end`, and returns their union with
     /// it.
-    fn swallow(&mut self, mut first: Offset, mut end: Offset) -> (Offset, Offset) {
+    fn merge_ranges(&mut self, mut first: Offset, mut end: Offset) -> (Offset, Offset) {
         while let Some((&left, &right)) = self.finished.range(..=end).next_back() {
             if right < first {
                 break;
@@ -260,8 +260,8 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn finished(first: u64, end: u64) -> Step {
-        Step::Finished { first: Offset(first), end: Offset(end) }
+    fn finished(first: u64, end: u64) -> ProgressStep {
+        ProgressStep::Finished { first: Offset(first), end: Offset(end) }
     }
 
     #[test]
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn finishing_forgets_the_failures_and_moving_forgets_everything() {
-        let failed = |offset, attempt| Step::Failed {
+        let failed = |offset, attempt| ProgressStep::Failed {
             offset: Offset(offset),
             attempt,
             blocked: false,
@@ -293,29 +293,29 @@ mod tests {
         assert_eq!(progress.attempts(Offset(3)), None);
         progress.apply(&failed(3, 9));
         assert_eq!(progress.attempts(Offset(3)), None, "a finished message cannot fail");
-        progress.apply(&Step::Moved { cursor: Offset(2) });
+        progress.apply(&ProgressStep::Moved { cursor: Offset(2) });
         assert_eq!(progress, Progress::at(Offset(2)));
     }
 
     #[test]
     fn a_delivery_counts_and_ends_a_wait() {
         let offset = Offset(3);
-        let failed = Step::Failed { offset, attempt: 1, blocked: false, reason: "no".into() };
-        let delayed = Step::Delayed { offset, delay_ms: 500 };
+        let failed = ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "no".into() };
+        let delayed = ProgressStep::Delayed { offset, delay_ms: 500 };
         let mut progress = Progress::at(Offset(0));
         progress.apply(&delayed);
         assert_eq!(progress.attempts(offset), None, "what has not failed does not wait");
         progress.apply(&failed);
         progress.apply(&delayed);
         assert_eq!(progress.attempts(offset).map(|a| a.delay_ms), Some(500));
-        assert_eq!(progress.restate()[1..], [failed, delayed]);
-        progress.apply(&Step::Delivered { offset, attempt: 2 });
+        assert_eq!(progress.snapshot_steps()[1..], [failed, delayed]);
+        progress.apply(&ProgressStep::Delivered { offset, attempt: 2 });
         let attempts = progress.attempts(offset).cloned().unwrap_or_default();
         assert_eq!((attempts.count, attempts.delay_ms, &*attempts.reason), (2, 0, "no"));
-        progress.apply(&Step::Delivered { offset, attempt: 0 });
+        progress.apply(&ProgressStep::Delivered { offset, attempt: 0 });
         assert_eq!(progress, Progress::at(Offset(0)));
         progress.apply(&finished(3, 4));
-        progress.apply(&Step::Delivered { offset, attempt: 1 });
+        progress.apply(&ProgressStep::Delivered { offset, attempt: 1 });
         assert_eq!(progress.attempts(offset), None, "a finished message is not delivered");
     }
 
@@ -343,7 +343,7 @@ mod tests {
                 prop_assert_eq!(Some(progress.first_unfinished(Offset(offset))), first);
             }
             let mut restated = Progress::at(Offset(77));
-            for step in progress.restate() {
+            for step in progress.snapshot_steps() {
                 restated.apply(&step);
             }
             prop_assert_eq!(restated, progress);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// Maximum number of messages for which an outcome other than an ack is kept. The lowest offsets
 /// are evicted first.
-const ENDINGS_MAX: usize = 16_384;
+const END_REASONS_MAX: usize = 16_384;
 
 /// A journaled change to the task state of a subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,11 +19,11 @@ pub enum TaskStep {
     /// A consumer holds a lease on the message until it is finished, fails or is released.
     Leased(Offset, Lease),
     /// Replaces the message's saved task state.
-    Saved(Offset, Saved),
+    Saved(Offset, SavedTaskState),
     /// Sets the entry of a deduplication key, or removes it if `None`.
-    Keyed(KeyHash, Option<Keyed>),
+    Dedup(KeyHash, Option<DedupEntry>),
     /// Records why a message finished without an ack.
-    Ended(Offset, Ending),
+    Ended(Offset, EndReason),
 }
 
 /// A journaled delivery, which survives a consumer reconnect and a broker restart.
@@ -50,7 +50,7 @@ pub struct Lease {
 
 /// The mutable state that is journaled for an unfinished task.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Saved {
+pub struct SavedTaskState {
     /// When a worker last saved a checkpoint or status, or 0 if none has.
     pub reported: WallMs,
     /// The human-readable progress text that the worker last reported.
@@ -61,12 +61,12 @@ pub struct Saved {
     /// the park timeout expires.
     pub answer: Option<Arc<[u8]>>,
     /// Set while the task is parked (suspended until it is resumed).
-    pub parked: Option<Parked>,
+    pub parked: Option<ParkState>,
 }
 
 /// The state of a parked task, which is suspended until it is resumed or times out.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parked {
+pub struct ParkState {
     /// When the task was parked.
     pub since: WallMs,
     /// When the task resumes automatically, if it has a timeout.
@@ -77,7 +77,7 @@ pub struct Parked {
 
 /// The message that currently represents a deduplication key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Keyed {
+pub struct DedupEntry {
     pub offset: Offset,
     /// An earlier message with the same deduplication key that must finish first.
     pub after: Option<Offset>,
@@ -87,7 +87,7 @@ pub struct Keyed {
 
 /// The reason why a message finished without an ack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum EndReason {
     /// The message's task tree was cancelled.
     Cancelled,
     /// The message was a duplicate, and another with the same deduplication key runs instead.
@@ -106,7 +106,7 @@ impl Lease {
     }
 }
 
-impl Saved {
+impl SavedTaskState {
     /// Returns the approximate size of this state's journal record, in bytes.
     pub fn bytes(&self) -> usize {
         let reason = self.parked.as_ref().map_or(0, |parked| parked.reason.len());
@@ -121,13 +121,13 @@ pub struct TaskRecords {
     /// The journaled leases, by message offset.
     pub leases: BTreeMap<Offset, Lease>,
     /// The saved state of unfinished tasks, by message offset.
-    pub saved: BTreeMap<Offset, Saved>,
+    pub saved: BTreeMap<Offset, SavedTaskState>,
     /// The sum of [`SavedTaskState::bytes`] over `saved`.
     pub saved_bytes: usize,
     /// The current entry of each deduplication key.
-    pub keys: BTreeMap<KeyHash, Keyed>,
+    pub keys: BTreeMap<KeyHash, DedupEntry>,
     /// The outcomes of the most recent messages that finished without an ack.
-    pub endings: BTreeMap<Offset, Ending>,
+    pub end_reasons: BTreeMap<Offset, EndReason>,
 }
 
 impl TaskRecords {
@@ -138,12 +138,12 @@ impl TaskRecords {
                 self.saved_bytes += saved.bytes();
                 self.saved_bytes -= self.saved.insert(offset, saved).map_or(0, |old| old.bytes());
             }
-            TaskStep::Keyed(key, Some(keyed)) => drop(self.keys.insert(key, keyed)),
-            TaskStep::Keyed(key, None) => drop(self.keys.remove(&key)),
+            TaskStep::Dedup(key, Some(keyed)) => drop(self.keys.insert(key, keyed)),
+            TaskStep::Dedup(key, None) => drop(self.keys.remove(&key)),
             TaskStep::Ended(offset, ending) => {
-                self.endings.insert(offset, ending);
-                if self.endings.len() > ENDINGS_MAX {
-                    self.endings.pop_first();
+                self.end_reasons.insert(offset, ending);
+                if self.end_reasons.len() > END_REASONS_MAX {
+                    self.end_reasons.pop_first();
                 }
             }
         }
@@ -154,16 +154,16 @@ impl TaskRecords {
         take_range(&mut self.saved, first, end, |saved| self.saved_bytes -= saved.bytes());
     }
 
-    pub(super) fn restate(&self) -> impl Iterator<Item = TaskStep> {
-        let leases = self.leases.iter().map(|(offset, it)| TaskStep::Leased(*offset, it.clone()));
-        let saved = self.saved.iter().map(|(offset, it)| TaskStep::Saved(*offset, it.clone()));
-        let keys = self.keys.iter().map(|(key, it)| TaskStep::Keyed(*key, Some(*it)));
-        let endings = self.endings.iter().map(|(offset, it)| TaskStep::Ended(*offset, *it));
+    pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
+        let leases = self.leases.iter().map(|(offset, value)| TaskStep::Leased(*offset, value.clone()));
+        let saved = self.saved.iter().map(|(offset, value)| TaskStep::Saved(*offset, value.clone()));
+        let keys = self.keys.iter().map(|(key, value)| TaskStep::Dedup(*key, Some(*value)));
+        let endings = self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
         leases.chain(saved).chain(keys).chain(endings)
     }
 
     /// Returns the park state of the task at `offset`, if it is parked.
-    pub fn parked(&self, offset: Offset) -> Option<&Parked> {
+    pub fn parked(&self, offset: Offset) -> Option<&ParkState> {
         self.saved.get(&offset)?.parked.as_ref()
     }
 }

@@ -15,11 +15,11 @@ pub const POINTS: u32 = 100;
 
 /// A consistent hash ring of consumers.
 #[derive(Debug, Clone, Default)]
-pub struct Ring {
+pub struct HashRing {
     points: BTreeSet<(u32, ConsumerId)>,
 }
 
-impl Ring {
+impl HashRing {
     /// Adds a consumer's points to the hash ring.
     pub fn insert(&mut self, consumer: ConsumerId) {
         self.points.extend(points_of(consumer));
@@ -64,13 +64,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn ring(consumers: &[u64]) -> Ring {
-        let mut ring = Ring::default();
+    fn ring(consumers: &[u64]) -> HashRing {
+        let mut ring = HashRing::default();
         consumers.iter().for_each(|c| ring.insert(ConsumerId(*c)));
         ring
     }
 
-    fn owners(ring: &Ring, allowed: &[u64]) -> Vec<u64> {
+    fn owners(ring: &HashRing, allowed: &[u64]) -> Vec<u64> {
         (0..16)
             .filter_map(|i| ring.owner(&format!("k{i}"), |c| allowed.contains(&c.0)))
             .map(|c| c.0)
@@ -80,8 +80,8 @@ mod tests {
     /// The expected hashes were computed with an independent implementation of the specification.
     #[test]
     fn hashes_are_pinned() {
-        for (text, place) in HASHES {
-            assert_eq!(hash(text.as_bytes()), *place, "`{text}`");
+        for (text, position) in HASHES {
+            assert_eq!(hash(text.as_bytes()), *position, "`{text}`");
         }
     }
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn an_empty_ring_owns_nothing() {
-        assert_eq!(Ring::default().owner("k", |_| true), None);
+        assert_eq!(HashRing::default().owner("k", |_| true), None);
         assert_eq!(ring(&[1]).owner("k", |_| false), None);
     }
 

@@ -12,42 +12,42 @@
 //! found through a [`SlotIndex`](super::index::SlotIndex), and linked intrusively into
 //! [`timers`](super::timers) and ready [`list`](super::list)s.
 
-use super::index::Index;
+use super::index::SlotIndex;
 use crate::ids::{Offset, Tick};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 
 /// The id of a message's slot. It is reused after the slot is freed.
 pub(super) type SlotId = u32;
 /// The id of an open consumer stream. It is reused after the stream closes.
-pub(super) type StreamNo = u32;
+pub(super) type StreamId = u32;
 /// The id of a message key in a dispatcher. It is reused once no tracked message has that key.
 pub(super) type KeyId = u32;
 
 /// The null slot id, which ends a linked list.
 pub(super) const NIL: SlotId = SlotId::MAX;
 /// The placeholder stream id of a leased message whose consumer is disconnected.
-pub(super) const AWAY: StreamNo = StreamNo::MAX;
+pub(super) const DISCONNECTED: StreamId = StreamId::MAX;
 /// Number of slots per allocation chunk.
 const CHUNK_LEN: usize = 256;
 /// Slot capacity that is kept when all slots are freed, so that a low-traffic queue does not
 /// allocate for every message.
-const KEEP: usize = 16;
+const RETAINED_SLOTS: usize = 16;
 
 /// The delivery state of a message that is fetched and not finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum SlotState {
     /// The message can be dispatched once the dispatcher, the unacked window and a consumer allow
     /// it.
     Ready,
     /// The message is in a consumer's send queue. No attempt is counted and no ack timeout runs
     /// yet.
     Queued {
-        stream: StreamNo,
+        stream: StreamId,
         /// Distinguishes this send queue entry from earlier entries of the same slot.
         ticket: u64,
     },
     /// The message is delivered and not acknowledged. The attempt times out at `until`.
-    InFlight { stream: StreamNo, until: Tick },
+    InFlight { stream: StreamId, until: Tick },
     /// The last attempt failed, and the message is redelivered at `until`.
     Delayed { until: Tick },
     /// The message is poison and blocks delivery until an ack, a policy change or a seek.
@@ -57,25 +57,25 @@ pub(super) enum State {
     DeadLettering { retry: Option<Tick> },
 }
 
-impl State {
+impl SlotState {
     /// Returns whether the message is in a send queue or in flight.
     pub fn is_out(self) -> bool {
-        matches!(self, State::Queued { .. } | State::InFlight { .. })
+        matches!(self, SlotState::Queued { .. } | SlotState::InFlight { .. })
     }
 
     /// Returns when this state times out, if it has a timer.
     pub fn timer(self) -> Option<Tick> {
         match self {
-            State::InFlight { until, .. } | State::Delayed { until } => Some(until),
-            State::DeadLettering { retry } => retry,
-            State::Ready | State::Queued { .. } | State::Blocked { .. } => None,
+            SlotState::InFlight { until, .. } | SlotState::Delayed { until } => Some(until),
+            SlotState::DeadLettering { retry } => retry,
+            SlotState::Ready | SlotState::Queued { .. } | SlotState::Blocked { .. } => None,
         }
     }
 }
 
 /// The discriminant of [`SlotState`], stored apart from its fields to keep slots small.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tag {
+enum StateTag {
     Ready,
     Queued,
     InFlight,
@@ -98,58 +98,58 @@ pub(super) struct Slot {
     pub key: KeyId,
     /// Number of delivery attempts counted so far.
     pub attempts: u32,
-    stream: StreamNo,
+    stream: StreamId,
     /// For an in-flight message, the milliseconds from its delivery to its lease expiry.
     pub held_ms: u32,
     /// Size of the message body in bytes.
     pub len: u32,
-    tag: Tag,
+    tag: StateTag,
     /// Whether a consumer may have received the message since the last seek. If not, an ack for its
     /// offset is stale.
-    pub is_known: bool,
+    pub was_dispatched: bool,
     /// Whether the driver has the message body cached.
     pub has_body: bool,
     /// Whether a refetch of the evicted body is queued or in progress.
-    pub is_wanted: bool,
+    pub is_body_requested: bool,
 }
 
 impl Slot {
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> SlotState {
         let stream = self.stream;
         match self.tag {
-            Tag::Ready => State::Ready,
-            Tag::Queued => State::Queued { stream, ticket: self.when },
-            Tag::InFlight => State::InFlight { stream, until: Tick(self.when) },
-            Tag::Delayed => State::Delayed { until: Tick(self.when) },
-            Tag::Blocked => State::Blocked { since: Tick(self.when) },
-            Tag::DeadLettering => {
-                State::DeadLettering { retry: (self.when != u64::MAX).then_some(Tick(self.when)) }
+            StateTag::Ready => SlotState::Ready,
+            StateTag::Queued => SlotState::Queued { stream, ticket: self.when },
+            StateTag::InFlight => SlotState::InFlight { stream, until: Tick(self.when) },
+            StateTag::Delayed => SlotState::Delayed { until: Tick(self.when) },
+            StateTag::Blocked => SlotState::Blocked { since: Tick(self.when) },
+            StateTag::DeadLettering => {
+                SlotState::DeadLettering { retry: (self.when != u64::MAX).then_some(Tick(self.when)) }
             }
         }
     }
 
-    fn set_state(&mut self, state: State) {
+    fn set_state(&mut self, state: SlotState) {
         let (tag, stream, when) = match state {
-            State::Ready => (Tag::Ready, 0, 0),
-            State::Queued { stream, ticket } => (Tag::Queued, stream, ticket),
-            State::InFlight { stream, until } => (Tag::InFlight, stream, until.0),
-            State::Delayed { until } => (Tag::Delayed, 0, until.0),
-            State::Blocked { since } => (Tag::Blocked, 0, since.0),
-            State::DeadLettering { retry } => {
-                (Tag::DeadLettering, 0, retry.map_or(u64::MAX, |retry| retry.0))
+            SlotState::Ready => (StateTag::Ready, 0, 0),
+            SlotState::Queued { stream, ticket } => (StateTag::Queued, stream, ticket),
+            SlotState::InFlight { stream, until } => (StateTag::InFlight, stream, until.0),
+            SlotState::Delayed { until } => (StateTag::Delayed, 0, until.0),
+            SlotState::Blocked { since } => (StateTag::Blocked, 0, since.0),
+            SlotState::DeadLettering { retry } => {
+                (StateTag::DeadLettering, 0, retry.map_or(u64::MAX, |retry| retry.0))
             }
         };
         (self.tag, self.stream, self.when) = (tag, stream, when);
     }
 
     pub fn is_ready(&self) -> bool {
-        self.tag == Tag::Ready
+        self.tag == StateTag::Ready
     }
 }
 
 /// The number of tracked messages in each delivery state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Counts {
+pub(super) struct SlotCounts {
     pub ready: u32,
     pub queued: u32,
     pub in_flight: u32,
@@ -158,15 +158,15 @@ pub(super) struct Counts {
     pub dead_lettering: u32,
 }
 
-impl Counts {
-    fn of(&mut self, tag: Tag) -> &mut u32 {
+impl SlotCounts {
+    fn of(&mut self, tag: StateTag) -> &mut u32 {
         match tag {
-            Tag::Ready => &mut self.ready,
-            Tag::Queued => &mut self.queued,
-            Tag::InFlight => &mut self.in_flight,
-            Tag::Delayed => &mut self.delayed,
-            Tag::Blocked => &mut self.blocked,
-            Tag::DeadLettering => &mut self.dead_lettering,
+            StateTag::Ready => &mut self.ready,
+            StateTag::Queued => &mut self.queued,
+            StateTag::InFlight => &mut self.in_flight,
+            StateTag::Delayed => &mut self.delayed,
+            StateTag::Blocked => &mut self.blocked,
+            StateTag::DeadLettering => &mut self.dead_lettering,
         }
     }
 
@@ -184,8 +184,8 @@ pub(super) struct Slots {
     chunks: Vec<Vec<Slot>>,
     /// Head of the free list, which is linked through `next`.
     unused: SlotId,
-    index: Index,
-    counts: Counts,
+    index: SlotIndex,
+    counts: SlotCounts,
     len: usize,
 }
 
@@ -194,8 +194,8 @@ impl Default for Slots {
         Slots {
             chunks: Vec::new(),
             unused: NIL,
-            index: Index::default(),
-            counts: Counts::default(),
+            index: SlotIndex::default(),
+            counts: SlotCounts::default(),
             len: 0,
         }
     }
@@ -215,7 +215,7 @@ impl Slots {
     }
 
     /// Returns the state of a slot, without panicking if the slot has been deallocated.
-    pub fn state_of(&self, id: SlotId) -> Option<State> {
+    pub fn state_of(&self, id: SlotId) -> Option<SlotState> {
         Some(self.chunks.get(id as usize / CHUNK_LEN)?.get(id as usize % CHUNK_LEN)?.state())
     }
 
@@ -223,11 +223,11 @@ impl Slots {
         self.len
     }
 
-    pub fn lines(&self) -> [Lines; 2] {
-        [Lines::list(&self.chunks), self.chunks.first().map(Lines::list).unwrap_or_default()]
+    pub fn cache_lines(&self) -> [CacheLines; 2] {
+        [CacheLines::list(&self.chunks), self.chunks.first().map(CacheLines::list).unwrap_or_default()]
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> SlotCounts {
         self.counts
     }
 
@@ -240,7 +240,7 @@ impl Slots {
     /// yet.
     pub fn insert(&mut self, offset: Offset, key: KeyId, attempts: u32, len: u32) -> SlotId {
         let slot =
-            Slot { offset, key, attempts, len, is_known: attempts > 0, has_body: true, ..UNUSED };
+            Slot { offset, key, attempts, len, was_dispatched: attempts > 0, has_body: true, ..UNUSED };
         let id = match self.unused {
             NIL => self.push(slot),
             id => {
@@ -269,9 +269,9 @@ impl Slots {
 
     /// Sets a slot's state and updates the counts. The slot must not be in a ready list or have a
     /// timer.
-    pub fn set(&mut self, id: SlotId, state: State) {
+    pub fn set(&mut self, id: SlotId, state: SlotState) {
         let slot = self.get_mut(id);
-        slot.is_known |= matches!(state, State::Queued { .. });
+        slot.was_dispatched |= matches!(state, SlotState::Queued { .. });
         let old_tag = slot.tag;
         slot.set_state(state);
         let new_tag = slot.tag;
@@ -290,7 +290,7 @@ impl Slots {
             self.chunks.truncate(1);
             if let Some(first) = self.chunks.first_mut() {
                 first.clear();
-                first.shrink_to(KEEP);
+                first.shrink_to(RETAINED_SLOTS);
             }
             self.unused = NIL;
         } else {
@@ -312,10 +312,10 @@ const UNUSED: Slot = Slot {
     stream: 0,
     held_ms: 0,
     len: 0,
-    tag: Tag::Ready,
-    is_known: false,
+    tag: StateTag::Ready,
+    was_dispatched: false,
     has_body: false,
-    is_wanted: false,
+    is_body_requested: false,
 };
 
 #[cfg(test)]

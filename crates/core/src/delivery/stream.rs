@@ -4,17 +4,17 @@
 //! Invariant: queue length plus free capacity equals the capacity that the stream was opened with.
 //! A cancelled entry occupies capacity until it is drained.
 
-use super::slot::{SlotId, StreamNo};
+use super::slot::{SlotId, StreamId};
 use crate::ids::{ConsumerId, Offset};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The delivery state of one open consumer stream.
 #[derive(Debug, Clone)]
-pub(super) struct Stream {
+pub(super) struct ConsumerStream {
     pub consumer: ConsumerId,
-    room: u32,
+    capacity: u32,
     /// The send queue: the slot and ticket of each message that the connection has not taken yet,
     /// in delivery order.
     queue: VecDeque<(SlotId, u64)>,
@@ -22,24 +22,24 @@ pub(super) struct Stream {
     pub in_flight: u32,
     /// Messages in a prefetching client's buffer that its application may not have seen, in
     /// delivery order. `None` if the client does not prefetch.
-    pub ahead: Option<VecDeque<(SlotId, u64)>>,
+    pub prefetched: Option<VecDeque<(SlotId, u64)>>,
     /// For a task worker, the maximum number of messages that it may hold at once.
     pub concurrency: Option<u32>,
     /// Whether the worker is occupied with tasks of other topics. Cleared when its connection next
     /// takes a message.
     pub is_busy: bool,
     /// Leases that the consumer held before this stream opened and has not renewed since.
-    pub inherited: BTreeSet<Offset>,
+    pub unrenewed_leases: BTreeSet<Offset>,
 }
 
-impl Stream {
-    pub fn has_room(&self) -> bool {
-        self.room > 0
+impl ConsumerStream {
+    pub fn has_capacity(&self) -> bool {
+        self.capacity > 0
             && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
     }
 
     pub fn push(&mut self, id: SlotId, ticket: u64) {
-        self.room = self.room.saturating_sub(1);
+        self.capacity = self.capacity.saturating_sub(1);
         self.queue.push_back((id, ticket));
     }
 
@@ -48,94 +48,94 @@ impl Stream {
     pub fn pop(&mut self) -> Option<(SlotId, u64)> {
         let drained = self.queue.pop_front()?;
         self.is_busy = false;
-        self.room = self.room.saturating_add(1);
+        self.capacity = self.capacity.saturating_add(1);
         Some(drained)
     }
 
     /// Returns the messages whose delivery attempt has not started, in delivery order: those in the
     /// client's prefetch buffer, then those in the send queue.
     pub fn queued(&self) -> impl Iterator<Item = (SlotId, u64)> {
-        self.ahead.iter().flatten().chain(&self.queue).copied()
+        self.prefetched.iter().flatten().chain(&self.queue).copied()
     }
 
     /// Removes and returns the oldest message in the client's prefetch buffer, if its ticket is at
     /// most `ticket`.
-    pub fn next_ahead(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
-        self.ahead.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
+    pub fn pop_prefetched(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
+        self.prefetched.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
     }
 
     /// Returns the number of messages that are in the send queue, prefetched or in flight.
     pub fn held(&self) -> u64 {
-        let ahead = self.ahead.as_ref().map_or(0, VecDeque::len);
+        let ahead = self.prefetched.as_ref().map_or(0, VecDeque::len);
         (self.queue.len() + ahead) as u64 + u64::from(self.in_flight)
     }
 }
 
 /// The open consumer streams of a subscription.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Streams {
-    numbers: SmallMap<ConsumerId, StreamNo>,
-    list: Vec<Option<Stream>>,
+pub(super) struct ConsumerStreams {
+    numbers: SmallMap<ConsumerId, StreamId>,
+    list: Vec<Option<ConsumerStream>>,
 }
 
-impl Streams {
-    pub fn lines(&self) -> [Lines; 2] {
-        let queue = self.iter().next().map(|first| Lines::end(&first.queue));
-        [self.list.first().map(Lines::of), queue].map(Option::unwrap_or_default)
+impl ConsumerStreams {
+    pub fn cache_lines(&self) -> [CacheLines; 2] {
+        let queue = self.iter().next().map(|first| CacheLines::end(&first.queue));
+        [self.list.first().map(CacheLines::of), queue].map(Option::unwrap_or_default)
     }
 
     /// Returns the id of a consumer's open stream.
-    pub fn number(&self, consumer: ConsumerId) -> Option<StreamNo> {
+    pub fn number(&self, consumer: ConsumerId) -> Option<StreamId> {
         self.numbers.get(&consumer).copied()
     }
 
-    pub fn get(&self, stream: StreamNo) -> Option<&Stream> {
+    pub fn get(&self, stream: StreamId) -> Option<&ConsumerStream> {
         self.list.get(stream as usize)?.as_ref()
     }
 
-    pub fn get_mut(&mut self, stream: StreamNo) -> Option<&mut Stream> {
+    pub fn get_mut(&mut self, stream: StreamId) -> Option<&mut ConsumerStream> {
         self.list.get_mut(stream as usize)?.as_mut()
     }
 
-    pub fn of(&self, consumer: ConsumerId) -> Option<&Stream> {
+    pub fn of(&self, consumer: ConsumerId) -> Option<&ConsumerStream> {
         self.get(self.number(consumer)?)
     }
 
-    pub fn has_room(&self, stream: StreamNo) -> bool {
-        self.get(stream).is_some_and(Stream::has_room)
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
+        self.get(stream).is_some_and(ConsumerStream::has_capacity)
     }
 
     /// Opens a stream for a consumer, which must not have one already.
-    pub fn open(&mut self, consumer: ConsumerId, room: u32) -> StreamNo {
+    pub fn open(&mut self, consumer: ConsumerId, capacity: u32) -> StreamId {
         let unused = self.list.iter().position(Option::is_none);
-        let place = unused.unwrap_or_else(|| {
+        let index = unused.unwrap_or_else(|| {
             // Most subscriptions have only one stream.
             self.list.reserve_exact(self.list.is_empty().into());
             self.list.push(None);
             self.list.len() - 1
         });
-        self.list[place] = Some(Stream {
+        self.list[index] = Some(ConsumerStream {
             consumer,
-            room,
+            capacity,
             queue: VecDeque::new(),
             in_flight: 0,
-            ahead: None,
+            prefetched: None,
             concurrency: None,
             is_busy: false,
-            inherited: BTreeSet::new(),
+            unrenewed_leases: BTreeSet::new(),
         });
-        self.numbers.insert(consumer, place as StreamNo);
-        place as StreamNo
+        self.numbers.insert(consumer, index as StreamId);
+        index as StreamId
     }
 
     /// Removes and returns a consumer's stream.
-    pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamNo, Stream)> {
+    pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamId, ConsumerStream)> {
         let number = self.numbers.remove(&consumer)?;
         let stream = self.list.get_mut(number as usize)?.take()?;
         Some((number, stream))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+    pub fn iter(&self) -> impl Iterator<Item = &ConsumerStream> {
         self.list.iter().flatten()
     }
 

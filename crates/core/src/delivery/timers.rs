@@ -9,8 +9,8 @@
 //!
 //! Invariant: a slot is in the timer map exactly while its state has a deadline.
 
-use super::slot::{NIL, SlotId, Slots, State};
-use super::{Effect, Subscription};
+use super::slot::{NIL, SlotId, Slots, SlotState};
+use super::{EngineEffect, DeliveryEngine};
 use crate::ids::{Offset, Tick};
 use crate::small_map::SmallMap;
 
@@ -20,12 +20,12 @@ pub const DELAYED_MAX: u32 = 65_536;
 
 /// The per-message timers of a subscription, ordered by deadline.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Timers {
+pub(super) struct SlotTimers {
     /// The first slot for each deadline. Other slots with that deadline are linked from it.
     first: SmallMap<Tick, SlotId>,
 }
 
-impl Timers {
+impl SlotTimers {
     /// Returns the earliest deadline.
     pub fn next(&self) -> Option<Tick> {
         self.first.keys().next().copied()
@@ -75,20 +75,20 @@ impl Timers {
     }
 }
 
-impl Subscription {
+impl DeliveryEngine {
     /// Schedules a failed message for redelivery at `until`. Up to one window of delayed messages
     /// keep their bodies cached if memory allows, so that occasional failures need no second read.
-    pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<Effect>) {
-        self.put(id, State::Delayed { until });
+    pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<EngineEffect>) {
+        self.transition(id, SlotState::Delayed { until });
         let are_many = self.slots.counts().delayed > self.config.window_max;
-        if self.slots.get(id).has_body && (are_many || self.bodies.are_tight(&self.config)) {
+        if self.slots.get(id).has_body && (are_many || self.bodies.is_tight(&self.config)) {
             self.evict(id, out);
         }
     }
 
     /// Returns the number of messages waiting for redelivery that count against neither the unacked
     /// window nor the look-ahead.
-    pub(super) fn delayed_outside(&self) -> u32 {
+    pub(super) fn delayed_outside_window(&self) -> u32 {
         match self.config.keeps_order() {
             true => 0,
             false => self.slots.counts().delayed.min(self.config.delayed_max),
@@ -98,7 +98,7 @@ impl Subscription {
     /// Returns the number of messages that count against the unacked window.
     pub(super) fn window_used(&self) -> u32 {
         let counts = self.slots.counts();
-        counts.out() + counts.delayed - self.delayed_outside()
+        counts.out() + counts.delayed - self.delayed_outside_window()
     }
 
     /// Returns whether the unacked window has space for another message.
@@ -109,31 +109,31 @@ impl Subscription {
 
 #[cfg(test)]
 mod tests {
-    use super::super::slot::Counts;
+    use super::super::slot::SlotCounts;
     use super::*;
 
     #[test]
     fn timers_of_one_moment_come_in_offset_order_and_can_be_stopped() {
-        let (mut slots, mut timers) = (Slots::default(), Timers::default());
+        let (mut slots, mut timers) = (Slots::default(), SlotTimers::default());
         let ids: Vec<SlotId> = (0..4).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
-        let put = |slots: &mut Slots, timers: &mut Timers, id, state| {
+        let put = |slots: &mut Slots, timers: &mut SlotTimers, id, state| {
             timers.stop(slots, id);
             slots.set(id, state);
             timers.start(slots, id);
         };
         for (offset, tick) in [(2, 7), (0, 7), (3, 5), (1, 7)] {
-            put(&mut slots, &mut timers, ids[offset], State::Delayed { until: Tick(tick) });
+            put(&mut slots, &mut timers, ids[offset], SlotState::Delayed { until: Tick(tick) });
         }
         assert_eq!(timers.due(&slots, Tick(7)), [3, 0, 1, 2].map(Offset));
-        put(&mut slots, &mut timers, ids[0], State::Ready);
+        put(&mut slots, &mut timers, ids[0], SlotState::Ready);
         timers.stop(&mut slots, ids[3]);
         slots.remove(ids[3]);
         assert_eq!(timers.due(&slots, Tick(7)), [1, 2].map(Offset));
         assert_eq!(timers.next(), Some(Tick(7)));
         timers.stop(&mut slots, ids[1]);
         slots.remove(ids[1]);
-        put(&mut slots, &mut timers, ids[2], State::Blocked { since: Tick(1) });
+        put(&mut slots, &mut timers, ids[2], SlotState::Blocked { since: Tick(1) });
         assert_eq!((timers.due(&slots, Tick(99)).len(), timers.next()), (0, None));
-        assert_eq!(slots.counts(), Counts { ready: 1, blocked: 1, ..Counts::default() });
+        assert_eq!(slots.counts(), SlotCounts { ready: 1, blocked: 1, ..SlotCounts::default() });
     }
 }

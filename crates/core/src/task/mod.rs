@@ -9,7 +9,7 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-pub use policy::{KeyLimits, Priorities, QUEUE_SETTINGS, QueuePolicy, Rate};
+pub use policy::{KeyLimits, PriorityMode, QUEUE_SETTINGS, QueuePolicy, KeyRate};
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
@@ -61,7 +61,7 @@ impl FromStr for TaskId {
     fn from_str(text: &str) -> Result<TaskId, Fault> {
         let parts = text.rsplit_once('@').and_then(|(topic, at)| Some((topic, at.parse().ok()?)));
         let (topic, offset) =
-            parts.ok_or_else(|| is_not(text, "a task, such as /default/jobs@17"))?;
+            parts.ok_or_else(|| invalid_value(text, "a task, such as /default/jobs@17"))?;
         Ok(TaskId { topic: TopicName::parse(topic)?, offset: Offset(offset) })
     }
 }
@@ -97,8 +97,8 @@ impl Priority {
     }
 
     fn parse(text: &str) -> Result<Priority, Fault> {
-        let found = Priority::ALL.into_iter().find(|it| it.as_str() == text);
-        found.ok_or_else(|| is_not(text, "urgent, high, normal or bulk"))
+        let found = Priority::ALL.into_iter().find(|priority| priority.as_str() == text);
+        found.ok_or_else(|| invalid_value(text, "urgent, high, normal or bulk"))
     }
 }
 
@@ -125,8 +125,8 @@ impl Keep {
 
     fn parse(text: &str) -> Result<Keep, Fault> {
         let found =
-            [Keep::First, Keep::Latest, Keep::OnceMore].into_iter().find(|it| it.as_str() == text);
-        found.ok_or_else(|| is_not(text, "first, latest or once_more"))
+            [Keep::First, Keep::Latest, Keep::OnceMore].into_iter().find(|keep| keep.as_str() == text);
+        found.ok_or_else(|| invalid_value(text, "first, latest or once_more"))
     }
 }
 
@@ -146,7 +146,7 @@ impl KeyHash {
 
 /// The scheduling and deduplication options parsed from a message's attributes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Task {
+pub struct TaskOptions {
     /// The publish time reported by the producer, or 0 if it gave none.
     pub published: WallMs,
     /// The root id of the task tree that the message belongs to.
@@ -171,16 +171,16 @@ pub struct Task {
     pub reorders: bool,
 }
 
-impl Task {
+impl TaskOptions {
     /// Applies one message attribute, and ignores those that do not concern tasks. Attributes
     /// defined by the upstream Danube project are free text and are never rejected.
     ///
     /// # Errors
     /// Returns [`Invalid`](crate::FaultKind::Invalid) with the accepted values, and leaves `self`
     /// unchanged.
-    pub fn read(&mut self, name: &str, value: &str) -> Result<(), Fault> {
-        let is_ours = self.read_own(name, value);
-        self.reorders |= is_ours
+    pub fn apply_attribute(&mut self, name: &str, value: &str) -> Result<(), Fault> {
+        let is_scheduling = self.apply_scheduling_attribute(name, value);
+        self.reorders |= is_scheduling
             .map_err(|fault| Fault::invalid(format!("attribute `{name}`: {}", fault.message)))?;
         match name {
             attribute::ROOT if value.len() <= KEY_LEN_MAX => self.root = Some(value.into()),
@@ -190,8 +190,8 @@ impl Task {
         Ok(())
     }
 
-    fn read_own(&mut self, name: &str, value: &str) -> Result<bool, Fault> {
-        let ms = || value.parse().map_err(|_| is_not(value, "a whole number of milliseconds"));
+    fn apply_scheduling_attribute(&mut self, name: &str, value: &str) -> Result<bool, Fault> {
+        let ms = || value.parse().map_err(|_| invalid_value(value, "a whole number of milliseconds"));
         match name {
             attribute::DELIVER_AT => self.deliver_at = Some(WallMs(ms()?)),
             attribute::PRIORITY => self.priority = Priority::parse(value)?,
@@ -202,8 +202,8 @@ impl Task {
                 )));
             }
             attribute::FAIRNESS_KEY => {}
-            attribute::WEIGHT => self.limits.weight = Some(count(value)?),
-            attribute::CONCURRENCY => self.limits.concurrency = Some(count(value)?),
+            attribute::WEIGHT => self.limits.weight = Some(parse_positive(value)?),
+            attribute::CONCURRENCY => self.limits.concurrency = Some(parse_positive(value)?),
             attribute::RATE => self.limits.rate = Some(value.parse()?),
             attribute::DEDUP_KEY if value.is_empty() => {
                 return Err(Fault::invalid("the value is empty; omit the attribute instead"));
@@ -217,14 +217,14 @@ impl Task {
     }
 }
 
-fn count(text: &str) -> Result<u32, Fault> {
+fn parse_positive(text: &str) -> Result<u32, Fault> {
     text.parse()
         .ok()
         .filter(|count| *count > 0)
-        .ok_or_else(|| is_not(text, "a positive whole number"))
+        .ok_or_else(|| invalid_value(text, "a positive whole number"))
 }
 
-fn is_not(text: &str, what: &str) -> Fault {
+fn invalid_value(text: &str, what: &str) -> Fault {
     let shown: String = text.escape_debug().take(80).collect();
     Fault::invalid(format!("`{shown}` is not {what}"))
 }

@@ -3,7 +3,7 @@
 //! Invariant: the topic's limits for a fairness key override those in a message, so a producer
 //! cannot raise them.
 
-use super::{Keep, count, is_not};
+use super::{Keep, parse_positive, invalid_value};
 use crate::fault::Fault;
 use crate::quantity::duration_ms;
 use std::collections::BTreeMap;
@@ -41,25 +41,25 @@ const WEIGHTS_MAX: usize = 256;
 /// A rate limit of `count` cost units per period, applied as a token bucket with a burst of
 /// `count`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rate {
+pub struct KeyRate {
     /// Cost units allowed per period; at least 1.
     pub count: u32,
     /// Length of the period in milliseconds; at least 1.
     pub period_ms: u64,
 }
 
-impl FromStr for Rate {
+impl FromStr for KeyRate {
     type Err = Fault;
 
-    fn from_str(text: &str) -> Result<Rate, Fault> {
+    fn from_str(text: &str) -> Result<KeyRate, Fault> {
         let rate = text.split_once('/').and_then(|(units, period)| {
             let one = if period.starts_with(char::is_alphabetic) { "1" } else { "" };
-            Some(Rate {
-                count: count(units).ok()?,
-                period_ms: span(&format!("{one}{period}")).ok()?,
+            Some(KeyRate {
+                count: parse_positive(units).ok()?,
+                period_ms: parse_duration_ms(&format!("{one}{period}")).ok()?,
             })
         });
-        rate.ok_or_else(|| is_not(text, "a rate, such as 10/s, 500/m or 1/5s"))
+        rate.ok_or_else(|| invalid_value(text, "a rate, such as 10/s, 500/m or 1/5s"))
     }
 }
 
@@ -71,7 +71,7 @@ pub struct KeyLimits {
     /// Maximum number of the key's tasks in flight at once.
     pub concurrency: Option<u32>,
     /// Maximum rate at which the key's tasks are delivered.
-    pub rate: Option<Rate>,
+    pub rate: Option<KeyRate>,
 }
 
 impl KeyLimits {
@@ -88,7 +88,7 @@ impl KeyLimits {
 
 /// How deliveries are divided among the four priority levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Priorities {
+pub enum PriorityMode {
     /// A task is delivered only if no task of higher priority can be.
     Strict,
     /// The levels share deliveries in the ratio 8:4:2:1, so that none starves.
@@ -99,7 +99,7 @@ pub enum Priorities {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueuePolicy {
     /// How priority levels share deliveries. `None` means strict priority.
-    pub priorities: Option<Priorities>,
+    pub priorities: Option<PriorityMode>,
     /// The limits that apply to every fairness key.
     pub per_key: KeyLimits,
     /// Scheduling weights of individual fairness keys, which override the one in `per_key`.
@@ -164,26 +164,26 @@ impl QueuePolicy {
     /// Returns [`Invalid`](crate::FaultKind::Invalid) with the accepted values.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), Fault> {
         match (name, value) {
-            ("priorities", "strict") => self.priorities = Some(Priorities::Strict),
-            ("priorities", "weighted") => self.priorities = Some(Priorities::Weighted),
-            ("priorities", _) => return Err(is_not(value, "strict or weighted")),
+            ("priorities", "strict") => self.priorities = Some(PriorityMode::Strict),
+            ("priorities", "weighted") => self.priorities = Some(PriorityMode::Weighted),
+            ("priorities", _) => return Err(invalid_value(value, "strict or weighted")),
             ("weights", _) => {
-                self.weights = weights(value)?;
+                self.weights = parse_weights(value)?;
                 self.per_key.weight = self.weights.remove("*");
             }
-            ("concurrency_per_key", _) => self.per_key.concurrency = Some(count(value)?),
+            ("concurrency_per_key", _) => self.per_key.concurrency = Some(parse_positive(value)?),
             ("rate_per_key", _) => self.per_key.rate = Some(value.parse()?),
-            ("keep_finished", _) => self.keep_finished_ms = Some(span(value)?),
+            ("keep_finished", _) => self.keep_finished_ms = Some(parse_duration_ms(value)?),
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
-            ("dedup_window", _) => self.dedup_window_ms = span(value)?,
-            ("overdue_per_second", _) => self.overdue_per_second = count(value)?,
-            ("lease_max", _) => (self.lease_ms_max, self.uses_leases) = (span(value)?, true),
+            ("dedup_window", _) => self.dedup_window_ms = parse_duration_ms(value)?,
+            ("overdue_per_second", _) => self.overdue_per_second = parse_positive(value)?,
+            ("lease_max", _) => (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true),
             ("lease_total_max", _) => {
-                (self.lease_total_ms_max, self.uses_leases) = (span(value)?, true)
+                (self.lease_total_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
             }
             _ => {
-                let known = QUEUE_SETTINGS.map(|(name, ..)| name).join(", ");
-                return Err(Fault::invalid(format!("there is no such setting; known are {known}")));
+                let names = QUEUE_SETTINGS.map(|(name, ..)| name).join(", ");
+                return Err(Fault::invalid(format!("there is no such setting; known are {names}")));
             }
         }
         Ok(())
@@ -204,14 +204,14 @@ impl QueuePolicy {
     }
 }
 
-fn span(text: &str) -> Result<u64, Fault> {
+fn parse_duration_ms(text: &str) -> Result<u64, Fault> {
     duration_ms(text)
         .ok()
         .filter(|ms| *ms > 0)
-        .ok_or_else(|| is_not(text, "a duration, such as 500ms, 45s, 30m or 12h"))
+        .ok_or_else(|| invalid_value(text, "a duration, such as 500ms, 45s, 30m or 12h"))
 }
 
-fn weights(text: &str) -> Result<BTreeMap<String, u32>, Fault> {
+fn parse_weights(text: &str) -> Result<BTreeMap<String, u32>, Fault> {
     if text.split(',').count() > WEIGHTS_MAX || text.len() > 64 * WEIGHTS_MAX {
         return Err(Fault::invalid(format!(
             "the list is too long; name at most {WEIGHTS_MAX} keys, and set other weights in \
@@ -220,8 +220,8 @@ fn weights(text: &str) -> Result<BTreeMap<String, u32>, Fault> {
     }
     let one = |pair: &str| {
         let (key, weight) =
-            pair.trim().rsplit_once('=').ok_or_else(|| is_not(pair, "KEY=WEIGHT"))?;
-        Ok((key.to_owned(), count(weight)?))
+            pair.trim().rsplit_once('=').ok_or_else(|| invalid_value(pair, "KEY=WEIGHT"))?;
+        Ok((key.to_owned(), parse_positive(weight)?))
     };
     text.split(',').map(one).collect()
 }

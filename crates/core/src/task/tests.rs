@@ -4,7 +4,7 @@ use super::*;
 use expect_test::expect;
 
 #[test]
-fn a_wrong_attribute_is_refused_with_what_it_may_be() {
+fn an_invalid_attribute_is_rejected_with_the_accepted_values() {
     let wrong = [
         (attribute::DELIVER_AT, "tomorrow"),
         (attribute::PRIORITY, "1"),
@@ -13,8 +13,8 @@ fn a_wrong_attribute_is_refused_with_what_it_may_be() {
         (attribute::DEDUP_KEY, ""),
         (attribute::DEDUP_KEEP, "all"),
     ];
-    let mut task = Task::default();
-    let told = wrong.map(|(name, value)| task.read(name, value).expect_err(name).message);
+    let mut task = TaskOptions::default();
+    let errors = wrong.map(|(name, value)| task.apply_attribute(name, value).expect_err(name).message);
     expect![[r#"
         attribute `x-danube-deliver-at-ms`: `tomorrow` is not a whole number of milliseconds
         attribute `x-danube-priority`: `1` is not urgent, high, normal or bulk
@@ -22,24 +22,24 @@ fn a_wrong_attribute_is_refused_with_what_it_may_be() {
         attribute `x-danube-rate`: `5/0s` is not a rate, such as 10/s, 500/m or 1/5s
         attribute `x-danube-dedup-key`: it is empty; leave it out
         attribute `x-danube-dedup-keep`: `all` is not first, latest or once_more"#]]
-    .assert_eq(&told.join("\n"));
-    task.read(attribute::COST, "a lot").expect("upstream attributes are free text");
-    assert_eq!(task, Task::default());
+    .assert_eq(&errors.join("\n"));
+    task.apply_attribute(attribute::COST, "a lot").expect("upstream attributes are free text");
+    assert_eq!(task, TaskOptions::default());
 }
 
 #[test]
-fn the_defaults_that_people_are_told_are_those_that_hold() {
-    let mut told = QueuePolicy::default();
+fn documented_defaults_match_the_actual_defaults() {
+    let mut policy = QueuePolicy::default();
     for (name, default, _) in &QUEUE_SETTINGS[5..] {
-        told.set(name, default).expect(name);
+        policy.set(name, default).expect(name);
     }
-    assert_eq!(told, QueuePolicy { uses_leases: true, ..QueuePolicy::default() });
+    assert_eq!(policy, QueuePolicy { uses_leases: true, ..QueuePolicy::default() });
 }
 
 #[test]
 fn rates_and_weights_are_read() {
-    assert_eq!("10/s".parse(), Ok(Rate { count: 10, period_ms: 1_000 }));
-    assert_eq!("1/5m".parse(), Ok(Rate { count: 1, period_ms: 300_000 }));
+    assert_eq!("10/s".parse(), Ok(KeyRate { count: 10, period_ms: 1_000 }));
+    assert_eq!("1/5m".parse(), Ok(KeyRate { count: 1, period_ms: 300_000 }));
     let mut policy = QueuePolicy::default();
     policy.set("weights", "gold=6, *=2").expect("well formed");
     assert_eq!(["gold", "tin"].map(|key| policy.limits(key).weight), [Some(6), Some(2)]);

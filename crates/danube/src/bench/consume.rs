@@ -2,10 +2,10 @@
 //! stream to the last ack.
 
 use super::drive::drive;
-use super::inlet::Prepared;
-use super::load::{Load, Pace, Subject, fresh};
-use super::outlet::outlets;
-use super::process::Watch;
+use super::consumer::PreparedConsumer;
+use super::load::{Load, RunLimit, Subject, unique_name};
+use super::producer::open_producers;
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
 use crate::failure::Failure;
 use std::sync::Arc;
@@ -41,16 +41,16 @@ pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Repor
             .help("use danube bench e2e --non-reliable"));
     }
     let topic = subject.make_topic().await?;
-    let outlets = outlets(subject, topic.as_str(), load).await?;
+    let outlets = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
-    let prepared = Prepared::new(subject, topic.as_str(), &fresh("bench"), "bench").await?;
+    let prepared = PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let progress = Progress::new("filling");
-    let filled = drive(&outlets, load, Pace::of_count(count), &progress).await?;
+    let filled = drive(&outlets, load, RunLimit::of_count(count), &progress).await?;
     progress.finish();
     drop(outlets);
 
     let progress = Progress::new("consuming");
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let mut latencies = Latencies::new();
     let started = Instant::now();
     let mut inlet = prepared.open().await?;
@@ -58,12 +58,12 @@ pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Repor
     while received < count {
         inlet.take(&mut taken, &mut latencies).await?;
         received += taken.len() as u64;
-        progress.more(taken.len() as u64);
+        progress.add(taken.len() as u64);
         taken.clear();
     }
     inlet.settle(&mut latencies).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("one consumer, from {topic}"),

@@ -3,10 +3,10 @@
 //! One task per connection keeps the client's CPU cost low. The same code drives the broker and the
 //! echo server.
 
-use super::load::{Load, Pace};
-use super::outlet::Outlet;
+use super::load::{Load, RunLimit};
+use super::producer::BenchProducer;
 use super::report::{Latencies, Progress};
-use super::source::Source;
+use super::source::PayloadSource;
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,30 +28,30 @@ pub struct Measured {
 /// Publishes on all connections until `pace` ends and every response has arrived. Fails on the
 /// first rejected message.
 pub async fn drive(
-    outlets: &[Arc<Outlet>],
+    producers: &[Arc<BenchProducer>],
     load: &Load,
-    pace: Pace,
+    pace: RunLimit,
     progress: &Progress,
 ) -> Result<Measured, Failure> {
     let pace = Arc::new(pace);
-    drive_from(outlets, load, |_| Source::new(Arc::clone(&pace), load.payload()), progress).await
+    drive_from(producers, load, |_| PayloadSource::new(Arc::clone(&pace), load.payload()), progress).await
 }
 
 /// Publishes like [`drive`], with a separate message source per connection.
 pub async fn drive_from(
-    outlets: &[Arc<Outlet>],
+    producers: &[Arc<BenchProducer>],
     load: &Load,
-    source: impl Fn(u32) -> Source,
+    source: impl Fn(u32) -> PayloadSource,
     progress: &Progress,
 ) -> Result<Measured, Failure> {
     let mut tasks = JoinSet::new();
     let started = Instant::now();
-    for (index, outlet) in (0..).zip(outlets) {
-        let (outlet, progress) = (Arc::clone(outlet), progress.clone());
+    for (index, producer) in (0..).zip(producers) {
+        let (producer, progress) = (Arc::clone(producer), progress.clone());
         let (mut source, in_flight) = (source(index), load.in_flight_of(index));
         tasks.spawn(async move {
             let mut latencies = Latencies::new();
-            outlet.run(in_flight, &mut source, &mut latencies, &progress).await?;
+            producer.run(in_flight, &mut source, &mut latencies, &progress).await?;
             Ok::<_, Failure>(latencies)
         });
     }

@@ -6,12 +6,12 @@
 //! lost.
 
 use super::drive::drive_from;
-use super::inlet::{Inlet, Prepared};
-use super::load::{Extent, Load, Pace, Subject, fresh};
-use super::outlet::{Outlet, outlets};
-use super::process::Watch;
+use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::producer::{BenchProducer, open_producers};
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, Seen, Source, stamp};
+use super::source::{STAMP_LEN, DeliveryTracker, PayloadSource, stamp};
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,21 +52,21 @@ pub async fn measure(
         return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
     }
     let topic = subject.make_topic().await?;
-    let opened = outlets(subject, topic.as_str(), load).await?;
+    let opened = open_producers(subject, topic.as_str(), load).await?;
     let outlets = opened.into_iter().map(Arc::new).collect();
-    let prepared = Prepared::new(subject, topic.as_str(), &fresh("bench"), "bench").await?;
-    let inlet = prepared.open().await?;
-    let course = Course { load: load.clone(), reliable: subject.is_reliable(), rate, outlets };
+    let prepared = PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
+    let consumer = prepared.open().await?;
+    let course = EndToEndRun { load: load.clone(), reliable: subject.is_reliable(), rate, producers: outlets };
     let course = Arc::new(course);
 
     let progress = Progress::new("warming up");
-    let (inlet, _) = course.start(inlet, Pace::of_count(load.warm_up), &progress).await?;
+    let (consumer, _) = course.start(consumer, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("sending");
-    let watch = Watch::start(subject.process())?;
-    let (_, outcome) = course.start(inlet, Pace::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(Watch::end);
+    let watch = UsageMeter::start(subject.process())?;
+    let (_, outcome) = course.start(consumer, RunLimit::starting_now(extent), &progress).await?;
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     let pace = match rate {
         Some(rate) => format!("{rate} messages a second"),
@@ -87,41 +87,41 @@ pub async fn measure(
 }
 
 /// The publishers and settings of an end-to-end run.
-struct Course {
+struct EndToEndRun {
     load: Load,
     reliable: bool,
     rate: Option<u32>,
-    outlets: Vec<Arc<Outlet>>,
+    producers: Vec<Arc<BenchProducer>>,
 }
 
 struct Outcome {
     sent: u64,
-    seen: Seen,
+    seen: DeliveryTracker,
     latencies: Latencies,
     elapsed: Duration,
 }
 
-impl Course {
+impl EndToEndRun {
     /// Runs on a runtime worker thread, like a real consumer. On the main thread, each message's
     /// wake-up would add to the latency.
     async fn start(
-        self: &Arc<Course>,
-        mut inlet: Inlet,
-        pace: Pace,
+        self: &Arc<EndToEndRun>,
+        mut consumer: BenchConsumer,
+        pace: RunLimit,
         progress: &Progress,
-    ) -> Result<(Inlet, Outcome), Failure> {
+    ) -> Result<(BenchConsumer, Outcome), Failure> {
         let (course, progress) = (Arc::clone(self), progress.clone());
         let running = tokio::spawn(async move {
-            let outcome = course.run(&mut inlet, pace, &progress).await?;
-            Ok((inlet, outcome))
+            let outcome = course.run(&mut consumer, pace, &progress).await?;
+            Ok((consumer, outcome))
         });
         running.await.expect("a course does not panic")
     }
 
     async fn run(
         &self,
-        inlet: &mut Inlet,
-        pace: Pace,
+        consumer: &mut BenchConsumer,
+        pace: RunLimit,
         progress: &Progress,
     ) -> Result<Outcome, Failure> {
         let epoch = Instant::now();
@@ -130,7 +130,7 @@ impl Course {
         let mut sending = self.send(epoch, pace, &permits);
         let mut sent = None;
         let (mut seen, mut latencies, mut acked) =
-            (Seen::default(), Latencies::new(), Latencies::new());
+            (DeliveryTracker::default(), Latencies::new(), Latencies::new());
         let (mut taken, mut last_arrival) = (Vec::new(), epoch);
         while sent.is_none_or(|sent| seen.unique < sent) {
             let is_silent = async {
@@ -143,7 +143,7 @@ impl Course {
                 ended = &mut sending, if sent.is_none() => {
                     sent = Some(ended.expect("an outlet does not panic")?);
                 }
-                took = inlet.take(&mut taken, &mut acked) => {
+                took = consumer.take(&mut taken, &mut acked) => {
                     took?;
                     last_arrival = Instant::now();
                     for payload in taken.drain(..) {
@@ -153,13 +153,13 @@ impl Course {
                         if self.reliable && self.rate.is_none() {
                             permits.add_permits(1);
                         }
-                        progress.one_more();
+                        progress.increment();
                     }
                 }
                 () = is_silent => break,
             }
         }
-        inlet.settle(&mut acked).await?;
+        consumer.settle(&mut acked).await?;
         let sent = sent.expect("the loop ends when it is known");
         Ok(Outcome { sent, seen, latencies, elapsed: last_arrival.duration_since(epoch) })
     }
@@ -168,15 +168,15 @@ impl Course {
     fn send(
         &self,
         epoch: Instant,
-        pace: Pace,
+        pace: RunLimit,
         permits: &Arc<Semaphore>,
     ) -> JoinHandle<Result<u64, Failure>> {
-        let (load, outlets) = (self.load.clone(), self.outlets.clone());
+        let (load, outlets) = (self.load.clone(), self.producers.clone());
         let (reliable, rate) = (self.reliable, self.rate);
         let (pace, permits) = (Arc::new(pace), Arc::clone(permits));
         tokio::spawn(async move {
             let source = |_| {
-                let source = Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+                let source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
                 match rate {
                     Some(rate) => source.paced((rate / load.connections).max(1), epoch),
                     None if reliable => source.limited(Arc::clone(&permits)),

@@ -5,10 +5,10 @@
 //! stores nothing.
 
 use super::drive::drive;
-use super::lane::Lane;
-use super::load::{Extent, Load, Pace};
-use super::outlet::Outlet;
-use super::process::Watch;
+use super::unary_producer::UnaryProducer;
+use super::load::{Extent, Load, RunLimit};
+use super::producer::BenchProducer;
+use super::process::UsageMeter;
 use super::report::{Progress, Report};
 use super::stream_echo;
 use crate::channel::Target;
@@ -43,11 +43,11 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { extent, load, stream } = arguments;
     let wire = if stream { Wire::Native } else { Wire::Compatible };
-    yardstick(wire, extent, &load).await?.print(load.output)
+    baseline(wire, extent, &load).await?.print(load.output)
 }
 
 /// Measures the bare gRPC baseline for the protocol `wire`.
-pub async fn yardstick(wire: Wire, extent: Extent, load: &Load) -> Result<Report, Failure> {
+pub async fn baseline(wire: Wire, extent: Extent, load: &Load) -> Result<Report, Failure> {
     match wire {
         Wire::Native => stream_echo::measure(extent, load).await,
         Wire::Compatible => measure(extent, load).await,
@@ -60,16 +60,16 @@ async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
     let mut lanes = Vec::new();
     for index in 0..load.connections {
         let channel = Target::plain(&server.url).connect().await?;
-        lanes.push(Arc::new(Outlet::Compatible(Box::new(Lane::bare(channel, load, index)))));
+        lanes.push(Arc::new(BenchProducer::Compatible(Box::new(UnaryProducer::bare(channel, load, index)))));
     }
     let progress = Progress::new("warming up");
-    drive(&lanes, load, Pace::of_count(load.warm_up), &progress).await?;
+    drive(&lanes, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("echoing");
-    let watch = Watch::start(server.process())?;
-    let measured = drive(&lanes, load, Pace::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(Watch::end);
+    let watch = UsageMeter::start(server.process())?;
+    let measured = drive(&lanes, load, RunLimit::starting_now(extent), &progress).await?;
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: setting(load),

@@ -4,12 +4,12 @@
 //! anything. Missing messages are counted as lost.
 
 use super::drive::STALL_MAX;
-use super::inlet::{Inlet, Prepared};
-use super::load::{Extent, Load, Pace, Subject, fresh};
-use super::outlet::outlets;
-use super::process::Watch;
+use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::producer::open_producers;
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
-use super::source::Source;
+use super::source::PayloadSource;
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,12 +49,12 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 
 /// Number of messages received by each subscription.
 #[derive(Debug)]
-struct Arrivals {
+struct DeliveryCounts {
     counts: Vec<AtomicU64>,
-    news: Notify,
+    changed: Notify,
 }
 
-impl Arrivals {
+impl DeliveryCounts {
     fn slowest(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Ordering::Acquire)).min().unwrap_or_default()
     }
@@ -65,9 +65,9 @@ impl Arrivals {
 
     /// Waits until every subscription has received `count` messages. Returns `false` if deliveries
     /// stop first.
-    async fn reach(&self, count: u64) -> bool {
+    async fn wait_for(&self, count: u64) -> bool {
         loop {
-            let news = self.news.notified();
+            let news = self.changed.notified();
             if self.slowest() >= count {
                 return true;
             }
@@ -89,26 +89,26 @@ pub async fn measure(
 ) -> Result<Report, Failure> {
     let topic = subject.make_topic().await?;
     let mut outlets =
-        outlets(subject, topic.as_str(), &Load { connections: 1, ..load.clone() }).await?;
+        open_producers(subject, topic.as_str(), &Load { connections: 1, ..load.clone() }).await?;
     let outlet = outlets.pop().expect("one connection");
-    let arrivals = Arc::new(Arrivals {
+    let arrivals = Arc::new(DeliveryCounts {
         counts: (0..subscriptions).map(|_| AtomicU64::new(0)).collect(),
-        news: Notify::new(),
+        changed: Notify::new(),
     });
     let mut receiving = JoinSet::new();
     let progress = Progress::new("delivering");
     for index in 0..subscriptions {
-        let name = fresh("bench");
-        let inlet = Prepared::new(subject, topic.as_str(), &name, "bench").await?.open().await?;
+        let name = unique_name("bench");
+        let inlet = PreparedConsumer::new(subject, topic.as_str(), &name, "bench").await?.open().await?;
         receiving.spawn(receive(inlet, Arc::clone(&arrivals), index as usize, progress.clone()));
     }
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let started = Instant::now();
-    let pace = Arc::new(Pace::starting_now(extent));
+    let pace = Arc::new(RunLimit::starting_now(extent));
     let (mut published, mut given_up, mut latencies) = (0, 0, Latencies::new());
     loop {
-        let burst = Pace::part_of(&pace, u64::from(load.in_flight));
-        let mut source = Source::new(Arc::new(burst), load.payload());
+        let burst = RunLimit::part_of(&pace, u64::from(load.in_flight));
+        let mut source = PayloadSource::new(Arc::new(burst), load.payload());
         let in_flight = load.in_flight as usize;
         let sent = outlet.run(in_flight, &mut source, &mut latencies, &Progress::none()).await?;
         published += sent;
@@ -116,13 +116,13 @@ pub async fn measure(
             break;
         }
         let wanted = (published - given_up).saturating_sub(AHEAD_MAX);
-        if !arrivals.reach(wanted).await {
+        if !arrivals.wait_for(wanted).await {
             given_up = published - arrivals.slowest();
         }
     }
-    arrivals.reach(published - given_up).await;
+    arrivals.wait_for(published - given_up).await;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     let delivered = arrivals.total();
     receiving.abort_all();
@@ -139,14 +139,14 @@ pub async fn measure(
     })
 }
 
-async fn receive(mut inlet: Inlet, arrivals: Arc<Arrivals>, index: usize, progress: Progress) {
+async fn receive(mut inlet: BenchConsumer, arrivals: Arc<DeliveryCounts>, index: usize, progress: Progress) {
     let (mut taken, mut acked) = (Vec::new(), Latencies::new());
     // The task is aborted when the run ends. An error shows up as lost messages.
     while let Ok(Ok(())) = tokio::time::timeout(STALL_MAX, inlet.take(&mut taken, &mut acked)).await
     {
         arrivals.counts[index].fetch_add(taken.len() as u64, Ordering::AcqRel);
-        progress.more(taken.len() as u64);
+        progress.add(taken.len() as u64);
         taken.clear();
-        arrivals.news.notify_one();
+        arrivals.changed.notify_one();
     }
 }

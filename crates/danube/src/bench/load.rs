@@ -1,6 +1,6 @@
 //! Flags shared by the benchmark workloads, and the limit on a run's length.
 
-use super::made::Made;
+use super::cleanup::CreatedResources;
 use super::process;
 use crate::channel::{self, Broker};
 use crate::compat;
@@ -123,12 +123,12 @@ pub struct Subject {
     pub pid: Option<u32>,
     /// Topics and schema subjects to delete after the run.
     #[arg(skip)]
-    pub made: Made,
+    pub created: CreatedResources,
 }
 
 impl Subject {
     /// Returns an admin session for the broker under test.
-    pub fn administration(&self) -> Result<Session, Failure> {
+    pub fn admin_session(&self) -> Result<Session, Failure> {
         let service_addr = self.endpoint.clone().or_else(|| self.broker.service_addr.clone());
         Ok(Broker { service_addr, ..self.broker.clone() }.target()?.session())
     }
@@ -138,13 +138,13 @@ impl Subject {
         let topic = match &self.topic {
             Some(topic) => TopicName::parse(topic)?,
             None => {
-                let topic = TopicName::parse(&format!("/default/{}", fresh("bench")))?;
-                self.made.topic(&topic);
+                let topic = TopicName::parse(&format!("/default/{}", unique_name("bench")))?;
+                self.created.topic(&topic);
                 topic
             }
         };
         if self.intent.is_some() {
-            self.make(&self.administration()?, topic.as_str()).await?;
+            self.make(&self.admin_session()?, topic.as_str()).await?;
         }
         Ok(topic)
     }
@@ -187,41 +187,41 @@ impl Subject {
 }
 
 /// Returns a unique name with the prefix `what`.
-pub fn fresh(what: &str) -> String {
+pub fn unique_name(what: &str) -> String {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     format!("{what}-{}-{}", compat::unix_ms(), COUNT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Hands out message numbers to all connections until the run's count or deadline is reached.
 #[derive(Debug)]
-pub struct Pace {
+pub struct RunLimit {
     count: u64,
     end: Option<Instant>,
     taken: AtomicU64,
 }
 
-impl Pace {
+impl RunLimit {
     /// Creates a limit of `count` messages.
-    pub fn of_count(count: u64) -> Pace {
-        Pace { count, end: None, taken: AtomicU64::new(0) }
+    pub fn of_count(count: u64) -> RunLimit {
+        RunLimit { count, end: None, taken: AtomicU64::new(0) }
     }
 
     /// Creates a limit that expires `length` from now.
-    pub fn for_time(length: Duration) -> Pace {
-        Pace { end: Some(Instant::now() + length), ..Pace::of_count(u64::MAX) }
+    pub fn for_time(length: Duration) -> RunLimit {
+        RunLimit { end: Some(Instant::now() + length), ..RunLimit::of_count(u64::MAX) }
     }
 
     /// Takes up to `count` of the messages remaining in `whole` as a separate limit.
-    pub fn part_of(whole: &Pace, count: u64) -> Pace {
+    pub fn part_of(whole: &RunLimit, count: u64) -> RunLimit {
         let taken = (0..count).take_while(|_| whole.take().is_some()).count();
-        Pace::of_count(taken as u64)
+        RunLimit::of_count(taken as u64)
     }
 
     /// Creates the limit given by `--count` or `--seconds`, starting now.
-    pub fn starting_now(extent: Extent) -> Pace {
+    pub fn starting_now(extent: Extent) -> RunLimit {
         match extent.count {
-            Some(count) => Pace::of_count(count),
-            None => Pace::for_time(extent.seconds.map_or(RUN_DEFAULT, Duration::from_secs)),
+            Some(count) => RunLimit::of_count(count),
+            None => RunLimit::for_time(extent.seconds.map_or(RUN_DEFAULT, Duration::from_secs)),
         }
     }
 
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn a_counted_run_deals_out_exactly_its_messages() {
-        let pace = Pace::of_count(3);
+        let pace = RunLimit::of_count(3);
         let taken: Vec<Option<u64>> = (0..5).map(|_| pace.take()).collect();
         assert_eq!(taken, [Some(0), Some(1), Some(2), None, None]);
     }

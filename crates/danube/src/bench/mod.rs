@@ -9,12 +9,12 @@ mod drive;
 mod e2e;
 mod echo;
 mod fanout;
-mod inlet;
-mod lane;
+mod consumer;
+mod unary_producer;
 mod load;
 mod log;
-mod made;
-mod outlet;
+mod cleanup;
+mod producer;
 mod process;
 mod publish;
 mod queue;
@@ -78,7 +78,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         measured = measure(arguments.workload) => measured,
         signal = signals.next() => Err(Failure::refused(format!("stopped by {signal}"))),
     };
-    subject.made.remove(&subject.administration()?).await;
+    subject.created.remove(&subject.admin_session()?).await;
     measured
 }
 

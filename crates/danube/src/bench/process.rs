@@ -41,29 +41,29 @@ impl Usage {
 
 /// Measures a process's resource use over a run.
 #[derive(Debug, Clone, Copy)]
-pub struct Watch {
+pub struct UsageMeter {
     pid: u32,
     cpu_ms_before: u64,
 }
 
-impl Watch {
+impl UsageMeter {
     /// Records the process's CPU time so far. Returns `None` without a `pid`, and a usage error if
     /// no such process exists.
-    pub fn start(pid: Option<u32>) -> Result<Option<Watch>, Failure> {
+    pub fn start(pid: Option<u32>) -> Result<Option<UsageMeter>, Failure> {
         pid.map(|pid| {
-            let now = look(pid).ok_or_else(|| {
+            let now = read_usage(pid).ok_or_else(|| {
                 Failure::usage(format!("--pid: process `{pid}` is not in /proc")).help(
                     "give the process id of a running broker on this machine, or leave it out",
                 )
             })?;
-            Ok(Watch { pid, cpu_ms_before: now.cpu_ms })
+            Ok(UsageMeter { pid, cpu_ms_before: now.cpu_ms })
         })
         .transpose()
     }
 
     /// Returns the resource use since the start, or `None` if the process has exited.
     pub fn end(self) -> Option<Usage> {
-        let now = look(self.pid)?;
+        let now = read_usage(self.pid)?;
         Some(Usage { cpu_ms: now.cpu_ms.saturating_sub(self.cpu_ms_before), ..now })
     }
 }
@@ -104,7 +104,7 @@ fn listener(table: &str, port: u16) -> Option<&str> {
     })
 }
 
-fn look(pid: u32) -> Option<Usage> {
+fn read_usage(pid: u32) -> Option<Usage> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     Some(Usage {
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_process_that_is_not_there_is_a_usage_error() {
-        assert!(Watch::start(Some(u32::MAX)).is_err());
-        assert!(Watch::start(None).expect("nothing to look at").is_none());
+        assert!(UsageMeter::start(Some(u32::MAX)).is_err());
+        assert!(UsageMeter::start(None).expect("nothing to look at").is_none());
     }
 }

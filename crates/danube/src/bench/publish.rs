@@ -2,9 +2,9 @@
 
 use super::drive::drive;
 use super::echo;
-use super::load::{Extent, Load, Pace, Subject};
-use super::outlet::outlets;
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit, Subject};
+use super::producer::open_producers;
+use super::process::UsageMeter;
 use super::report::{Progress, Report};
 use super::{schema, topics};
 use crate::failure::Failure;
@@ -54,7 +54,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     if !compare_echo {
         return measure(&subject, extent, &load).await?.print(load.output);
     }
-    let echo = echo::yardstick(subject.wire, extent, &load).await?;
+    let echo = echo::baseline(subject.wire, extent, &load).await?;
     let publish = measure(&subject, extent, &load).await?;
     let ratio = publish.rate() / echo.rate();
     let text = format!(
@@ -71,16 +71,16 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 /// Warms up, then measures publishing to one topic.
 pub async fn measure(subject: &Subject, extent: Extent, load: &Load) -> Result<Report, Failure> {
     let topic = subject.make_topic().await?;
-    let outlets = outlets(subject, topic.as_str(), load).await?;
+    let outlets = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
     let progress = Progress::new("warming up");
-    drive(&outlets, load, Pace::of_count(load.warm_up), &progress).await?;
+    drive(&outlets, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("publishing");
-    let watch = Watch::start(subject.process())?;
-    let measured = drive(&outlets, load, Pace::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(Watch::end);
+    let watch = UsageMeter::start(subject.process())?;
+    let measured = drive(&outlets, load, RunLimit::starting_now(extent), &progress).await?;
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("{}, to {topic}", echo::setting(load)),

@@ -2,12 +2,12 @@
 //! to one worker. Timing ends when all messages are acknowledged.
 
 use super::drive::{STALL_MAX, drive_from};
-use super::inlet::{Inlet, Prepared};
-use super::load::{Load, Pace, Subject, fresh};
-use super::outlet::{client, outlets};
-use super::process::Watch;
+use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::load::{Load, RunLimit, Subject, unique_name};
+use super::producer::{client, open_producers};
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, Seen, Source, stamp};
+use super::source::{STAMP_LEN, DeliveryTracker, PayloadSource, stamp};
 use super::topics;
 use crate::failure::Failure;
 use crate::wire::Wire;
@@ -82,7 +82,7 @@ async fn measure_many(
     if subject.wire == Wire::Compatible {
         return Err(Failure::usage("--topics needs --wire native"));
     }
-    let (base, subscription) = (fresh("bench"), fresh("bench"));
+    let (base, subscription) = (unique_name("bench"), unique_name("bench"));
     let names = topics::make(subject, &base, topics).await?;
     let mut outlets = Vec::new();
     for index in 0..load.connections {
@@ -93,7 +93,7 @@ async fn measure_many(
     for index in 0..workers {
         let client = client(subject, &pattern).await?;
         let of =
-            |topic: &String| Prepared::of(&client, topic, &subscription, &format!("bench-{index}"));
+            |topic: &String| PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"));
         match by_pattern {
             true => prepared.push(of(&pattern)),
             false => {
@@ -102,11 +102,11 @@ async fn measure_many(
             }
         }
     }
-    let opening = stream::iter(prepared).map(Prepared::open).buffer_unordered(OPENED_AT_ONCE);
+    let opening = stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPENED_AT_ONCE);
     let inlets = opening.try_collect().await?;
-    let publishing = |epoch, pace: Arc<Pace>| async move {
+    let publishing = |epoch, pace: Arc<RunLimit>| async move {
         let publishing = (0..).zip(&outlets).map(|(index, outlets)| {
-            let mut source = Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+            let mut source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
             let in_flight = load.in_flight_of(index);
             async move { topics::publish(outlets, in_flight, &mut source, &Progress::none()).await }
         });
@@ -114,7 +114,7 @@ async fn measure_many(
         try_join_all(publishing).await?.iter().for_each(|each| latencies.add(each));
         Ok(latencies)
     };
-    let report = work_off(subject, count, inlets, publishing).await?;
+    let report = run_queue(subject, count, inlets, publishing).await?;
     let how = if by_pattern { "by pattern" } else { "a consumer for each topic" };
     let setting =
         format!("{topics} topics, {}, {workers} workers, {how}", super::echo::setting(load));
@@ -132,30 +132,30 @@ pub async fn measure(
         return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
     }
     let topic = subject.make_topic().await?;
-    let opened = outlets(subject, topic.as_str(), load).await?;
+    let opened = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = opened.into_iter().map(Arc::new).collect();
-    let subscription = fresh("bench");
+    let subscription = unique_name("bench");
     let mut inlets = Vec::new();
     for index in 0..workers {
         let name = format!("bench-{index}");
-        let prepared = Prepared::new(subject, topic.as_str(), &subscription, &name).await?;
+        let prepared = PreparedConsumer::new(subject, topic.as_str(), &subscription, &name).await?;
         inlets.push(prepared.open().await?);
     }
-    let publishing = |epoch, pace: Arc<Pace>| async move {
-        let source = |_| Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+    let publishing = |epoch, pace: Arc<RunLimit>| async move {
+        let source = |_| PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
         Ok(drive_from(&outlets, load, source, &Progress::none()).await?.latencies)
     };
-    let report = work_off(subject, count, inlets, publishing).await?;
+    let report = run_queue(subject, count, inlets, publishing).await?;
     let setting = format!("{}, {workers} workers, over {topic}", super::echo::setting(load));
     Ok(Report { setting, size: load.size, ..report })
 }
 
 /// Runs the publishers and workers until all `count` messages are received and acknowledged.
-async fn work_off<P>(
+async fn run_queue<P>(
     subject: &Subject,
     count: u64,
-    inlets: Vec<Inlet>,
-    publishing: impl FnOnce(Instant, Arc<Pace>) -> P,
+    inlets: Vec<BenchConsumer>,
+    publishing: impl FnOnce(Instant, Arc<RunLimit>) -> P,
 ) -> Result<Report, Failure>
 where
     P: Future<Output = Result<Latencies, Failure>>,
@@ -169,16 +169,16 @@ where
     drop((count_them, is_over));
 
     let progress = Progress::new("working");
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let epoch = Instant::now();
-    let publishing = publishing(epoch, Arc::new(Pace::of_count(count)));
+    let publishing = publishing(epoch, Arc::new(RunLimit::of_count(count)));
     let seeing = async {
-        let mut seen = Seen::default();
+        let mut seen = DeliveryTracker::default();
         while seen.unique < count {
             match tokio::time::timeout(STALL_MAX, counted.recv()).await {
                 Ok(Some(numbers)) => numbers.into_iter().for_each(|number| {
                     seen.mark(number);
-                    progress.one_more();
+                    progress.increment();
                 }),
                 _ => break,
             }
@@ -193,7 +193,7 @@ where
         acked.add(&ended.expect("a worker does not panic")?);
     }
     let elapsed = epoch.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         messages: seen.unique,
@@ -208,7 +208,7 @@ where
 }
 
 async fn work(
-    mut inlet: Inlet,
+    mut inlet: BenchConsumer,
     counted: mpsc::Sender<Vec<u64>>,
     mut is_over: watch::Receiver<bool>,
 ) -> Result<Latencies, Failure> {

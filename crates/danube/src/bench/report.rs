@@ -204,11 +204,11 @@ impl Progress {
         Progress(None)
     }
 
-    pub fn one_more(&self) {
-        self.more(1);
+    pub fn increment(&self) {
+        self.add(1);
     }
 
-    pub fn more(&self, count: u64) {
+    pub fn add(&self, count: u64) {
         if let Some(bar) = &self.0 {
             bar.inc(count);
         }

@@ -2,9 +2,9 @@
 //! immediately.
 
 use super::drive::STALL_MAX;
-use super::load::{Extent, Load, Pace, Subject, fresh};
-use super::outlet::client;
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::producer::client;
+use super::process::UsageMeter;
 use super::report::{Latencies, Report};
 use crate::failure::Failure;
 use crate::wire::{self, Wire};
@@ -42,18 +42,18 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     let failed = |error| wire::failure(&format!("no reply on topic `{topic}`"), &error);
 
     let echo = |task: Task| async move { Ok(Outcome::Reply(task.payload().clone())) };
-    let worker = client(&subject, topic).await?.worker(topic, &fresh("bench"));
+    let worker = client(&subject, topic).await?.worker(topic, &unique_name("bench"));
     let worker = worker.concurrency(load.in_flight).start(echo).await.map_err(failed)?;
     let mut callers = Vec::new();
     for index in 0..load.connections {
         callers.extend(vec![client(&subject, topic).await?; load.in_flight_of(index)]);
     }
-    call(&callers, topics, &load, &Pace::of_count(load.warm_up)).await.map_err(failed)?;
+    call(&callers, topics, &load, &RunLimit::of_count(load.warm_up)).await.map_err(failed)?;
 
-    let (watch, started) = (Watch::start(subject.process())?, Instant::now());
+    let (watch, started) = (UsageMeter::start(subject.process())?, Instant::now());
     let latencies =
-        call(&callers, topics, &load, &Pace::starting_now(extent)).await.map_err(failed)?;
-    let (elapsed, usage) = (started.elapsed(), watch.and_then(Watch::end));
+        call(&callers, topics, &load, &RunLimit::starting_now(extent)).await.map_err(failed)?;
+    let (elapsed, usage) = (started.elapsed(), watch.and_then(UsageMeter::end));
     worker.close(STALL_MAX).await;
     Ok(Report {
         setting: format!("{}, over {topic}", super::echo::setting(&load)),
@@ -72,14 +72,14 @@ async fn call(
     callers: &[Client],
     (topic, replies): (&str, &str),
     load: &Load,
-    pace: &Pace,
+    pace: &RunLimit,
 ) -> Result<Latencies, Error> {
     let calling = callers.iter().map(|caller| async move {
         let (mut latencies, payload) = (Latencies::new(), load.payload());
         while pace.take().is_some() {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             caller.request_reply(topic, replies, payload.clone(), None, STALL_MAX).await?;
-            latencies.record(asked.elapsed());
+            latencies.record(sent_at.elapsed());
         }
         Ok::<_, Error>(latencies)
     });

@@ -5,8 +5,8 @@
 //! both, and the result is the median ratio.
 
 use super::drive::drive;
-use super::load::{Load, Pace, Subject};
-use super::outlet::{Outlet, outlets, outlets_of};
+use super::load::{Load, RunLimit, Subject};
+use super::producer::{BenchProducer, open_producers, open_producers_with_schema};
 use super::report::Progress;
 use crate::channel::{self, Target, call};
 use crate::compat::{self, SchemaTag};
@@ -28,21 +28,21 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
     let name = format!("bench-{}", compat::unix_ms());
     let topic = |kind: &str| format!("/default/{name}-{kind}");
     for kind in ["plain", "enforced"] {
-        subject.made.topic(&TopicName::parse(&topic(kind))?);
+        subject.created.topic(&TopicName::parse(&topic(kind))?);
     }
-    subject.made.subject(&name);
-    let shared = |outlets: Vec<Outlet>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
-    let plain = shared(outlets(subject, &topic("plain"), load).await?);
+    subject.created.subject(&name);
+    let shared = |outlets: Vec<BenchProducer>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
+    let plain = shared(open_producers(subject, &topic("plain"), load).await?);
     // Opening producers creates the topic.
-    drop(outlets(subject, &topic("enforced"), load).await?);
+    drop(open_producers(subject, &topic("enforced"), load).await?);
     let tag = enforce(&broker, &name, &topic("enforced")).await?;
-    let enforced = shared(outlets_of(subject, &topic("enforced"), load, Some(&tag)).await?);
+    let enforced = shared(open_producers_with_schema(subject, &topic("enforced"), load, Some(&tag)).await?);
 
     let progress = Progress::new("publishing, by turns");
     let mut ratios = Vec::with_capacity(ROUNDS);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for each in [&plain, &enforced] {
-        drive(each, load, Pace::of_count(load.warm_up), &progress).await?;
+        drive(each, load, RunLimit::of_count(load.warm_up), &progress).await?;
     }
     for round in 0..ROUNDS {
         // Also alternate which topic goes first.
@@ -72,20 +72,20 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
 }
 
 async fn rate(
-    outlets: &[Arc<Outlet>],
+    outlets: &[Arc<BenchProducer>],
     load: &Load,
     seconds: u64,
     progress: &Progress,
 ) -> Result<f64, Failure> {
     let measured =
-        drive(outlets, load, Pace::for_time(Duration::from_secs(seconds)), progress).await?;
+        drive(outlets, load, RunLimit::for_time(Duration::from_secs(seconds)), progress).await?;
     Ok(measured.latencies.count() as f64 / measured.elapsed.as_secs_f64())
 }
 
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    figures.get(middle).copied().unwrap_or_default()
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    values.get(middle).copied().unwrap_or_default()
 }
 
 /// Registers a schema, makes `topic` enforce it, and returns the tag that messages must carry.

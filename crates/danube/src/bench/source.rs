@@ -3,7 +3,7 @@
 //! A stamped payload carries its send time and sequence number, so the receiver can measure latency
 //! and loss. At a fixed rate the stamp is the scheduled time, which avoids coordinated omission.
 
-use super::load::Pace;
+use super::load::RunLimit;
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ const DUE_MAX: usize = 65_536;
 
 /// Payload generator for one connection.
 #[derive(Debug)]
-pub struct Source {
-    pace: Arc<Pace>,
+pub struct PayloadSource {
+    pace: Arc<RunLimit>,
     payload: Bytes,
     /// Reference time for payload timestamps; `None` if payloads are not stamped.
     epoch: Option<Instant>,
@@ -26,26 +26,26 @@ pub struct Source {
     due: Option<mpsc::Receiver<Duration>>,
 }
 
-impl Source {
+impl PayloadSource {
     /// Creates a source that repeats `payload` until `pace` ends the run.
-    pub fn new(pace: Arc<Pace>, payload: Bytes) -> Source {
-        Source { pace, payload, epoch: None, permits: None, due: None }
+    pub fn new(pace: Arc<RunLimit>, payload: Bytes) -> PayloadSource {
+        PayloadSource { pace, payload, epoch: None, permits: None, due: None }
     }
 
     /// Stamps each payload with its time since `epoch` and its sequence number.
-    pub fn stamped(self, epoch: Instant) -> Source {
-        Source { epoch: Some(epoch), ..self }
+    pub fn stamped(self, epoch: Instant) -> PayloadSource {
+        PayloadSource { epoch: Some(epoch), ..self }
     }
 
     /// Makes each message wait for one of `permits`.
-    pub fn limited(self, permits: Arc<Semaphore>) -> Source {
-        Source { permits: Some(permits), ..self }
+    pub fn limited(self, permits: Arc<Semaphore>) -> PayloadSource {
+        PayloadSource { permits: Some(permits), ..self }
     }
 
     /// Schedules `rate` messages per second from now. The timer thread exits when the source is
     /// dropped.
-    pub fn paced(self, rate: u32, epoch: Instant) -> Source {
-        let (tell, due) = mpsc::channel(DUE_MAX);
+    pub fn paced(self, rate: u32, epoch: Instant) -> PayloadSource {
+        let (tx, due) = mpsc::channel(DUE_MAX);
         let begin = epoch.elapsed();
         // Use a thread, because tokio's timers are too coarse.
         std::thread::spawn(move || {
@@ -54,12 +54,12 @@ impl Source {
                 while let Some(rest) = at.checked_sub(epoch.elapsed()) {
                     std::thread::park_timeout(rest);
                 }
-                if tell.blocking_send(at).is_err() {
+                if tx.blocking_send(at).is_err() {
                     return;
                 }
             }
         });
-        Source { due: Some(due), epoch: Some(epoch), ..self }
+        PayloadSource { due: Some(due), epoch: Some(epoch), ..self }
     }
 
     /// Waits until the next payload may be sent and returns it, or `None` when the run is over.
@@ -103,22 +103,22 @@ pub fn stamp(payload: &[u8]) -> Option<(Duration, u64)> {
 
 /// Counts unique and duplicate deliveries by sequence number.
 #[derive(Debug, Default)]
-pub struct Seen {
-    came: Vec<bool>,
+pub struct DeliveryTracker {
+    received: Vec<bool>,
     /// Number of distinct messages received.
     pub unique: u64,
     /// Number of repeated deliveries.
     pub duplicates: u64,
 }
 
-impl Seen {
+impl DeliveryTracker {
     /// Records the delivery of message `number`.
     pub fn mark(&mut self, number: u64) {
         let index = usize::try_from(number).expect("a run has fewer messages");
-        if index >= self.came.len() {
-            self.came.resize((index + 1).next_power_of_two(), false);
+        if index >= self.received.len() {
+            self.received.resize((index + 1).next_power_of_two(), false);
         }
-        match std::mem::replace(&mut self.came[index], true) {
+        match std::mem::replace(&mut self.received[index], true) {
             false => self.unique += 1,
             true => self.duplicates += 1,
         }
@@ -131,9 +131,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_stamp_comes_back_and_the_rest_stays() {
-        let pace = Arc::new(Pace::of_count(2));
+        let pace = Arc::new(RunLimit::of_count(2));
         let payload = Bytes::from(vec![b'd'; 20]);
-        let mut source = Source::new(pace, payload).stamped(Instant::now());
+        let mut source = PayloadSource::new(pace, payload).stamped(Instant::now());
         let first = source.next().await.expect("two are to come");
         assert_eq!((first.len(), &first[STAMP_LEN..]), (20, &b"dddd"[..]));
         let second = source.next().await.expect("two are to come");
@@ -143,8 +143,8 @@ mod tests {
     }
 
     #[test]
-    fn what_came_twice_counts_once() {
-        let mut seen = Seen::default();
+    fn duplicates_are_counted_separately() {
+        let mut seen = DeliveryTracker::default();
         [0, 9, 3, 9].into_iter().for_each(|number| seen.mark(number));
         assert_eq!((seen.unique, seen.duplicates), (3, 1));
     }

@@ -4,8 +4,8 @@
 //! settings as the broker and the SDK.
 
 use super::echo::{ServerProcess, setting};
-use super::load::{Extent, Load, Pace};
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit};
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
 use crate::channel::{self, Target};
 use crate::compat;
@@ -16,7 +16,7 @@ use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::{self as proto, PublishAck};
 use danube_wire::stream::{
-    self as wire, Batch, BrokerFrame, ClientFrame, ClientFrames, EncodedMessages, Message, Serve,
+    self as wire, Batch, BrokerFrame, ClientFrame, ClientFrames, EncodedMessages, Message, StreamHandler,
     SessionServer,
 };
 use futures::stream;
@@ -49,15 +49,15 @@ pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failu
         channels.push(Target::plain(&server.url).connect().await?);
     }
     let progress = Progress::new("warming up");
-    drive(&channels, load, Pace::of_count(load.warm_up), &progress).await?;
+    drive(&channels, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("echoing");
-    let watch = Watch::start(server.process())?;
+    let watch = UsageMeter::start(server.process())?;
     let started = Instant::now();
-    let latencies = drive(&channels, load, Pace::starting_now(extent), &progress).await?;
+    let latencies = drive(&channels, load, RunLimit::starting_now(extent), &progress).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     let batch = load.batch.unwrap_or(BATCH_DEFAULT);
     Ok(Report {
@@ -75,7 +75,7 @@ pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failu
 async fn drive(
     channels: &[Channel],
     load: &Load,
-    pace: Pace,
+    pace: RunLimit,
     progress: &Progress,
 ) -> Result<Latencies, Failure> {
     let pace = Arc::new(pace);
@@ -96,7 +96,7 @@ async fn run(
     mut channel: Channel,
     load: Load,
     index: u32,
-    pace: Arc<Pace>,
+    pace: Arc<RunLimit>,
     progress: Progress,
 ) -> Result<Latencies, Status> {
     let count = load.batch.unwrap_or(BATCH_DEFAULT);
@@ -128,7 +128,7 @@ async fn run(
         for at in waiting.drain(..acks.len()) {
             let at: Instant = at;
             latencies.record_many(at.elapsed(), count.into());
-            progress.more(count.into());
+            progress.add(count.into());
         }
     }
     Ok(latencies)
@@ -163,7 +163,7 @@ pub(super) fn service() -> SessionServer<Echo> {
 #[derive(Clone)]
 pub(super) struct Echo;
 
-impl Serve for Echo {
+impl StreamHandler for Echo {
     type Frames = stream::BoxStream<'static, Result<BrokerFrame, Status>>;
 
     fn session(&self, _: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {

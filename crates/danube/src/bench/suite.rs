@@ -123,9 +123,9 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         let workload = if quick { workload.quick() } else { *workload };
         let mut reports = Vec::new();
         for run in 1..=runs {
-            tell!("{}: run {run} of {runs}", workload.name);
+            eprint_line!("{}: run {run} of {runs}", workload.name);
             reports.push(workload.measure(&subject).await?);
-            subject.made.remove(&subject.administration()?).await;
+            subject.created.remove(&subject.admin_session()?).await;
         }
         reports.sort_by(|one, other| one.rate().total_cmp(&other.rate()));
         rows.push(Row { name: workload.name, reports });
@@ -162,8 +162,8 @@ impl Workload {
         };
         let subject = subject.with_intent(self.intent);
         match self.kind {
-            Kind::EchoStream => echo::yardstick(Wire::Native, extent, &load).await,
-            Kind::EchoCall => echo::yardstick(Wire::Compatible, extent, &load).await,
+            Kind::EchoStream => echo::baseline(Wire::Native, extent, &load).await,
+            Kind::EchoCall => echo::baseline(Wire::Compatible, extent, &load).await,
             Kind::Publish => publish::measure(&subject, extent, &load).await,
             Kind::EndToEnd { rate } => e2e::measure(&subject, extent, &load, Some(rate)).await,
             Kind::Drain => consume::measure(&subject, &load, self.count).await,

@@ -2,11 +2,11 @@
 //! creation is timed separately.
 
 use super::drive::drive;
-use super::load::{Extent, Load, Pace, Subject, fresh};
-use super::outlet::{Outlet, client};
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::producer::{BenchProducer, client};
+use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
-use super::source::Source;
+use super::source::PayloadSource;
 use crate::channel;
 use crate::failure::Failure;
 use crate::wire::{self, Wire};
@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tonic::Status;
 
 /// Maximum number of topics created or opened concurrently.
-const MADE_AT_ONCE: usize = 64;
+const SETUP_CONCURRENCY: usize = 64;
 
 /// Publish to many topics in round-robin order
 #[derive(Debug, clap::Args)]
@@ -59,12 +59,12 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<String>, Failure> {
     let names: Vec<_> = (0..topics).map(|index| format!("/default/{base}/{index}")).collect();
     for name in &names {
-        subject.made.topic(&TopicName::parse(name)?);
+        subject.created.topic(&TopicName::parse(name)?);
     }
     if subject.intent.is_some() {
-        let session = subject.administration()?;
+        let session = subject.admin_session()?;
         let making = stream::iter(&names).map(|name| subject.make(&session, name));
-        making.buffer_unordered(MADE_AT_ONCE).try_collect::<Vec<()>>().await?;
+        making.buffer_unordered(SETUP_CONCURRENCY).try_collect::<Vec<()>>().await?;
     }
     Ok(names)
 }
@@ -78,21 +78,21 @@ pub async fn measure(
 ) -> Result<Report, Failure> {
     let progress = Progress::new("making topics");
     let started = Instant::now();
-    let names = make(subject, &fresh("bench"), topics).await?;
+    let names = make(subject, &unique_name("bench"), topics).await?;
     let outlets = open(subject, load, (&names, 0)).await?;
     let setup = started.elapsed();
     progress.finish();
-    let one_round = Pace::of_count(u64::from(topics).min(load.warm_up));
+    let one_round = RunLimit::of_count(u64::from(topics).min(load.warm_up));
     drive(&outlets[..1], load, one_round, &Progress::none()).await?;
 
     let progress = Progress::new("publishing");
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let started = Instant::now();
-    let mut source = Source::new(Arc::new(Pace::starting_now(extent)), load.payload());
+    let mut source = PayloadSource::new(Arc::new(RunLimit::starting_now(extent)), load.payload());
     let in_flight = load.in_flight as usize;
     let latencies = publish(&outlets, in_flight, &mut source, &progress).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("{topics} topics, {} in flight", load.in_flight),
@@ -112,7 +112,7 @@ pub async fn open(
     subject: &Subject,
     load: &Load,
     (names, index): (&[String], u32),
-) -> Result<Vec<Arc<Outlet>>, Failure> {
+) -> Result<Vec<Arc<BenchProducer>>, Failure> {
     let (client, shared) = match subject.wire {
         Wire::Native => (Some(client(subject, "/default/bench").await?), None),
         Wire::Compatible => (None, Some(subject.broker.target()?.connect().await?)),
@@ -121,23 +121,23 @@ pub async fn open(
         let (client, shared) = (client.as_ref(), shared.clone());
         async move {
             if let Some(client) = client {
-                return Outlet::open(client, subject, name, (load, index)).await.map(Arc::new);
+                return BenchProducer::open(client, subject, name, (load, index)).await.map(Arc::new);
             }
             let (url, reliable) = (subject.broker.address(), subject.is_reliable());
             let shared = shared.expect("one of the two is there");
-            let lane = super::lane::Lane::attach(url, shared, name, reliable, (load, index)).await;
-            lane.map(|lane| Arc::new(Outlet::Compatible(Box::new(lane))))
+            let lane = super::unary_producer::UnaryProducer::attach(url, shared, name, reliable, (load, index)).await;
+            lane.map(|lane| Arc::new(BenchProducer::Compatible(Box::new(lane))))
         }
     });
-    opening.buffered(MADE_AT_ONCE).try_collect().await
+    opening.buffered(SETUP_CONCURRENCY).try_collect().await
 }
 
 /// Publishes to the producers in round-robin order until `source` ends and all messages are
 /// acknowledged.
 pub async fn publish(
-    outlets: &[Arc<Outlet>],
+    outlets: &[Arc<BenchProducer>],
     in_flight: usize,
-    source: &mut Source,
+    source: &mut PayloadSource,
     progress: &Progress,
 ) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::new();
@@ -145,14 +145,14 @@ pub async fn publish(
     let mut calls = FuturesUnordered::new();
     let mut note = |took: Duration| {
         latencies.record(took);
-        progress.one_more();
+        progress.increment();
     };
     let refused = |error| wire::failure("a publish was refused", &error);
     let not_taken = |status: Status| channel::failure("a publish was refused", &status);
     for (number, outlet) in (0..).zip(outlets.iter().cycle()) {
         let Some(payload) = source.next().await else { break };
         match &**outlet {
-            Outlet::Native(producer, _) => {
+            BenchProducer::Native(producer, _) => {
                 if waiting.len() >= in_flight
                     && let Some((at, receipt)) = waiting.pop_front()
                 {
@@ -163,7 +163,7 @@ pub async fn publish(
                 let receipt = producer.enqueue(NewMessage::new(payload)).await;
                 waiting.push_back((at, receipt.map_err(refused)?));
             }
-            Outlet::Compatible(lane) => {
+            BenchProducer::Compatible(lane) => {
                 calls.push(lane.send(number, payload));
                 if calls.len() >= in_flight
                     && let Some(answered) = calls.next().await

@@ -4,7 +4,7 @@
 //! keeps the consumer id. Acks go to the partition that delivered the message.
 
 use super::route::{Cluster, Route};
-use super::{RETRIES_MAX, pause, persist};
+use super::{RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
 use danube_wire::proto::danube as proto;
@@ -79,7 +79,7 @@ impl Consumer {
     pub async fn subscribe(cluster: &Cluster, spec: ConsumerSpec) -> Result<Consumer, Failure> {
         let doing =
             format!("cannot subscribe to topic `{}` as `{}`", spec.topic, spec.subscription);
-        let topics = persist(|| cluster.partitions(&spec.topic)).await;
+        let topics = with_retries(|| cluster.partitions(&spec.topic)).await;
         let topics = topics.map_err(|status| channel::failure(&doing, &status))?;
         if topics.is_empty() {
             return Err(Failure::refused(format!("topic `{}` does not exist", spec.topic))
@@ -88,7 +88,7 @@ impl Consumer {
         let (outgoing, incoming) = mpsc::channel(RECEIVE_BUFFER_MAX);
         let mut partitions = Vec::with_capacity(topics.len());
         for topic in topics {
-            let attached = persist(|| Partition::attach(cluster, &topic, &spec)).await;
+            let attached = with_retries(|| Partition::attach(cluster, &topic, &spec)).await;
             let attachment = attached.map_err(|status| channel::failure(&doing, &status))?;
             partitions.push(Arc::new(Partition {
                 cluster: cluster.clone(),
@@ -213,7 +213,7 @@ impl Partition {
         if !channel::is_retryable(&lost) || failures > RETRIES_MAX {
             return Err(lost);
         }
-        tokio::time::sleep(pause(failures)).await;
+        tokio::time::sleep(backoff(failures)).await;
         match Self::attach(&self.cluster, &self.topic, &self.spec).await {
             Ok(fresh) => {
                 *self.attachment.lock().unwrap_or_else(PoisonError::into_inner) = fresh;

@@ -21,17 +21,17 @@ use tonic::Status;
 /// restart.
 pub const RETRIES_MAX: u32 = 20;
 /// Backoff added for each consecutive failure.
-const PAUSE_STEP: Duration = Duration::from_millis(200);
+const BACKOFF_STEP: Duration = Duration::from_millis(200);
 /// Upper limit of the retry backoff.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the backoff after `failures` consecutive failures.
-fn pause(failures: u32) -> Duration {
-    PAUSE_STEP.saturating_mul(failures).min(PAUSE_MAX)
+fn backoff(failures: u32) -> Duration {
+    BACKOFF_STEP.saturating_mul(failures).min(BACKOFF_MAX)
 }
 
 /// Runs `attempt`, retrying transient errors with backoff up to [`RETRIES_MAX`] times.
-async fn persist<T, F: Future<Output = Result<T, Status>>>(
+async fn with_retries<T, F: Future<Output = Result<T, Status>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Status> {
     let mut failures = 0;
@@ -39,7 +39,7 @@ async fn persist<T, F: Future<Output = Result<T, Status>>>(
         match attempt().await {
             Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
                 failures += 1;
-                tokio::time::sleep(pause(failures)).await;
+                tokio::time::sleep(backoff(failures)).await;
             }
             ended => return ended,
         }
@@ -52,15 +52,15 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn pauses_grow_and_stop_growing() {
-        let pauses: Vec<u128> = [1, 2, 9, 10, 11, u32::MAX].map(|n| pause(n).as_millis()).into();
+    fn backoff_grows_to_its_limit() {
+        let pauses: Vec<u128> = [1, 2, 9, 10, 11, u32::MAX].map(|n| backoff(n).as_millis()).into();
         assert_eq!(pauses, [200, 400, 1_800, 2_000, 2_000, 2_000]);
     }
 
     #[tokio::test]
-    async fn a_refusal_is_not_tried_again() {
+    async fn permanent_error_is_not_retried() {
         let attempts = Cell::new(0);
-        let ended: Result<(), Status> = persist(|| {
+        let ended: Result<(), Status> = with_retries(|| {
             attempts.set(attempts.get() + 1);
             async { Err(Status::invalid_argument("no")) }
         })

@@ -4,7 +4,7 @@
 //! the partition count.
 
 use super::route::{Cluster, Route};
-use super::{RETRIES_MAX, pause, persist};
+use super::{RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
 use bytes::Bytes;
@@ -62,7 +62,7 @@ pub struct Sent {
 #[derive(Debug)]
 pub struct Producer {
     partitions: Vec<PartitionProducer>,
-    turn: usize,
+    next_partition: usize,
 }
 
 impl Producer {
@@ -73,10 +73,10 @@ impl Producer {
         let mut partitions = Vec::with_capacity(targets.len());
         for (topic, name) in targets {
             let attach = || PartitionProducer::attach(cluster, &topic, &name, &spec);
-            let attached = persist(attach).await;
+            let attached = with_retries(attach).await;
             partitions.push(attached.map_err(|status| channel::failure(&doing, &status))?);
         }
-        Ok(Producer { partitions, turn: 0 })
+        Ok(Producer { partitions, next_partition: 0 })
     }
 
     pub fn partition_count(&self) -> usize {
@@ -88,8 +88,8 @@ impl Producer {
         let index = match &message.key {
             Some(key) => partition_of(key, self.partitions.len()),
             None => {
-                let index = self.turn;
-                self.turn = (self.turn + 1) % self.partitions.len();
+                let index = self.next_partition;
+                self.next_partition = (self.next_partition + 1) % self.partitions.len();
                 index
             }
         };
@@ -116,7 +116,7 @@ async fn targets(cluster: &Cluster, spec: &ProducerSpec) -> Result<Vec<(String, 
     if let Some(count) = spec.partitions {
         return Ok(numbered((0..count).map(|i| format!("{}-part-{i}", spec.topic)).collect()));
     }
-    let found = persist(|| cluster.partitions(&spec.topic)).await?;
+    let found = with_retries(|| cluster.partitions(&spec.topic)).await?;
     if found.is_empty() || found == [spec.topic.as_str()] {
         return Ok(vec![(spec.topic.clone(), spec.name.clone())]);
     }
@@ -182,7 +182,7 @@ impl PartitionProducer {
                 return Err(status);
             }
             failures += 1;
-            tokio::time::sleep(pause(failures)).await;
+            tokio::time::sleep(backoff(failures)).await;
             self.reattach().await?;
         }
     }
@@ -236,7 +236,7 @@ mod tests {
     /// The expected values follow from the FNV-1a test vectors `af63dc4c8601ec8c` and
     /// `85944171f73967e8`.
     #[test]
-    fn keys_go_where_the_official_clients_send_them() {
+    fn key_routing_matches_upstream_clients() {
         assert_eq!(partition_of("a", 3), 1);
         assert_eq!(partition_of("foobar", 7), 6);
         assert_eq!(partition_of("anything", 1), 0);

@@ -5,7 +5,7 @@
 
 use super::hidden::Hidden;
 use super::layer::{AuthLayer, JwtLayer, TlsLayer};
-use super::resolve::Check;
+use super::resolve::ConfigValidator;
 use crate::failure::Failure;
 use danube_core::name::PrincipalName;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub enum TokenSecret {
 }
 
 /// Mode-specific keys, each with the auth modes that accept it.
-const BELONGS: [(&str, &[&str]); 12] = [
+const MODES_BY_KEY: [(&str, &[&str]); 12] = [
     ("auth.insecure", &["none"]),
     ("auth.super_admins", &["auto-tls", "tls"]),
     ("auth.max_connections", &["auto-tls", "tls"]),
@@ -64,7 +64,7 @@ const BELONGS: [(&str, &[&str]); 12] = [
 
 /// Validates the `auth` section. Errors name the key and where it was set.
 pub fn resolve(
-    check: &Check<'_>,
+    check: &ConfigValidator<'_>,
     auth: AuthLayer,
     cluster_secret: Option<Hidden>,
 ) -> Result<Auth, Failure> {
@@ -75,7 +75,7 @@ pub fn resolve(
             .refuse("auth.mode", mode.escape_debug(), "is no mode")
             .help("use `auto-tls`, `tls` or `none`"));
     }
-    for (key, modes) in BELONGS {
+    for (key, modes) in MODES_BY_KEY {
         if check.is_given(key) && !modes.contains(&mode.as_str()) {
             let (source, modes) = (check.source(key), modes.join("` or `"));
             return Err(Failure::usage(format!(
@@ -110,17 +110,17 @@ pub fn resolve(
                 (None, file) => file.map(TokenSecret::File),
             };
             Ok(Auth::Tls {
-                cert: cert_file.ok_or_else(|| lacks("--tls-cert"))?,
-                key: key_file.ok_or_else(|| lacks("--tls-key"))?,
+                cert: cert_file.ok_or_else(|| missing_flag("--tls-cert"))?,
+                key: key_file.ok_or_else(|| missing_flag("--tls-key"))?,
                 ca: ca_file,
-                secret: secret.ok_or_else(|| lacks("--jwt-secret-file"))?,
+                secret: secret.ok_or_else(|| missing_flag("--jwt-secret-file"))?,
                 super_admins,
             })
         }
     }
 }
 
-fn lacks(flag: &str) -> Failure {
+fn missing_flag(flag: &str) -> Failure {
     Failure::usage(format!("auth mode `tls` needs {flag}"))
         .help("give it, or let --auth-mode auto-tls make what it needs")
 }

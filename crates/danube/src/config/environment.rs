@@ -84,7 +84,7 @@ fn source(name: &str, key: &Key, value: &OsStr) -> Result<Source, Failure> {
     let value = match key.kind {
         Kind::Text | Kind::Secret => json!(text),
         Kind::Number => json!(text.parse::<u64>().map_err(|_| refuse("a whole number"))?),
-        Kind::Truth => match text.to_ascii_lowercase().as_str() {
+        Kind::Bool => match text.to_ascii_lowercase().as_str() {
             "true" | "1" => json!(true),
             "false" | "0" => json!(false),
             _ => return Err(refuse("`true` or `false`")),

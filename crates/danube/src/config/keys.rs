@@ -13,7 +13,7 @@ pub enum Kind {
     /// Text that is redacted in errors.
     Secret,
     Number,
-    Truth,
+    Bool,
     List,
 }
 
@@ -60,7 +60,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "join",
-        Kind::Truth,
+        Kind::Bool,
         "Whether a new broker waits until `danube ctl cluster add-node` adds it to a cluster.",
     ),
     key("data_dir", Kind::Text, "Directory for all broker data."),
@@ -101,7 +101,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "auto_create_topics",
-        Kind::Truth,
+        Kind::Bool,
         "Whether the first producer of an unknown topic creates it. Topics that match a \
          template are created regardless.",
     ),
@@ -153,7 +153,7 @@ pub const KEYS: &[Key] = &[
     auth(
         "auth.insecure",
         "insecure",
-        Kind::Truth,
+        Kind::Bool,
         "Silences the startup warning that the broker runs without authentication.",
     ),
     key(
@@ -175,7 +175,7 @@ pub const KEYS: &[Key] = &[
     ),
     key(
         "auth.open_metrics",
-        Kind::Truth,
+        Kind::Bool,
         "Whether `/metrics` is served without a token or TLS when authentication is on.",
     ),
     auth(

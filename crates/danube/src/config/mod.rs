@@ -14,7 +14,7 @@ mod environment;
 mod file;
 mod hidden;
 mod keys;
-mod later;
+mod unsupported;
 mod layer;
 mod recovery;
 #[cfg(test)]
@@ -122,7 +122,7 @@ pub struct Flags {
     #[arg(long)]
     pub insecure: bool,
     #[command(flatten)]
-    later: later::Flags,
+    later: unsupported::Flags,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

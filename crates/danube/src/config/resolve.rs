@@ -46,7 +46,7 @@ pub fn unknown_level(directives: &str) -> Option<&str> {
 /// Validates the merged configuration. Errors name the source, key and value.
 pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let layer: Layer = figment.extract().expect("every source is a layer");
-    let check = Check { figment };
+    let check = ConfigValidator { figment };
     let config_files = Some(layer.files());
     let broker_addr = check.address("broker_addr", &given(layer.broker_addr))?;
     let cluster = check.cluster(
@@ -67,9 +67,9 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     });
     // An admin address equal to the broker address needs no separate listener.
     let admin_addr = admin_addr.filter(|admin| *admin != broker_addr || admin.port() == 0);
-    check.apart(("http_addr", http_addr), ("broker_addr", broker_addr))?;
+    check.distinct_addresses(("http_addr", http_addr), ("broker_addr", broker_addr))?;
     if let Some(admin_addr) = admin_addr {
-        check.apart(("http_addr", http_addr), ("admin_addr", admin_addr))?;
+        check.distinct_addresses(("http_addr", http_addr), ("admin_addr", admin_addr))?;
     }
     let advertised_addr =
         layer.advertised_addr.map(|advertised| check.advertised(&advertised)).transpose()?;
@@ -160,11 +160,11 @@ fn given<T>(value: Option<T>) -> T {
 }
 
 /// Validates configuration values and builds errors that name each value's source.
-pub struct Check<'a> {
+pub struct ConfigValidator<'a> {
     figment: &'a Figment,
 }
 
-impl Check<'_> {
+impl ConfigValidator<'_> {
     /// Builds a usage error such as ``--broker-addr: broker_addr `x` is not …``.
     pub fn refuse(&self, key: &str, value: impl std::fmt::Display, why: &str) -> Failure {
         Failure::usage(format!("{}: {key} `{value}` {why}", self.source(key)))
@@ -212,7 +212,7 @@ impl Check<'_> {
             Some(address) => self.address("raft_addr", &address)?,
             None => SocketAddr::new(broker.ip(), RAFT_PORT),
         };
-        self.apart(("raft_addr", raft_addr), ("broker_addr", broker))?;
+        self.distinct_addresses(("raft_addr", raft_addr), ("broker_addr", broker))?;
         let seeds = seeds.unwrap_or_default();
         let seeds =
             seeds.iter().map(|seed| self.host_and_port("seed_nodes", seed, "broker-1:7650"));
@@ -265,7 +265,7 @@ impl Check<'_> {
 
     fn console(&self, word: &str, http: SocketAddr, auth: &Auth) -> Result<Access, Failure> {
         match word {
-            "auto" if matches!(auth, Auth::None { .. }) => Ok(Access::of_address(http)),
+            "auto" if matches!(auth, Auth::None { .. }) => Ok(Access::default_for_address(http)),
             // With authentication, each user's token limits what the console can do.
             "auto" => Ok(Access::On),
             word => Access::parse(word).ok_or_else(|| {
@@ -291,7 +291,7 @@ impl Check<'_> {
         address.copied().ok_or_else(malformed)
     }
 
-    fn apart(&self, one: (&str, SocketAddr), other: (&str, SocketAddr)) -> Result<(), Failure> {
+    fn distinct_addresses(&self, one: (&str, SocketAddr), other: (&str, SocketAddr)) -> Result<(), Failure> {
         if one.1 != other.1 || one.1.port() == 0 {
             return Ok(());
         }

@@ -17,7 +17,7 @@ use crate::schema::{AvroArguments, Decoder};
 use crate::signals::Signals;
 use crate::wire::Wire;
 use danube_core::{Position, SubscriptionName, TopicName, TopicPattern};
-use source::{Received, Source};
+use source::{Received, MessageSource};
 use std::time::Duration;
 
 /// Subscription name used without `--subscription`.
@@ -94,7 +94,7 @@ pub struct Arguments {
 
 impl Arguments {
     /// Returns how many more messages `--count` allows after `received`.
-    fn wanted(&self, received: u64) -> u64 {
+    fn remaining(&self, received: u64) -> u64 {
         if self.count == 0 { u64::MAX } else { self.count.saturating_sub(received) }
     }
 }
@@ -112,14 +112,14 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         return Err(Failure::usage("--key-filter needs --subscription-type key-shared"));
     }
     let mut source = match (&arguments.subscription, arguments.from) {
-        (None, Some(from)) => Source::read(&arguments, &broker, &topic, from).await?,
+        (None, Some(from)) => MessageSource::read(&arguments, &broker, &topic, from).await?,
         (subscription, _) => {
             let subscription = subscription.as_deref().unwrap_or(SUBSCRIPTION_DEFAULT);
             let subscription = SubscriptionName::parse(subscription)?;
-            let source = Source::subscribe(&arguments, &broker, &topic, &subscription).await?;
+            let source = MessageSource::subscribe(&arguments, &broker, &topic, &subscription).await?;
             // Later messages cannot be missed. The README's tour waits for this line before it
             // produces.
-            tell!("subscribed to {topic} as `{subscription}`, waiting for messages");
+            eprint_line!("subscribed to {topic} as `{subscription}`, waiting for messages");
             source
         }
     };
@@ -131,31 +131,31 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     // Also after an error: wait for pending acks and release the unprinted messages.
     source.close().await;
     let received = received?;
-    tell!("received {} of {topic}", plural(received, "message"));
+    eprint_line!("received {} of {topic}", plural(received, "message"));
     Ok(())
 }
 
 /// Outcome of waiting for the next message.
-enum Next {
+enum ReceiveOutcome {
     Message(Box<Received>),
-    Silence,
+    TimedOut,
     Interrupted,
 }
 
 async fn receive(
-    source: &mut Source,
+    source: &mut MessageSource,
     mut decoder: Option<Decoder>,
     arguments: &Arguments,
 ) -> Result<u64, Failure> {
     let mut signals = Signals::listen()?;
-    let silence_max = arguments.timeout.map(Duration::from_secs);
+    let idle_timeout = arguments.timeout.map(Duration::from_secs);
     let mut received = 0;
-    while arguments.wanted(received) > 0 {
-        let message = match next(source, &mut signals, silence_max).await? {
-            Next::Message(message) => message,
-            Next::Interrupted => break,
-            Next::Silence => {
-                reached(received, arguments)?;
+    while arguments.remaining(received) > 0 {
+        let message = match next(source, &mut signals, idle_timeout).await? {
+            ReceiveOutcome::Message(message) => message,
+            ReceiveOutcome::Interrupted => break,
+            ReceiveOutcome::TimedOut => {
+                check_count_reached(received, arguments)?;
                 break;
             }
         };
@@ -178,12 +178,12 @@ async fn receive(
 }
 
 async fn next(
-    source: &mut Source,
+    source: &mut MessageSource,
     signals: &mut Signals,
-    silence_max: Option<Duration>,
-) -> Result<Next, Failure> {
+    idle_timeout: Option<Duration>,
+) -> Result<ReceiveOutcome, Failure> {
     let silence = async {
-        match silence_max {
+        match idle_timeout {
             Some(duration) => tokio::time::sleep(duration).await,
             None => std::future::pending().await,
         }
@@ -191,13 +191,13 @@ async fn next(
     tokio::select! {
         // Prefer an available message over a timeout that has just expired.
         biased;
-        _ = signals.next() => Ok(Next::Interrupted),
-        message = source.next() => message.map(|message| Next::Message(Box::new(message))),
-        () = silence => Ok(Next::Silence),
+        _ = signals.next() => Ok(ReceiveOutcome::Interrupted),
+        message = source.next() => message.map(|message| ReceiveOutcome::Message(Box::new(message))),
+        () = silence => Ok(ReceiveOutcome::TimedOut),
     }
 }
 
-fn reached(received: u64, arguments: &Arguments) -> Result<(), Failure> {
+fn check_count_reached(received: u64, arguments: &Arguments) -> Result<(), Failure> {
     if arguments.count == 0 {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use std::fmt::Write;
 
 /// The printable fields of a message, independent of the client protocol.
 #[derive(Debug, Default)]
-pub struct Printed {
+pub struct PrintableMessage {
     topic: String,
     offset: u64,
     key: Option<String>,
@@ -22,10 +22,10 @@ pub struct Printed {
     pub(super) payload: bytes::Bytes,
 }
 
-impl From<&StreamMessage> for Printed {
-    fn from(message: &StreamMessage) -> Printed {
+impl From<&StreamMessage> for PrintableMessage {
+    fn from(message: &StreamMessage) -> PrintableMessage {
         let id = message.msg_id.as_ref();
-        Printed {
+        PrintableMessage {
             topic: id.map(|id| id.topic_name.clone()).unwrap_or_default(),
             offset: id.map_or(0, |id| id.topic_offset),
             key: message.routing_key.clone(),
@@ -38,9 +38,9 @@ impl From<&StreamMessage> for Printed {
     }
 }
 
-impl From<&danube_sdk::Message> for Printed {
-    fn from(message: &danube_sdk::Message) -> Printed {
-        Printed {
+impl From<&danube_sdk::Message> for PrintableMessage {
+    fn from(message: &danube_sdk::Message) -> PrintableMessage {
+        PrintableMessage {
             topic: message.topic().to_owned(),
             offset: message.offset(),
             key: message.key().map(str::to_owned),
@@ -53,9 +53,9 @@ impl From<&danube_sdk::Message> for Printed {
     }
 }
 
-impl From<&PeekedMessage> for Printed {
-    fn from(message: &PeekedMessage) -> Printed {
-        Printed {
+impl From<&PeekedMessage> for PrintableMessage {
+    fn from(message: &PeekedMessage) -> PrintableMessage {
+        PrintableMessage {
             topic: message.topic.clone(),
             offset: message.offset,
             key: message.key.clone(),
@@ -70,7 +70,7 @@ impl From<&PeekedMessage> for Printed {
 
 /// Formats a message as `offset=3 topic=/default/t key=k attributes=a:1,b:2 payload=hello`. A
 /// decoded payload is shown as JSON.
-pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
+pub fn text(message: &PrintableMessage, decoded: Option<&Decoded>) -> String {
     let mut line = format!("offset={} topic={}", message.offset, message.topic);
     if let Some(key) = &message.key {
         write!(line, " key={}", one_line(key)).expect("a String takes everything");
@@ -93,7 +93,7 @@ pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
 /// Formats a message as a JSON object. `encoding` is `text`, `base64`, or the schema type if
 /// `payload` holds the decoded value. `key` and `producer` are legacy aliases of `routing_key` and
 /// `producer_name`.
-pub fn json(message: &Printed, decoded: Option<&Decoded>) -> Value {
+pub fn json(message: &PrintableMessage, decoded: Option<&Decoded>) -> Value {
     let (payload, encoding) = match decoded {
         Some(decoded) => (decoded.value.clone(), decoded.kind.as_str()),
         None => {
@@ -126,8 +126,8 @@ mod tests {
     use danube_wire::proto::danube::MsgId;
     use expect_test::expect;
 
-    fn message(payload: &'static [u8]) -> Printed {
-        Printed::from(&StreamMessage {
+    fn message(payload: &'static [u8]) -> PrintableMessage {
+        PrintableMessage::from(&StreamMessage {
             msg_id: Some(MsgId {
                 producer_id: 1,
                 topic_name: "/default/t-part-0".into(),
@@ -147,7 +147,7 @@ mod tests {
     fn a_message_is_one_line() {
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload=two\nlines é"#]].assert_eq(&text(&message(b"two\nlines \xc3\xa9"), None));
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.base64=/wA="#]].assert_eq(&text(&message(&[0xff, 0x00]), None));
-        let bare = Printed { payload: "hi".into(), ..Printed::default() };
+        let bare = PrintableMessage { payload: "hi".into(), ..PrintableMessage::default() };
         expect!["offset=0 topic= payload=hi"].assert_eq(&text(&bare, None));
     }
 
@@ -158,10 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_schema_decodes_is_shown_decoded() {
+    fn decoded_payload_is_shown_as_json() {
         let decoded =
             Decoded { kind: danube_schema::SchemaType::Avro, value: json!({"a": "x\ny"}) };
-        let tagged = Printed { schema: Some((3, Some(2))), ..message(b"\x06") };
+        let tagged = PrintableMessage { schema: Some((3, Some(2))), ..message(b"\x06") };
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.avro={"a":"x\ny"}"#]].assert_eq(&text(&tagged, Some(&decoded)));
         expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","key":"user-1","offset":7,"payload":{"a":"x\ny"},"producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
     }

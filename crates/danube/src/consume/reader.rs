@@ -12,22 +12,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Maximum number of messages per read request.
-const ASKED_MAX: u32 = 500;
+const READ_BATCH_MAX: u32 = 500;
 /// Delay before polling again after empty or failed reads.
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum consecutive retries of a failed read; enough to outlast a broker restart.
 const FAILURES_MAX: u32 = 120;
 
 /// Polls the partitions of a topic in round-robin order, tracking a position in each.
 #[derive(Debug)]
-pub struct Reader {
+pub struct PollingReader {
     control: ControlClient,
     /// Partitions in polling order; the front one is next.
     partitions: VecDeque<Partition>,
     /// Messages fetched from one partition and not yet returned.
     ready: VecDeque<PeekedMessage>,
     /// Number of consecutive polls that returned no messages.
-    silent: usize,
+    empty_polls: usize,
     failures: u32,
 }
 
@@ -37,9 +37,9 @@ struct Partition {
     from: Position,
 }
 
-impl Reader {
+impl PollingReader {
     /// Looks up the topic's partitions and positions the reader at `from`.
-    pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<Reader, Failure> {
+    pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<PollingReader, Failure> {
         let mut control = broker.session().control().await?;
         let request = DescribeTopicRequest { name: topic.to_owned() };
         let described = call(control.describe_topic(request)).await.map_err(|status| {
@@ -54,7 +54,7 @@ impl Reader {
             },
         });
         let partitions = partitions.collect();
-        Ok(Reader { control, partitions, ready: VecDeque::new(), silent: 0, failures: 0 })
+        Ok(PollingReader { control, partitions, ready: VecDeque::new(), empty_polls: 0, failures: 0 })
     }
 
     /// Waits for the next message. Cancel safe. Fails if the topic is deleted or the broker stays
@@ -64,9 +64,9 @@ impl Reader {
             if let Some(message) = self.ready.pop_front() {
                 return Ok(message);
             }
-            if self.silent >= self.partitions.len() {
-                tokio::time::sleep(PAUSE).await;
-                self.silent = 0;
+            if self.empty_polls >= self.partitions.len() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                self.empty_polls = 0;
             }
             let Some(partition) = self.partitions.front() else {
                 return Err(Failure::refused("the topic has no partitions"));
@@ -75,13 +75,13 @@ impl Reader {
                 name: partition.name.clone(),
                 position: Some(partition.from.to_string()),
                 subscription: None,
-                limit: ASKED_MAX,
+                limit: READ_BATCH_MAX,
             };
             match call(self.control.peek_messages(request)).await {
                 Ok(answer) => self.take(answer.messages),
                 Err(status) if channel::is_retryable(&status) && self.failures < FAILURES_MAX => {
                     self.failures += 1;
-                    self.silent = self.partitions.len();
+                    self.empty_polls = self.partitions.len();
                 }
                 Err(status) => {
                     let doing = format!("topic `{}` cannot be read", partition.name);
@@ -94,7 +94,7 @@ impl Reader {
     /// Buffers the messages read from the front partition and moves that partition to the back.
     fn take(&mut self, messages: Vec<PeekedMessage>) {
         self.failures = 0;
-        self.silent = if messages.is_empty() { self.silent + 1 } else { 0 };
+        self.empty_polls = if messages.is_empty() { self.empty_polls + 1 } else { 0 };
         if let Some(mut partition) = self.partitions.pop_front() {
             if let Some(last) = messages.last() {
                 partition.from = Position::Offset(Offset(last.offset).next());

@@ -5,8 +5,8 @@
 //! exits. A failed one only causes a warning.
 
 use super::Arguments;
-use super::print::Printed;
-use super::reader::Reader;
+use super::print::PrintableMessage;
+use super::reader::PollingReader;
 use crate::channel::Target;
 use crate::compat::{self, Cluster, ConsumerSpec, SubscriptionType};
 use crate::failure::Failure;
@@ -23,7 +23,7 @@ const ACKS_MAX: usize = 1_000;
 const PREFETCH_MAX: u64 = 1_000;
 
 /// The source of the messages that `danube consume` prints.
-pub enum Source {
+pub enum MessageSource {
     /// A consumer on the native protocol.
     Native {
         consumer: danube_sdk::Consumer,
@@ -33,7 +33,7 @@ pub enum Source {
     /// A consumer on the compatible API.
     Compatible(compat::Consumer),
     /// A reader without a subscription.
-    Log(Reader),
+    Log(PollingReader),
 }
 
 /// A received message that has not been acked or nacked.
@@ -44,7 +44,7 @@ pub enum Received {
 }
 
 impl Received {
-    pub fn printed(&self) -> Printed {
+    pub fn printed(&self) -> PrintableMessage {
         match self {
             Received::Native(message) => message.into(),
             Received::Compatible(received) => (&received.message).into(),
@@ -53,17 +53,17 @@ impl Received {
     }
 }
 
-impl Source {
+impl MessageSource {
     /// Subscribes with the protocol and options selected by the flags.
     pub async fn subscribe(
         arguments: &Arguments,
         broker: &Target,
         topic: &TopicPattern,
         subscription: &SubscriptionName,
-    ) -> Result<Source, Failure> {
+    ) -> Result<MessageSource, Failure> {
         if arguments.wire == Wire::Compatible {
             let is_native = arguments.in_flight_max.is_some() || arguments.from.is_some();
-            if topic.only().is_none() || is_native {
+            if topic.as_literal().is_none() || is_native {
                 let why = "a pattern of topics, --in-flight-max and --from need --wire native";
                 return Err(Failure::usage(why));
             }
@@ -75,7 +75,7 @@ impl Source {
                 kind: arguments.subscription_type,
                 key_filters: arguments.key_filter.clone(),
             };
-            return Ok(Source::Compatible(compat::Consumer::subscribe(&cluster, spec).await?));
+            return Ok(MessageSource::Compatible(compat::Consumer::subscribe(&cluster, spec).await?));
         }
         let doing = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&doing, &error);
@@ -88,7 +88,7 @@ impl Source {
             SubscriptionType::KeyShared => builder.key_shared(arguments.key_filter.iter()),
         };
         // Prefetch no more than `--count`, leaving the rest to other consumers.
-        let prefetch = arguments.wanted(0).min(PREFETCH_MAX);
+        let prefetch = arguments.remaining(0).min(PREFETCH_MAX);
         let builder = builder.name(&arguments.consumer).prefetch(prefetch as u32);
         let builder = builder.in_flight_max(arguments.in_flight_max.unwrap_or_default());
         let builder = match arguments.from {
@@ -96,7 +96,7 @@ impl Source {
             None => builder,
         };
         let consumer = builder.subscribe().await.map_err(failed)?;
-        Ok(Source::Native { consumer, acks: VecDeque::new() })
+        Ok(MessageSource::Native { consumer, acks: VecDeque::new() })
     }
 
     /// Opens a reader at `from` without a subscription. Rejects flags that need one.
@@ -105,9 +105,9 @@ impl Source {
         broker: &Target,
         topic: &TopicPattern,
         from: Position,
-    ) -> Result<Source, Failure> {
+    ) -> Result<MessageSource, Failure> {
         let of_subscriptions = [
-            (topic.only().is_none(), "a pattern of topics"),
+            (topic.as_literal().is_none(), "a pattern of topics"),
             (arguments.nack.is_some(), "--nack"),
             (!arguments.key_filter.is_empty(), "--key-filter"),
             (arguments.in_flight_max.is_some(), "--in-flight-max"),
@@ -115,15 +115,15 @@ impl Source {
         if let Some((_, what)) = of_subscriptions.into_iter().find(|(is_given, _)| *is_given) {
             return Err(Failure::usage(format!("{what} needs --subscription")));
         }
-        Reader::open(broker, topic.as_str(), from).await.map(Source::Log)
+        PollingReader::open(broker, topic.as_str(), from).await.map(MessageSource::Log)
     }
 
     /// Waits for the next message. An error is permanent.
     pub async fn next(&mut self) -> Result<Received, Failure> {
         match self {
-            Source::Compatible(consumer) => consumer.next().await.map(Received::Compatible),
-            Source::Log(reader) => reader.next().await.map(Received::Log),
-            Source::Native { consumer, .. } => {
+            MessageSource::Compatible(consumer) => consumer.next().await.map(Received::Compatible),
+            MessageSource::Log(reader) => reader.next().await.map(Received::Log),
+            MessageSource::Native { consumer, .. } => {
                 let next = consumer.next().await.map(Received::Native);
                 next.map_err(|error| wire::failure("nothing can be received any more", &error))
             }
@@ -133,10 +133,10 @@ impl Source {
     /// Acknowledges a message.
     pub async fn ack(&mut self, received: &Received) {
         match (self, received) {
-            (Source::Native { consumer, acks }, Received::Native(message)) => {
-                asked(acks, consumer.ack(message)).await;
+            (MessageSource::Native { consumer, acks }, Received::Native(message)) => {
+                track_ack(acks, consumer.ack(message)).await;
             }
-            (Source::Compatible(consumer), Received::Compatible(received)) => {
+            (MessageSource::Compatible(consumer), Received::Compatible(received)) => {
                 let acked = consumer.ack(received).await;
                 warn_if_failed(acked.map_err(|status| status.message().to_owned()));
             }
@@ -148,10 +148,10 @@ impl Source {
     /// Nacks a message with the failure `reason`.
     pub async fn nack(&mut self, received: &Received, reason: &str) {
         match (self, received) {
-            (Source::Native { consumer, acks }, Received::Native(message)) => {
-                asked(acks, consumer.nack(message, Duration::ZERO, reason)).await;
+            (MessageSource::Native { consumer, acks }, Received::Native(message)) => {
+                track_ack(acks, consumer.nack(message, Duration::ZERO, reason)).await;
             }
-            (Source::Compatible(consumer), Received::Compatible(received)) => {
+            (MessageSource::Compatible(consumer), Received::Compatible(received)) => {
                 let nacked = consumer.nack(received, reason).await;
                 warn_if_failed(nacked.map_err(|status| status.message().to_owned()));
             }
@@ -162,7 +162,7 @@ impl Source {
     /// Waits for pending acks, then closes the consumer, which releases its unacknowledged
     /// messages.
     pub async fn close(self) {
-        if let Source::Native { consumer, acks } = self {
+        if let MessageSource::Native { consumer, acks } = self {
             for ack in acks {
                 warn_if_failed(ack.await.map_err(|error| error.to_string()));
             }
@@ -172,7 +172,7 @@ impl Source {
 }
 
 /// Tracks a pending ack, and awaits the oldest once there are more than [`ACKS_MAX`].
-async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
+async fn track_ack(acks: &mut VecDeque<Ack>, ack: Ack) {
     acks.push_back(ack);
     if acks.len() > ACKS_MAX
         && let Some(oldest) = acks.pop_front()
@@ -184,7 +184,7 @@ async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
 /// Warns about a failed ack or nack. The broker will redeliver the message.
 fn warn_if_failed(settled: Result<(), String>) {
     if let Err(why) = settled {
-        tell!("warning: the broker did not hear what became of a message: {why}");
+        eprint_line!("warning: the broker did not hear what became of a message: {why}");
     }
 }
 

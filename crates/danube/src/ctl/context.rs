@@ -112,7 +112,7 @@ impl Context {
 
 /// JSON output of `context show`.
 #[derive(Serialize)]
-struct Shown {
+struct CurrentContext {
     current: Option<String>,
     #[serde(flatten)]
     context: Context,
@@ -203,7 +203,7 @@ pub(super) fn run(arguments: Arguments, security: Security, format: Format) -> R
                 _ => "no context is current".to_owned(),
             };
             let data = match context {
-                Some(context) => json!(Shown { current: contexts.current, context }),
+                Some(context) => json!(CurrentContext { current: contexts.current, context }),
                 None => json!({ "current": null, "endpoint": null }),
             };
             return output::print(format, &data, &text);

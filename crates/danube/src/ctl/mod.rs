@@ -3,7 +3,7 @@
 //! Subcommands come from [`danube_ops::OPS`], except `produce`, `consume` and the offline commands
 //! `context` and `security tokens create` and `validate`.
 
-mod ask;
+mod confirm;
 mod context;
 mod tokens;
 mod watch;
@@ -11,7 +11,7 @@ mod watch;
 use crate::channel::{Broker, DEFAULT_ADDRESS, Target};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::security::{Administration, Security};
+use crate::security::{AdminSecurity, Security};
 use crate::{consume, produce};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -47,12 +47,12 @@ struct Common {
     #[arg(long, hide = true, global = true, conflicts_with = "watch")]
     output_file: Option<PathBuf>,
     #[command(flatten)]
-    security: Administration,
+    security: AdminSecurity,
 }
 
 /// Rewrites `cluster export-config --output FILE`, which the upstream CLI accepts, to
 /// `--output-file`. Everywhere else `--output` names a format.
-pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+pub fn normalize_upstream_args(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.collect();
     let verb = words.windows(2).position(|pair| pair[0] == "cluster" && pair[1] == "export-config");
     let is_file = |value: &str| <Format as clap::ValueEnum>::from_str(value, false).is_err();
@@ -71,7 +71,7 @@ pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
 
 /// Connection settings given on the command line rather than by environment variables.
 #[derive(Debug)]
-struct Typed {
+struct ExplicitFlags {
     endpoint: bool,
     security: Security,
 }
@@ -80,12 +80,12 @@ struct Typed {
 #[derive(Debug)]
 pub struct Arguments {
     common: Common,
-    typed: Typed,
-    what: What,
+    typed: ExplicitFlags,
+    action: CtlAction,
 }
 
 #[derive(Debug)]
-enum What {
+enum CtlAction {
     /// An admin operation, kept unparsed because `--watch` parses it again for each run.
     Operation(ArgMatches),
     /// A `context` subcommand.
@@ -102,24 +102,24 @@ impl FromArgMatches for Arguments {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Arguments, clap::Error> {
         let common = Common::from_arg_matches(matches)?;
         let what = match matches.subcommand() {
-            _ if let Some(tokens) = tokens::asked(matches) => What::Tokens(tokens?),
+            _ if let Some(tokens) = tokens::parse_subcommand(matches) => CtlAction::Tokens(tokens?),
             Some(("context", of_context)) => {
-                What::Context(context::Arguments::from_arg_matches(of_context)?)
+                CtlAction::Context(context::Arguments::from_arg_matches(of_context)?)
             }
             Some(("produce", of_produce)) => {
-                What::Produce(Box::new(produce::Arguments::from_arg_matches(of_produce)?))
+                CtlAction::Produce(Box::new(produce::Arguments::from_arg_matches(of_produce)?))
             }
             Some(("consume", of_consume)) => {
-                What::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
+                CtlAction::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
             }
             _ => {
                 // Report invalid arguments at parse time.
                 danube_ops::find(matches)?;
-                What::Operation(matches.clone())
+                CtlAction::Operation(matches.clone())
             }
         };
         let typed = common.typed(matches);
-        Ok(Arguments { common, typed, what })
+        Ok(Arguments { common, typed, action: what })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -144,15 +144,15 @@ impl Args for Arguments {
 }
 
 impl Common {
-    fn typed(&self, matches: &ArgMatches) -> Typed {
+    fn typed(&self, matches: &ArgMatches) -> ExplicitFlags {
         let endpoint = matches.value_source("endpoint") == Some(ValueSource::CommandLine);
-        Typed { endpoint, security: self.security.0.clone().typed(matches) }
+        ExplicitFlags { endpoint, security: self.security.0.clone().command_line_only(matches) }
     }
 
     /// Selects the broker by precedence: `--endpoint`, a named context, the environment, the
     /// current context.
-    fn broker(self, typed: Typed) -> Result<Broker, Failure> {
-        let Administration(security) = self.security;
+    fn broker(self, typed: ExplicitFlags) -> Result<Broker, Failure> {
+        let AdminSecurity(security) = self.security;
         match (self.endpoint, self.context) {
             (Some(endpoint), _) if typed.endpoint => {
                 Ok(Broker { service_addr: Some(endpoint), security })
@@ -186,7 +186,7 @@ pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Fa
 }
 
 /// Opens a session labelled with the OS user name, which brokers record in their change history.
-fn acting(target: &Target) -> Session {
+fn user_session(target: &Target) -> Session {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
     target.session().acting_as(&user.unwrap_or_default())
 }
@@ -194,37 +194,37 @@ fn acting(target: &Target) -> Session {
 /// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
 /// pending changes each have their own exit code.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
-    if arguments.common.watch.is_some() && !matches!(arguments.what, What::Operation(_)) {
+    if arguments.common.watch.is_some() && !matches!(arguments.action, CtlAction::Operation(_)) {
         return Err(watch::refused());
     }
-    let Arguments { common, typed, what } = arguments;
+    let Arguments { common, typed, action: what } = arguments;
     let (format, watch, file) = (common.output, common.watch, common.output_file.clone());
     let matches = match what {
-        What::Context(context) => return context::run(context, typed.security, format),
-        What::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
-        What::Produce(mut produce) => {
+        CtlAction::Context(context) => return context::run(context, typed.security, format),
+        CtlAction::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
+        CtlAction::Produce(mut produce) => {
             if produce.broker.service_addr.is_none() {
                 produce.broker = common.broker(typed)?;
             }
             return produce::run(*produce).await;
         }
-        What::Consume(mut consume) => {
+        CtlAction::Consume(mut consume) => {
             if consume.broker.service_addr.is_none() {
                 consume.broker = common.broker(typed)?;
             }
             return consume::run(*consume).await;
         }
-        What::Operation(matches) => matches,
+        CtlAction::Operation(matches) => matches,
     };
     let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
-    let session = acting(&common.broker(typed)?.target()?);
+    let session = user_session(&common.broker(typed)?.target()?);
     if let Some(seconds) = watch {
         return watch::run(&matches, &session, format, seconds).await;
     }
-    call.warning().as_deref().map_or(Ok(()), ask::agree)?;
+    call.warning().as_deref().map_or(Ok(()), confirm::prompt)?;
     let reply = call.run(&session).await;
     if let Some(address) = session.fallback_in_use() {
-        tell!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
+        eprint_line!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
     }
     let Reply { data, text, notes, partial, refused, pending, .. } = reply?;
     match file {
@@ -234,7 +234,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         None => output::print(format, &data, &text)?,
     }
     for note in notes {
-        tell!("note: {note}");
+        eprint_line!("note: {note}");
     }
     match (refused, partial) {
         (Some(why), _) => Err(Failure::refused(why)),

@@ -70,7 +70,7 @@ pub(super) fn augment(command: Command) -> Command {
 }
 
 /// Parses an offline token subcommand, or returns `None` for any other command.
-pub(super) fn asked(matches: &ArgMatches) -> Option<Result<Tokens, clap::Error>> {
+pub(super) fn parse_subcommand(matches: &ArgMatches) -> Option<Result<Tokens, clap::Error>> {
     let ("security", of_security) = matches.subcommand()? else { return None };
     let ("tokens", of_tokens) = of_security.subcommand()? else { return None };
     let is_ours = Tokens::has_subcommand(of_tokens.subcommand_name()?);
@@ -88,10 +88,10 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
             let ttl_ms = lifetime_s(&ttl)?.saturating_mul(1_000);
             check_duration("ttl", ttl_ms)?;
             let issued = key.open()?.issue(principal, now, ttl_ms, false);
-            let expires_at = view::time(issued.of.expires_at.0);
+            let expires_at = view::time(issued.claims.expires_at.0);
             let document = json!({"token": issued.token, "expires_at": expires_at});
             output::print(format, &document, &issued.token)?;
-            tell!("note: good until {expires_at}; keep it as you keep a password");
+            eprint_line!("note: good until {expires_at}; keep it as you keep a password");
         }
         Tokens::Validate { key } => {
             let token = security.token()?.ok_or_else(|| {
@@ -109,7 +109,7 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
                 "expires_at": expires_at,
             });
             output::print(format, &document, &format!("{}, until {expires_at}", of.principal))?;
-            tell!("note: whether it was revoked, a broker knows: `danube ctl security whoami`");
+            eprint_line!("note: whether it was revoked, a broker knows: `danube ctl security whoami`");
         }
     }
     Ok(())

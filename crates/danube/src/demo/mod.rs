@@ -9,7 +9,7 @@ mod worker;
 
 use crate::failure::Failure;
 use crate::signals::Signals;
-use stage::Stage;
+use stage::Narrator;
 use temporary::TemporaryBroker;
 
 /// Demonstrate redelivery, dead letters and replay on a temporary broker
@@ -24,7 +24,7 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let broker = TemporaryBroker::start().await?;
-    let stage = Stage::set(arguments.fast, &broker);
+    let stage = Narrator::new(arguments.fast, &broker);
     let played = tokio::select! {
         played = story::play(&stage, &broker) => played,
         name = signals.next() => Err(Failure::refused(format!("the demo was stopped by {name}"))),

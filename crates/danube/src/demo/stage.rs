@@ -9,9 +9,9 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 /// Pause after narration, a command or its output.
-const READ: Duration = Duration::from_millis(450);
+const READING_PAUSE: Duration = Duration::from_millis(450);
 /// Pause after an event line.
-const BEAT: Duration = Duration::from_millis(180);
+const EVENT_PAUSE: Duration = Duration::from_millis(180);
 
 const BOLD: &str = "\x1b[1m";
 const DIM: &str = "\x1b[2m";
@@ -21,25 +21,25 @@ const RESET: &str = "\x1b[0m";
 
 /// Whether a demo event is shown as a success or a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Turn {
+pub enum EventOutcome {
     Good,
     Bad,
 }
 
 /// Prints the demo and runs its `ctl` commands against the broker.
-pub struct Stage {
+pub struct Narrator {
     is_watched: bool,
     has_colours: bool,
     session: Session,
 }
 
-impl Stage {
+impl Narrator {
     /// Creates the demo's output, enabling pauses and colours if stdout is a terminal.
-    pub fn set(fast: bool, broker: &TemporaryBroker) -> Stage {
+    pub fn new(fast: bool, broker: &TemporaryBroker) -> Narrator {
         let is_terminal = std::io::stdout().is_terminal();
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let admin = broker.addresses().admin;
-        Stage {
+        Narrator {
             is_watched: is_terminal && !fast,
             has_colours: is_terminal && !no_colour,
             session: Session::new(format!("http://{admin}"), Credentials::default()),
@@ -50,28 +50,28 @@ impl Stage {
     pub async fn heading(&self, text: &str) -> Result<(), Failure> {
         output::line("")?;
         output::styled_line(self.coloured(BOLD, text))?;
-        self.pause(READ).await;
+        self.pause(READING_PAUSE).await;
         Ok(())
     }
 
     /// Prints narration and pauses.
-    pub async fn say(&self, text: &str) -> Result<(), Failure> {
+    pub async fn narrate(&self, text: &str) -> Result<(), Failure> {
         output::line(text)?;
-        self.pause(READ).await;
+        self.pause(READING_PAUSE).await;
         Ok(())
     }
 
     /// Prints one event line: the actor, the job and the coloured outcome.
-    pub async fn happens(
+    pub async fn event(
         &self,
         who: &str,
         what: &str,
-        turn: Turn,
+        turn: EventOutcome,
         how: &str,
     ) -> Result<(), Failure> {
-        let colour = if turn == Turn::Good { GREEN } else { RED };
+        let colour = if turn == EventOutcome::Good { GREEN } else { RED };
         output::styled_line(format!("    {who:<10}{what:<18}{}", self.coloured(colour, how)))?;
-        self.pause(BEAT).await;
+        self.pause(EVENT_PAUSE).await;
         Ok(())
     }
 
@@ -79,22 +79,22 @@ impl Stage {
     pub async fn ctl(&self, words: &str) -> Result<Reply, Failure> {
         let typed = format!("$ danube ctl {words}");
         output::styled_line(format!("  {}", self.coloured(BOLD, &typed)))?;
-        self.pause(READ).await;
+        self.pause(READING_PAUSE).await;
         let (words, as_json) = match words.strip_suffix(" --output json") {
             Some(words) => (words, true),
             None => (words, false),
         };
-        let reply = self.ask(words).await?;
+        let reply = self.ctl_silently(words).await?;
         let text = if as_json { format!("{:#}", reply.data) } else { reply.text.clone() };
         for line in text.lines() {
             output::styled_line(format!("    {}", self.coloured(DIM, line)))?;
         }
-        self.pause(READ).await;
+        self.pause(READING_PAUSE).await;
         Ok(reply)
     }
 
     /// Runs a `danube ctl` command without printing anything.
-    pub async fn ask(&self, words: &str) -> Result<Reply, Failure> {
+    pub async fn ctl_silently(&self, words: &str) -> Result<Reply, Failure> {
         let line = std::iter::once("ctl").chain(words.split_whitespace());
         let matches = danube_ops::commands(Command::new("ctl")).try_get_matches_from(line);
         let call = matches.and_then(|matches| danube_ops::find(&matches));

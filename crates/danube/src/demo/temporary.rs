@@ -54,7 +54,7 @@ impl TemporaryDir {
 impl Drop for TemporaryDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            tell!("note: directory `{}` could not be removed: {error}", self.path.display());
+            eprint_line!("note: directory `{}` could not be removed: {error}", self.path.display());
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The demo's simulated thumbnail workers.
 
-use super::stage::{Stage, Turn};
+use super::stage::{Narrator, EventOutcome};
 use crate::compat::{Cluster, Consumer, ConsumerSpec, Received, SubscriptionType};
 use crate::failure::Failure;
 use danube_wire::proto::danube::StreamMessage;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use tonic::Status;
 
 /// How long a worker waits for a job before the demo fails.
-const PATIENCE: Duration = Duration::from_secs(10);
+const JOB_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A named consumer of the demo's job queue.
 pub struct Worker {
@@ -31,7 +31,7 @@ impl Job {
 
 impl Worker {
     /// Creates a worker as a consumer of a shared subscription.
-    pub async fn hire(
+    pub async fn subscribe(
         name: &'static str,
         cluster: &Cluster,
         topic: &str,
@@ -49,38 +49,38 @@ impl Worker {
 
     /// Waits up to [`JOB_TIMEOUT`] for the next job.
     pub async fn next(&mut self) -> Result<Job, Failure> {
-        let next = tokio::time::timeout(PATIENCE, self.consumer.next()).await;
+        let next = tokio::time::timeout(JOB_TIMEOUT, self.consumer.next()).await;
         let received = next.map_err(|_| {
-            Failure::refused(format!("{} got no job for {} s", self.name, PATIENCE.as_secs()))
+            Failure::refused(format!("{} got no job for {} s", self.name, JOB_TIMEOUT.as_secs()))
         })??;
         let file = String::from_utf8_lossy(&received.message.payload).into_owned();
         Ok(Job { received, file })
     }
 
     /// Acknowledges `job` and prints the event.
-    pub async fn done(&self, stage: &Stage, job: &Job, note: &str) -> Result<(), Failure> {
+    pub async fn done(&self, stage: &Narrator, job: &Job, note: &str) -> Result<(), Failure> {
         self.consumer.ack(&job.received).await.map_err(|status| self.refused(&status))?;
-        stage.happens(self.name, &job.file, Turn::Good, &format!("done{note}")).await
+        stage.event(self.name, &job.file, EventOutcome::Good, &format!("done{note}")).await
     }
 
     /// Nacks `job` with `reason` and prints the event.
     pub async fn fails(
         &self,
-        stage: &Stage,
+        stage: &Narrator,
         job: &Job,
         reason: &str,
         note: &str,
     ) -> Result<(), Failure> {
         let nacked = self.consumer.nack(&job.received, reason).await;
         nacked.map_err(|status| self.refused(&status))?;
-        stage.happens(self.name, &job.file, Turn::Bad, &format!("failed: {reason}{note}")).await
+        stage.event(self.name, &job.file, EventOutcome::Bad, &format!("failed: {reason}{note}")).await
     }
 
     /// Simulates a crash by disconnecting without acknowledging `job`.
-    pub async fn dies(self, stage: &Stage, job: Job) -> Result<(), Failure> {
+    pub async fn crash(self, stage: &Narrator, job: Job) -> Result<(), Failure> {
         let Worker { name, consumer } = self;
         drop(consumer);
-        stage.happens(name, &job.file, Turn::Bad, "killed in the middle of it").await
+        stage.event(name, &job.file, EventOutcome::Bad, "killed in the middle of it").await
     }
 
     fn refused(&self, status: &Status) -> Failure {

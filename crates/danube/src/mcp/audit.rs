@@ -30,7 +30,7 @@ pub(super) struct Audit {
 
 /// One audit record of a tool call.
 #[derive(Debug)]
-pub(super) struct Line<'a> {
+pub(super) struct McpAuditRecord<'a> {
     pub(super) client: &'a str,
     pub(super) tool: &'a str,
     /// The tool's arguments, with secrets already redacted.
@@ -53,7 +53,7 @@ impl Audit {
         Ok(Audit { file: path.map(open).transpose()?.map(Mutex::new) })
     }
 
-    pub(super) fn write(&self, line: &Line<'_>) -> std::io::Result<()> {
+    pub(super) fn write(&self, line: &McpAuditRecord<'_>) -> std::io::Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallMs(u64::try_from(now.as_millis()).unwrap_or(u64::MAX));
         let document = json!({

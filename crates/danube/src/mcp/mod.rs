@@ -10,7 +10,7 @@ mod server;
 use crate::ctl;
 use crate::failure::Failure;
 use crate::output;
-use crate::security::Administration;
+use crate::security::AdminSecurity;
 use crate::signals::Signals;
 use audit::Audit;
 use axum::Router;
@@ -19,7 +19,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use danube_broker::BrowserGuard;
-use danube_ops::tools::Level;
+use danube_ops::tools::ToolAccess;
 use rmcp::ServiceExt;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
@@ -53,13 +53,13 @@ pub struct Arguments {
     #[arg(long, value_name = "TOKEN", env = "DANUBE_MCP_TOKEN", hide_env_values = true)]
     http_token: Option<String>,
     /// Maximum response size of read-only tools; 0 is no limit
-    #[arg(long, value_name = "BYTES", default_value_t = server::ANSWER_LEN_MAX)]
+    #[arg(long, value_name = "BYTES", default_value_t = server::RESPONSE_LEN_MAX)]
     max_answer_bytes: usize,
     /// Append a line for each call to this file instead of stderr
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     #[command(flatten)]
-    security: Administration,
+    security: AdminSecurity,
 }
 
 impl Arguments {
@@ -75,11 +75,11 @@ impl Arguments {
         self.http_token = for_http.map(|token| token.expose().to_owned());
     }
 
-    fn level(&self) -> Level {
+    fn level(&self) -> ToolAccess {
         match (self.read_only, self.allow_destructive) {
-            (true, _) => Level::ReadOnly,
-            (false, true) => Level::Destructive,
-            (false, false) => Level::Default,
+            (true, _) => ToolAccess::ReadOnly,
+            (false, true) => ToolAccess::Destructive,
+            (false, false) => ToolAccess::Default,
         }
     }
 }
@@ -140,7 +140,7 @@ async fn http(
     let service = StreamableHttpService::new(move || Ok(server()), sessions, config);
     let router = Router::new()
         .nest_service("/mcp", service)
-        .layer(middleware::from_fn_with_state(token.map(Arc::<str>::from), authorised));
+        .layer(middleware::from_fn_with_state(token.map(Arc::<str>::from), require_bearer_token));
     let router = BrowserGuard::new(bound).protect(router);
     let mut signals = Signals::listen()?;
     output::line(format!("danube mcp ready http=http://{bound}/mcp"))?;
@@ -153,14 +153,14 @@ async fn http(
 }
 
 /// Rejects requests without the bearer token, if one is configured.
-async fn authorised(
+async fn require_bearer_token(
     State(token): State<Option<Arc<str>>>,
     request: Request,
     next: Next,
 ) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = given.and_then(|value| value.strip_prefix("Bearer "));
-    let is_in = token.as_deref().is_none_or(|token| given.is_some_and(|given| same(given, token)));
+    let is_in = token.as_deref().is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
     match is_in {
         true => next.run(request).await,
         false => (
@@ -173,7 +173,7 @@ async fn authorised(
 }
 
 /// Compares two tokens in constant time.
-fn same(given: &str, wanted: &str) -> bool {
+fn constant_time_eq(given: &str, wanted: &str) -> bool {
     let differing = given.bytes().zip(wanted.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     given.len() == wanted.len() && differing == 0
 }

@@ -46,7 +46,7 @@ pub(super) fn get(
             ErrorData::invalid_params(format!("prompt `{name}` needs `{argument}`"), None)
         })
     };
-    let says = match name {
+    let prompt = match name {
         HEALTH => "Check the health of this Danube broker, reading only.\n\
              1. `health_check`: what needs attention, most urgent first, and the topics with the \
              largest backlog.\n\
@@ -107,5 +107,5 @@ pub(super) fn get(
             return Err(ErrorData::invalid_params(format!("prompt `{other}` is not known"), None));
         }
     };
-    Ok(GetPromptResult::new(vec![PromptMessage::new_text(Role::User, says)]))
+    Ok(GetPromptResult::new(vec![PromptMessage::new_text(Role::User, prompt)]))
 }

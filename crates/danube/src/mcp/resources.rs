@@ -14,16 +14,16 @@ const LISTED_MAX: usize = 500;
 
 /// Runs the admin operation at `path`, such as `("topics", "describe")`, and returns its JSON
 /// result.
-async fn ask(session: &Session, path: (&str, &str), arguments: Value) -> Result<Value, ErrorData> {
+async fn run_operation(session: &Session, path: (&str, &str), arguments: Value) -> Result<Value, ErrorData> {
     let op = OPS.iter().find(|op| op.spec.path == path).ok_or_else(|| {
         ErrorData::internal_error(format!("{path:?} is not an operation of this version"), None)
     })?;
-    let told = |error: OpError| ErrorData::invalid_params(error.message, None);
-    Ok(op.read(arguments).map_err(told)?.run(session).await.map_err(told)?.data)
+    let to_mcp_error = |error: OpError| ErrorData::invalid_params(error.message, None);
+    Ok(op.read(arguments).map_err(to_mcp_error)?.run(session).await.map_err(to_mcp_error)?.data)
 }
 
 pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> {
-    let namespaces = ask(session, ("namespaces", "list"), json!({})).await?;
+    let namespaces = run_operation(session, ("namespaces", "list"), json!({})).await?;
     let namespaces = texts(&namespaces);
     let metrics = Resource::new(METRICS, "metrics")
         .with_description("Every metric that the broker has, with its labels and its meaning")
@@ -36,7 +36,7 @@ pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> 
     }));
     let mut topics = BTreeSet::new();
     for namespace in &namespaces {
-        let members = ask(session, ("namespaces", "topics"), json!({"namespace": namespace}));
+        let members = run_operation(session, ("namespaces", "topics"), json!({"namespace": namespace}));
         topics.extend(texts(&members.await?["topics"]));
     }
     listed.extend(topics.into_iter().take(LISTED_MAX).map(|topic| {
@@ -68,12 +68,12 @@ pub(super) async fn read(session: &Session, uri: &str) -> Result<ReadResourceRes
     let (text, mime) = if uri == METRICS {
         (danube_broker::metrics_page(), "text/markdown")
     } else if let Some(namespace) = uri.strip_prefix(MANIFESTS) {
-        let exported = ask(session, ("", "export"), json!({"namespace": [namespace]})).await?;
+        let exported = run_operation(session, ("", "export"), json!({"namespace": [namespace]})).await?;
         (exported["manifest"].as_str().unwrap_or_default().to_owned(), "application/yaml")
     } else if let Some(topic) = uri.strip_prefix(TOPICS).filter(|topic| topic.len() > 1) {
         let arguments = json!({ "topic": topic });
-        let described = ask(session, ("topics", "describe"), arguments.clone()).await?;
-        let explained = ask(session, ("topics", "explain"), arguments).await?;
+        let described = run_operation(session, ("topics", "describe"), arguments.clone()).await?;
+        let explained = run_operation(session, ("topics", "explain"), arguments).await?;
         (json!({"described": described, "explained": explained}).to_string(), "application/json")
     } else {
         return Err(ErrorData::resource_not_found(

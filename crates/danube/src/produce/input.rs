@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 /// Size of the stdin read buffer, in bytes.
 const BUFFER_LEN: usize = 64 << 10;
 /// Maximum number of line batches queued for publishing.
-const PIECES_MAX: usize = 4;
+const BATCHES_MAX: usize = 4;
 /// Maximum line length in bytes; larger than any topic's message size limit.
 const LINE_LEN_MAX: u64 = 64 << 20;
 
@@ -33,7 +33,7 @@ pub struct Content {
 }
 
 /// A batch of input lines, each with its line number.
-type Piece = VecDeque<(u64, Bytes)>;
+type LineBatch = VecDeque<(u64, Bytes)>;
 
 /// The sequence of payloads to publish.
 #[derive(Debug)]
@@ -49,9 +49,9 @@ pub enum Input {
     /// Payloads read line by line from stdin.
     Lines {
         /// Remaining lines of the current batch.
-        piece: Piece,
+        piece: LineBatch,
         /// Further batches from the reader thread.
-        pieces: mpsc::Receiver<std::io::Result<Piece>>,
+        pieces: mpsc::Receiver<std::io::Result<LineBatch>>,
         /// Encodes or validates each line, if a schema is used.
         codec: Option<Codec>,
         /// Payloads of the last line that were not taken yet.
@@ -80,7 +80,7 @@ impl Input {
     pub fn encoded(self, by: &Codec) -> Result<Input, Failure> {
         Ok(match self {
             Input::Given { payloads, count, taken } => {
-                Input::Given { payloads: whole(by, payloads.concat())?, count, taken }
+                Input::Given { payloads: encode_all(by, payloads.concat())?, count, taken }
             }
             Input::Lines { piece, pieces, ready, .. } => {
                 Input::Lines { piece, pieces, codec: Some(by.clone()), ready }
@@ -90,9 +90,9 @@ impl Input {
 
     async fn lines() -> Result<Input, Failure> {
         if std::io::stdin().is_terminal() {
-            tell!("each line is a message; Ctrl-D ends");
+            eprint_line!("each line is a message; Ctrl-D ends");
         }
-        let (outgoing, mut pieces) = mpsc::channel(PIECES_MAX);
+        let (outgoing, mut pieces) = mpsc::channel(BATCHES_MAX);
         // A detached thread, so that a blocked read does not delay process exit.
         let stdin = BufReader::with_capacity(BUFFER_LEN, std::io::stdin());
         std::thread::spawn(move || read(stdin, &outgoing));
@@ -151,8 +151,8 @@ fn unreadable(error: &std::io::Error) -> Failure {
 
 /// Reads lines until EOF or until the receiver closes. Lines that are already buffered are sent as
 /// one batch, without waiting for more.
-fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<Piece>>) {
-    let mut piece = Piece::new();
+fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
+    let mut piece = LineBatch::new();
     for number in 1.. {
         let mut line = Vec::new();
         match input.by_ref().take(LINE_LEN_MAX).read_until(b'\n', &mut line) {
@@ -184,7 +184,7 @@ fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result
 }
 
 /// Returns the payloads of a whole text or file; there is at least one.
-fn whole(codec: &Codec, content: Vec<u8>) -> Result<Vec<Bytes>, Failure> {
+fn encode_all(codec: &Codec, content: Vec<u8>) -> Result<Vec<Bytes>, Failure> {
     let content = if codec.takes_json() { danube_schema::utf16_to_utf8(content) } else { content };
     match payloads(codec, &content, 1) {
         Ok(payloads) if payloads.is_empty() => Err(Failure::usage("there is no line to send")),

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 /// Default `--interval` between messages from `--message` or `--file`.
 const INTERVAL_DEFAULT: Duration = Duration::from_millis(500);
 /// Maximum number of unacknowledged messages when there is no interval between them.
-const UNDER_WAY_MAX: usize = 10_000;
+const PENDING_MAX: usize = 10_000;
 
 /// A progress bar is shown for more messages than this.
 const PROGRESS_COUNT_MIN: u64 = 100;
@@ -104,12 +104,12 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let started = Instant::now();
     let mut sent = Total::default();
     let published = publish(&arguments, &mut input, &mut publisher, &mut sent).await;
-    published.map_err(|failure| after(sent.count, input.total(), failure))?;
+    published.map_err(|failure| partial_failure(sent.count, input.total(), failure))?;
     let partitions = match publisher.partition_count() {
         1 => String::new(),
         count => format!(" ({count} partitions)"),
     };
-    tell!(
+    eprint_line!(
         "sent {} of {} each{} to {topic}{partitions} in {:.1?}",
         plural(sent.count, "message"),
         plural(sent.bytes / sent.count.max(1), "byte"),
@@ -141,7 +141,7 @@ async fn publish(
         (None, Some(_)) => INTERVAL_DEFAULT,
         (None, None) => Duration::ZERO,
     };
-    let under_way_max = if pause.is_zero() { UNDER_WAY_MAX } else { 1 };
+    let pending_max = if pause.is_zero() { PENDING_MAX } else { 1 };
     let attributes = arguments.attributes.clone().unwrap_or_default();
     let bar = progress_bar(input.total());
     let (mut due, mut is_over, mut ended) = (tokio::time::Instant::now(), false, Ok(()));
@@ -157,15 +157,15 @@ async fn publish(
         };
         tokio::select! {
             biased;
-            answered = publisher.answered(), if publisher.under_way() > 0 => {
-                let told = answered?;
-                bar.inc(told.len() as u64);
-                let text = || told.iter().map(Sent::to_string).collect::<Vec<_>>().join("\n");
-                bar.suspend(|| output::print_more(arguments.output, &told, text))?;
-                sent.count += told.len() as u64;
+            answered = publisher.next_acks(), if publisher.pending() > 0 => {
+                let receipts = answered?;
+                bar.inc(receipts.len() as u64);
+                let text = || receipts.iter().map(Sent::to_string).collect::<Vec<_>>().join("\n");
+                bar.suspend(|| output::print_more(arguments.output, &receipts, text))?;
+                sent.count += receipts.len() as u64;
                 due = tokio::time::Instant::now() + pause;
             }
-            payload = next, if !is_over && publisher.under_way() < under_way_max => match payload {
+            payload = next, if !is_over && publisher.pending() < pending_max => match payload {
                 Ok(None) => is_over = true,
                 // Wait for the acks of earlier messages before reporting the error.
                 Err(failure) => (is_over, ended) = (true, Err(failure)),
@@ -183,7 +183,7 @@ async fn publish(
 }
 
 /// Turns `failure` into a partial failure if some messages were already published.
-fn after(sent: u64, total: Option<u64>, failure: Failure) -> Failure {
+fn partial_failure(sent: u64, total: Option<u64>, failure: Failure) -> Failure {
     if sent == 0 || failure.exit == Exit::PipeClosed {
         return failure;
     }

@@ -36,15 +36,15 @@ pub enum Publisher {
     Native {
         producer: danube_sdk::Producer,
         /// Receipts of messages awaiting acknowledgement, oldest first.
-        under_way: VecDeque<Receipt>,
+        pending: VecDeque<Receipt>,
         /// Number of messages acknowledged so far.
-        answered: u64,
+        acked: u64,
     },
     /// Sends one message at a time over the compatible API.
     Compatible {
         producer: compat::Producer,
         /// Acknowledged messages not yet returned to the caller.
-        told: Vec<Sent>,
+        receipts: Vec<Sent>,
     },
 }
 
@@ -66,7 +66,7 @@ impl Publisher {
                 schema,
             };
             let producer = compat::Producer::create(&cluster, spec).await?;
-            return Ok(Publisher::Compatible { producer, told: Vec::new() });
+            return Ok(Publisher::Compatible { producer, receipts: Vec::new() });
         }
         let failed = |error| wire::failure(&format!("no producer on topic `{topic}`"), &error);
         let client = broker.client().connect().await.map_err(failed)?;
@@ -88,26 +88,26 @@ impl Publisher {
         };
         let producer = builder.open().await.map_err(failed)?;
         if let Some(warning) = producer.warning() {
-            tell!("warning: {warning}");
+            eprint_line!("warning: {warning}");
         }
-        Ok(Publisher::Native { producer, under_way: VecDeque::new(), answered: 0 })
+        Ok(Publisher::Native { producer, pending: VecDeque::new(), acked: 0 })
     }
 
     /// Returns the number of sent messages whose acknowledgement has not been returned yet.
-    pub fn under_way(&self) -> usize {
+    pub fn pending(&self) -> usize {
         match self {
-            Publisher::Native { under_way, .. } => under_way.len(),
-            Publisher::Compatible { told, .. } => told.len(),
+            Publisher::Native { pending: under_way, .. } => under_way.len(),
+            Publisher::Compatible { receipts: told, .. } => told.len(),
         }
     }
 
     pub async fn send(&mut self, message: compat::Message) -> Result<(), Failure> {
         match self {
-            Publisher::Compatible { producer, told } => {
+            Publisher::Compatible { producer, receipts: told } => {
                 let sent = producer.send(&message).await?;
                 told.push(Sent { topic: sent.topic, request: sent.request_id, offset: None });
             }
-            Publisher::Native { producer, under_way, .. } => {
+            Publisher::Native { producer, pending: under_way, .. } => {
                 let content = NewMessage::new(message.payload).attributes(message.attributes);
                 let content = match &message.key {
                     Some(key) => content.key(key),
@@ -122,14 +122,14 @@ impl Publisher {
 
     /// Waits for the oldest pending acknowledgement and returns all that are ready. Cancel safe.
     /// Fails if the oldest message was rejected.
-    pub async fn answered(&mut self) -> Result<Vec<Sent>, Failure> {
+    pub async fn next_acks(&mut self) -> Result<Vec<Sent>, Failure> {
         let (producer, under_way, answered) = match self {
-            Publisher::Compatible { told, .. } => return Ok(std::mem::take(told)),
-            Publisher::Native { producer, under_way, answered } => (producer, under_way, answered),
+            Publisher::Compatible { receipts: told, .. } => return Ok(std::mem::take(told)),
+            Publisher::Native { producer, pending: under_way, acked: answered } => (producer, under_way, answered),
         };
-        let mut told = Vec::new();
+        let mut receipts = Vec::new();
         while let Some(oldest) = under_way.front_mut() {
-            let answer = match told.is_empty() {
+            let answer = match receipts.is_empty() {
                 true => oldest.await,
                 false => match oldest.now_or_never() {
                     Some(Ok(sent)) => Ok(sent),
@@ -140,13 +140,13 @@ impl Publisher {
             let sent = answer.map_err(|error| refused(producer, &error))?;
             under_way.pop_front();
             *answered += 1;
-            told.push(Sent {
+            receipts.push(Sent {
                 topic: sent.topic().to_owned(),
                 request: *answered,
                 offset: Some(sent.offset()),
             });
         }
-        Ok(told)
+        Ok(receipts)
     }
 
     pub fn partition_count(&self) -> usize {

@@ -5,48 +5,48 @@
 //!
 //! Invariant: an existing secret is never replaced by a generated one.
 
-use super::files::{self, For};
+use super::files::{self, FileReaders};
 use crate::failure::Failure;
 use danube_broker::BrokerOptions;
 use danube_catalog::security::{Principal, PrincipalKind};
 use danube_core::WallMs;
 use danube_core::name::PrincipalName;
-use danube_keys::{Authority, Certificate, ClusterSecret, ServerName, TokenKey, expiry};
+use danube_keys::{ClusterCa, Certificate, ClusterSecret, ServerName, TokenKey, expiry};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use zeroize::Zeroizing;
 
 const DAY_MS: u64 = 86_400_000;
 /// The broker certificate and admin token are renewed when less validity than this remains.
-pub const LEFT_MS: u64 = 30 * DAY_MS;
+pub const RENEW_BEFORE_MS: u64 = 30 * DAY_MS;
 /// The CA certificate is renewed when less validity than this remains; it must outlive broker
 /// certificates.
-const AUTHORITY_LEFT_MS: u64 = 400 * DAY_MS;
+const CA_RENEW_BEFORE_MS: u64 = 400 * DAY_MS;
 /// Lifetime of the bootstrap admin's token.
-const TOKEN_MS: u64 = 365 * DAY_MS;
+const ADMIN_TOKEN_TTL_MS: u64 = 365 * DAY_MS;
 
 /// Returns the name of the bootstrap admin, for whom startup writes a token.
-pub fn first_admin() -> PrincipalName {
+pub fn bootstrap_admin() -> PrincipalName {
     PrincipalName::parse("bootstrap-admin").expect("a name")
 }
 
 /// The `auto-tls` directory and the host names for the broker's certificate.
 #[derive(Debug)]
-pub struct Home {
+pub struct AutoTlsFiles {
     dir: PathBuf,
     names: Vec<ServerName<'static>>,
 }
 
 /// Issues the broker's certificate from the cluster's CA.
 #[derive(Debug)]
-pub struct Maker {
-    pub home: Home,
-    authority: Authority,
+pub struct CertificateIssuer {
+    pub tls_files: AutoTlsFiles,
+    authority: ClusterCa,
 }
 
-impl Home {
+impl AutoTlsFiles {
     /// Collects the broker's host names and addresses from `options`, plus the names in `more`.
-    pub fn of(options: &BrokerOptions, more: &[String]) -> Home {
+    pub fn of(options: &BrokerOptions, more: &[String]) -> AutoTlsFiles {
         let advertised = options
             .advertised_addr
             .iter()
@@ -71,7 +71,7 @@ impl Home {
                 true
             }
         });
-        Home { dir: options.data_dir.join("tls"), names }
+        AutoTlsFiles { dir: options.data_dir.join("tls"), names }
     }
 
     /// Returns the path of the CA certificate, which clients need.
@@ -96,14 +96,14 @@ impl Home {
 
     /// Creates or renews the TLS files and the admin token. Fails if the cluster secret is invalid,
     /// or is missing although a CA certificate exists.
-    pub fn open(self, given: Option<&str>, now: WallMs) -> Result<(TokenKey, Maker), Failure> {
+    pub fn open(self, given: Option<&str>, now: WallMs) -> Result<(TokenKey, CertificateIssuer), Failure> {
         std::fs::create_dir_all(&self.dir).map_err(|error| {
             Failure::refused(format!("cannot make {}: {error}", self.dir.display()))
         })?;
         let secret = self.secret(given)?;
         let authority = secret.authority();
-        let found = files::find(&self.authority())?;
-        let is_ours = found.as_ref().is_some_and(|pem| authority.made(pem));
+        let found = files::read_if_exists(&self.authority())?;
+        let is_ours = found.as_ref().is_some_and(|pem| authority.owns_certificate(pem));
         if found.is_some() && !is_ours {
             tracing::warn!(
                 authority = %self.authority().display(),
@@ -111,25 +111,25 @@ impl Home {
                  the authority, and new tokens"
             );
         }
-        if !is_ours || found.is_none_or(|pem| is_old(&pem, now, AUTHORITY_LEFT_MS)) {
-            files::write(&self.authority(), &authority.certificate(now), For::Everybody)?;
+        if !is_ours || found.is_none_or(|pem| expires_soon(&pem, now, CA_RENEW_BEFORE_MS)) {
+            files::write(&self.authority(), &authority.certificate(now), FileReaders::All)?;
         }
 
         let text = secret.token_secret();
         let path = self.dir.join("jwt.secret");
-        if files::find(&path)?.as_deref() != Some(text.as_bytes()) {
-            files::write(&path, &text, For::Owner)?;
+        if files::read_if_exists(&path)?.as_deref() != Some(text.as_bytes()) {
+            files::write(&path, &text, FileReaders::Owner)?;
         }
         let tokens = TokenKey::new(&Zeroizing::new(text.as_bytes().to_vec()));
         let tokens = tokens.expect("a derived secret is long enough");
-        let found = files::find(&self.token())?.and_then(|token| String::from_utf8(token).ok());
-        let later = WallMs(now.0 + LEFT_MS);
+        let found = files::read_if_exists(&self.token())?.and_then(|token| String::from_utf8(token).ok());
+        let later = WallMs(now.0 + RENEW_BEFORE_MS);
         if found.is_none_or(|token| tokens.verify(token.trim_end(), later).is_err()) {
-            let admin = Principal { kind: PrincipalKind::User, name: first_admin() };
-            let issued = tokens.issue(admin, now, TOKEN_MS, true);
-            files::write(&self.token(), &issued.token, For::Owner)?;
+            let admin = Principal { kind: PrincipalKind::User, name: bootstrap_admin() };
+            let issued = tokens.issue(admin, now, ADMIN_TOKEN_TTL_MS, true);
+            files::write(&self.token(), &issued.token, FileReaders::Owner)?;
         }
-        let maker = Maker { home: self, authority };
+        let maker = CertificateIssuer { tls_files: self, authority };
         maker.make_certificate(now)?;
         Ok((tokens, maker))
     }
@@ -146,10 +146,10 @@ impl Home {
         if let Some(given) = given {
             return read(given, "DANUBE_CLUSTER_SECRET (cluster_secret)");
         }
-        if let Some(kept) = files::find(&path)? {
+        if let Some(kept) = files::read_if_exists(&path)? {
             return read(&String::from_utf8_lossy(&kept), &path.display().to_string());
         }
-        if files::find(&self.authority())?.is_some() {
+        if files::read_if_exists(&self.authority())?.is_some() {
             return Err(Failure::usage(format!(
                 "{} was made from a cluster's secret that is not given now",
                 self.authority().display()
@@ -160,21 +160,21 @@ impl Home {
             )));
         }
         let made = ClusterSecret::generate();
-        files::write(&path, made.expose(), For::Owner)?;
+        files::write(&path, made.expose(), FileReaders::Owner)?;
         Ok(made)
     }
 }
 
-impl Maker {
+impl CertificateIssuer {
     /// Reissues the broker's certificate if it is invalid, expires soon or lacks one of the
     /// broker's names.
     pub fn make_certificate(&self, now: WallMs) -> Result<(), Failure> {
-        let Maker { home, authority } = self;
+        let CertificateIssuer { tls_files: home, authority } = self;
         let (certificate, key) = (home.certificate(), home.key());
-        let found = files::find(&certificate)?.zip(files::find(&key)?);
+        let found = files::read_if_exists(&certificate)?.zip(files::read_if_exists(&key)?);
         let found = found.and_then(|(certificate, key)| Certificate::read(&certificate, &key).ok());
-        let ca = files::find(&home.authority())?.unwrap_or_default();
-        let later = WallMs(now.0 + LEFT_MS);
+        let ca = files::read_if_exists(&home.authority())?.unwrap_or_default();
+        let later = WallMs(now.0 + RENEW_BEFORE_MS);
         let is_good = found.is_some_and(|found| {
             found.check(&ca, later).is_ok() && home.names.iter().all(|name| found.is_for(name))
         });
@@ -182,11 +182,11 @@ impl Maker {
             return Ok(());
         }
         let made = authority.issue(&home.names, now);
-        files::write(&key, &made.key, For::Owner)?;
-        files::write(&certificate, &made.certificate, For::Everybody)
+        files::write(&key, &made.key, FileReaders::Owner)?;
+        files::write(&certificate, &made.certificate, FileReaders::All)
     }
 }
 
-fn is_old(pem: &[u8], now: WallMs, left_ms: u64) -> bool {
+fn expires_soon(pem: &[u8], now: WallMs, left_ms: u64) -> bool {
     expiry(pem).is_ok_and(|expiry| expiry.0 < now.0 + left_ms)
 }

@@ -10,9 +10,9 @@ use std::path::Path;
 
 /// Unix permissions of a written file.
 #[derive(Debug, Clone, Copy)]
-pub enum For {
+pub enum FileReaders {
     Owner = 0o600,
-    Everybody = 0o644,
+    All = 0o644,
 }
 
 /// Reads a file named by the operator; failure is a usage error.
@@ -24,7 +24,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Reads a file, returning `None` if it does not exist.
-pub fn find(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
+pub fn read_if_exists(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
     match std::fs::read(path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -33,23 +33,23 @@ pub fn find(path: &Path) -> Result<Option<Vec<u8>>, Failure> {
 }
 
 /// Replaces a file atomically through a temporary file. On error the old content remains.
-pub fn write(path: &Path, content: &str, readers: For) -> Result<(), Failure> {
+pub fn write(path: &Path, content: &str, readers: FileReaders) -> Result<(), Failure> {
     replace(path, content.as_bytes(), readers)
         .map_err(|error| Failure::refused(format!("cannot write {}: {error}", path.display())))
 }
 
-fn replace(path: &Path, content: &[u8], readers: For) -> io::Result<()> {
-    let beside = path.with_added_extension("new");
+fn replace(path: &Path, content: &[u8], readers: FileReaders) -> io::Result<()> {
+    let temp_path = path.with_added_extension("new");
     // A temporary file left by a crash may have wider permissions.
-    match std::fs::remove_file(&beside) {
+    match std::fs::remove_file(&temp_path) {
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let mut file =
-        OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(&beside)?;
+        OpenOptions::new().write(true).create_new(true).mode(readers as u32).open(&temp_path)?;
     file.write_all(content)?;
     file.sync_all()?;
-    std::fs::rename(&beside, path)?;
+    std::fs::rename(&temp_path, path)?;
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
@@ -59,16 +59,16 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_secret_is_its_owners_alone_whatever_was_there_before() {
+    fn secret_is_owner_only_despite_leftover_files() {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let path = home.path().join("jwt.secret");
         for leftover in [&path, &path.with_added_extension("new")] {
             std::fs::write(leftover, "old").expect("it can be written");
         }
-        write(&path, "secret", For::Owner).expect("it can be written");
+        write(&path, "secret", FileReaders::Owner).expect("it can be written");
         let mode = std::fs::metadata(&path).expect("it is there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        assert_eq!(find(&path).expect("readable").as_deref(), Some(&b"secret"[..]));
+        assert_eq!(read_if_exists(&path).expect("readable").as_deref(), Some(&b"secret"[..]));
         assert_eq!(std::fs::read_dir(home.path()).expect("a directory").count(), 1);
     }
 }

@@ -6,9 +6,9 @@
 
 mod auto;
 mod files;
-mod follow;
+mod reload;
 
-pub use follow::Follow;
+pub use reload::CertificateReloader;
 
 use crate::config::{Auth, Hidden, TokenSecret};
 use crate::failure::Failure;
@@ -20,7 +20,7 @@ use zeroize::Zeroizing;
 
 /// Loads or generates the credentials for `auth` and stores them in `options`. Returns the
 /// certificate reloader if TLS is on.
-pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, Failure> {
+pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<CertificateReloader>, Failure> {
     let (follow, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {
             let mut reached =
@@ -38,18 +38,18 @@ pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, 
             return Ok(None);
         }
         Auth::AutoTls { cluster_secret, names, super_admins } => {
-            let home = auto::Home::of(options, names);
+            let home = auto::AutoTlsFiles::of(options, names);
             let (certificate, key) = (home.certificate(), home.key());
             let authority = home.authority();
             let (tokens, maker) = home.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
-            let super_admins = super_admins.iter().cloned().chain([auto::first_admin()]).collect();
-            (Follow::new(certificate, key, Some(maker))?, tokens, super_admins, Some(authority))
+            let super_admins = super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
+            (CertificateReloader::new(certificate, key, Some(maker))?, tokens, super_admins, Some(authority))
         }
         Auth::Tls { cert, key, ca, secret, super_admins } => {
-            let follow = Follow::new(cert.clone(), key.clone(), None)?;
+            let follow = CertificateReloader::new(cert.clone(), key.clone(), None)?;
             if let Some(ca) = ca {
                 let pem = files::read(ca)?;
-                follow.tls().shown().check(&pem, now()).map_err(|error| {
+                follow.tls().certificate().check(&pem, now()).map_err(|error| {
                     let (cert, ca) = (cert.display(), ca.display());
                     Failure::usage(format!("{cert} does not go with {ca}: {error}"))
                 })?;

@@ -32,8 +32,8 @@ impl Cat {
         }
         let store = copy.open()?;
         for name in partitions {
-            let Some(known) = copy.catalog.topic(&name) else { continue };
-            print(&name, &store.topic(known.id, known.epoch))?;
+            let Some(entry) = copy.catalog.topic(&name) else { continue };
+            print(&name, &store.topic(entry.id, entry.epoch))?;
         }
         Ok(())
     }
@@ -42,9 +42,9 @@ impl Cat {
 fn print(topic: &TopicName, log: &TopicLog) -> Result<(), Failure> {
     let (mut next, end) = (log.bounds().start, log.bounds().next);
     while next < end {
-        let (tell, answer) = sync_channel::<Result<ReadBatch, ReadError>>(1);
-        log.read(next, LIMIT, move |read| drop(tell.send(read)));
-        let read = answer.recv().map_err(|_| Failure::refused("the log gave no answer"))?;
+        let (tx, rx) = sync_channel::<Result<ReadBatch, ReadError>>(1);
+        log.read(next, LIMIT, move |read| drop(tx.send(read)));
+        let read = rx.recv().map_err(|_| Failure::refused("the log gave no answer"))?;
         let read = read.map_err(|error| Failure::refused(error.to_string()))?;
         for (offset, bytes) in &read.records {
             let record = Record::parse(bytes.clone()).map_err(|error| {

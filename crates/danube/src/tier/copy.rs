@@ -1,11 +1,11 @@
 //! Restores a log from an object store into a temporary directory for inspection.
 
-use super::At;
+use super::ObjectStoreArguments;
 use crate::failure::Failure;
 use danube_catalog::Catalog;
 use danube_core::Incarnation;
 use danube_store::{Store, StoreOptions};
-use danube_tier::{Owner, restore};
+use danube_tier::{RestoreMode, restore};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use tempfile::TempDir;
 #[derive(Debug, clap::Args)]
 pub(super) struct Source {
     #[command(flatten)]
-    at: At,
+    at: ObjectStoreArguments,
     /// Directory with enough space for a temporary copy of the log [default: where temporary files
     /// are]
     #[arg(long, value_name = "DIR")]
@@ -22,7 +22,7 @@ pub(super) struct Source {
 }
 
 /// A restored copy of a log, deleted on drop.
-pub(super) struct Copy {
+pub(super) struct RestoredLog {
     pub dir: TempDir,
     pub catalog: Catalog,
     pub bytes: u64,
@@ -30,8 +30,8 @@ pub(super) struct Copy {
 }
 
 impl Source {
-    pub(super) async fn take(self) -> Result<Copy, Failure> {
-        let place = self.at.place()?;
+    pub(super) async fn take(self) -> Result<RestoredLog, Failure> {
+        let place = self.at.location()?;
         let scratch = self.scratch.unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new()
             .prefix("danube-tier-")
@@ -43,14 +43,14 @@ impl Source {
         let refused = |error: String| Failure::refused(error);
         let store = place.open().map_err(|error| refused(error.to_string()))?;
         let found =
-            restore(&store, &place.to_string(), dir.path(), Owner::Stays, |_| None, |_| {}).await;
+            restore(&store, &place.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {}).await;
         let found = found.map_err(|error| refused(error.to_string()))?;
-        let catalog = Catalog::decode(&found.beside).map_err(|fault| refused(fault.to_string()))?;
-        Ok(Copy { dir, catalog, bytes: found.bytes, last_start: found.last_start })
+        let catalog = Catalog::decode(&found.catalog_snapshot).map_err(|fault| refused(fault.to_string()))?;
+        Ok(RestoredLog { dir, catalog, bytes: found.bytes, last_start: found.last_start })
     }
 }
 
-impl Copy {
+impl RestoredLog {
     /// Opens the restored copy as a local log.
     pub(super) fn open(&self) -> Result<Store, Failure> {
         let start = Incarnation(self.last_start.0.saturating_add(1));

@@ -1,16 +1,16 @@
 //! `danube tier ls`: lists the log generations in an object store.
 
-use super::At;
+use super::ObjectStoreArguments;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use danube_ops::view::{Table, time};
-use danube_tier::{Survey, survey};
+use danube_tier::{StorageInventory, inventory};
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Ls {
     #[command(flatten)]
-    at: At,
+    at: ObjectStoreArguments,
     /// How to print the listing
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text")]
     output: Format,
@@ -18,9 +18,9 @@ pub(super) struct Ls {
 
 impl Ls {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let place = self.at.place()?;
+        let place = self.at.location()?;
         let store = place.open().map_err(|error| Failure::refused(error.to_string()))?;
-        let found = survey(&store).await.map_err(|error| {
+        let found = take_inventory(&store).await.map_err(|error| {
             Failure::refused(format!("{place} does not say what it has: {error}"))
         })?;
         // A cluster has no log at its root. List the per-broker prefixes, so that the data does not
@@ -38,33 +38,33 @@ impl Ls {
     }
 }
 
-fn document(found: &Survey) -> Value {
-    let logs = found.logs.iter().map(|log| {
+fn document(found: &StorageInventory) -> Value {
+    let logs = found.generations.iter().map(|log| {
         json!({
-            "log": log.log, "host": log.host, "begun_at": log.begun_at, "objects": log.objects.count,
-            "bytes": log.objects.bytes, "ended": log.is_ended,
+            "log": log.generation, "host": log.host, "begun_at": log.begun_at, "objects": log.objects.count,
+            "bytes": log.objects.bytes, "ended": log.is_fenced,
         })
     });
     json!({
         "logs": logs.collect::<Vec<_>>(),
         "files": found.files.count, "file_bytes": found.files.bytes,
-        "states": found.states.count, "restorable_since": found.restorable_since,
+        "states": found.checkpoints.count, "restorable_since": found.restorable_since,
     })
 }
 
-fn text(found: &Survey) -> String {
-    if found.logs.is_empty() {
+fn text(found: &StorageInventory) -> String {
+    if found.generations.is_empty() {
         return "there is no log".to_owned();
     }
     let mut table = Table::new(&["LOG", "BEGUN", "BY", "OBJECTS", "BYTES", "ENDED"]);
-    for log in &found.logs {
+    for log in &found.generations {
         table.row([
-            log.log.to_string(),
+            log.generation.to_string(),
             time(log.begun_at),
             log.host.clone(),
             log.objects.count.to_string(),
             log.objects.bytes.to_string(),
-            if log.is_ended { "yes" } else { "no" }.to_owned(),
+            if log.is_fenced { "yes" } else { "no" }.to_owned(),
         ]);
     }
     let older =

@@ -9,7 +9,7 @@ mod verify;
 
 use crate::failure::Failure;
 use danube_ops::secret::SecretOption;
-use danube_tier::Place;
+use danube_tier::StorageLocation;
 
 /// Inspect a log in an object store, without a broker
 #[derive(Debug, clap::Args)]
@@ -32,7 +32,7 @@ enum Verb {
 
 /// Arguments that locate an object store.
 #[derive(Debug, clap::Args)]
-struct At {
+struct ObjectStoreArguments {
     /// s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or file:///mnt/shared
     #[arg(value_name = "URL")]
     url: String,
@@ -41,16 +41,16 @@ struct At {
     options: Vec<SecretOption>,
 }
 
-impl At {
-    fn place(self) -> Result<Place, Failure> {
-        place(&self.url, &self.options)
+impl ObjectStoreArguments {
+    fn location(self) -> Result<StorageLocation, Failure> {
+        location(&self.url, &self.options)
     }
 }
 
 /// Parses the object store location `url` with its `--store-option` values.
-pub(crate) fn place(url: &str, options: &[SecretOption]) -> Result<Place, Failure> {
+pub(crate) fn location(url: &str, options: &[SecretOption]) -> Result<StorageLocation, Failure> {
     let options = SecretOption::expose_all(options)?.into_iter().map(|pair| (pair.key, pair.value));
-    Place::parse(url, options.collect()).map_err(|error| Failure::usage(error.to_string()))
+    StorageLocation::parse(url, options.collect()).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Runs a `danube tier` subcommand.

@@ -21,7 +21,7 @@ impl Verify {
         let report = doctor::examine(&disk, copy.dir.path())
             .map_err(|error| Failure::refused(error.to_string()))?;
         for problem in report.problems.iter().filter(|problem| problem.is_damage) {
-            output::line(format!("damage: {}; {}", problem.what, problem.means))?;
+            output::line(format!("damage: {}; {}", problem.what, problem.impact))?;
         }
         if !report.is_healthy() {
             return Err(Failure::refused("what is there can be restored in part only")

@@ -3,7 +3,7 @@
 
 use crate::harness::{Node, address, danube, danube_with, get};
 use crate::wire::{Wire, within};
-use danube_keys::{ClusterSecret, Pem, TokenKey};
+use danube_keys::{ClusterSecret, PemKeyPair, TokenKey};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -196,7 +196,7 @@ fn figures_name_topics_and_are_for_who_may_look_them_up() {
 }
 
 /// A certificate for `node`, made with a key of its own.
-fn pair(host: &str, now: u64) -> (Pem, String) {
+fn pair(host: &str, now: u64) -> (PemKeyPair, String) {
     let authority = ClusterSecret::new(&"s".repeat(32)).expect("long enough").authority();
     let host = ServerName::try_from(host.to_owned()).expect("an address");
     let now = danube_core::WallMs(now);
@@ -204,7 +204,7 @@ fn pair(host: &str, now: u64) -> (Pem, String) {
 }
 
 /// Files for mode `tls` in `home`, and the flags that name them.
-fn given(home: &Path, pem: &Pem, authority: &str, secret: &str) -> [String; 5] {
+fn given(home: &Path, pem: &PemKeyPair, authority: &str, secret: &str) -> [String; 5] {
     let file = |name: &str, text: &str| {
         write(home.join(name), text).expect("it can be written");
         home.join(name).display().to_string()
@@ -249,7 +249,7 @@ fn attack_17_a_certificate_that_cannot_be_shown_replaces_nothing() {
         let stream = encrypt(stream, authority.as_bytes(), host).expect("it is known");
         stream.conn.peer_certificates().expect("one is shown")[0].to_vec()
     };
-    let of = |pem: &Pem| {
+    let of = |pem: &PemKeyPair| {
         let read = CertificateDer::from_pem_slice(pem.certificate.as_bytes());
         read.expect("a certificate").to_vec()
     };

@@ -18,15 +18,15 @@ use zeroize::Zeroizing;
 const AUTHORITY_DAYS: i64 = 3_650;
 const BROKER_DAYS: i64 = 365;
 /// How far a certificate's start of validity is backdated, to tolerate clients with slow clocks.
-const EARLY: Duration = Duration::hours(1);
+const BACKDATE: Duration = Duration::hours(1);
 
 /// A certificate and its private key, both PEM-encoded.
-pub struct Pem {
+pub struct PemKeyPair {
     pub certificate: String,
     pub key: Zeroizing<String>,
 }
 
-impl fmt::Debug for Pem {
+impl fmt::Debug for PemKeyPair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PemKeyPair")
             .field("certificate", &self.certificate)
@@ -36,20 +36,20 @@ impl fmt::Debug for Pem {
 }
 
 /// The certificate authority that signs a cluster's broker certificates.
-pub struct Authority {
+pub struct ClusterCa {
     key: KeyPair,
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for ClusterCa {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ClusterCa(***)")
     }
 }
 
-impl Authority {
+impl ClusterCa {
     /// Creates the certificate authority from a P-256 private key in PKCS #8 DER form.
-    pub(crate) fn new(key: &[u8]) -> Authority {
-        Authority { key: KeyPair::try_from(key).expect("a P-256 key with its public half") }
+    pub(crate) fn new(key: &[u8]) -> ClusterCa {
+        ClusterCa { key: KeyPair::try_from(key).expect("a P-256 key with its public half") }
     }
 
     /// Returns the raw public key of the certificate authority.
@@ -59,13 +59,13 @@ impl Authority {
 
     /// Generates a self-signed CA certificate in PEM form for clients to trust.
     pub fn certificate(&self, now: WallMs) -> String {
-        let made = params(now, AUTHORITY_DAYS, "Danube cluster authority").self_signed(&self.key);
-        made.expect("the key can sign").pem()
+        let signed = params(now, AUTHORITY_DAYS, "Danube cluster authority").self_signed(&self.key);
+        signed.expect("the key can sign").pem()
     }
 
     /// Returns whether the first certificate in `pem` is a CA certificate with this authority's
     /// public key.
-    pub fn made(&self, pem: &[u8]) -> bool {
+    pub fn owns_certificate(&self, pem: &[u8]) -> bool {
         let read = chain(pem).ok();
         let read = read.as_ref().and_then(|chain| webpki::anchor_from_trusted_cert(&chain[0]).ok());
         // SubjectPublicKeyInfo ends with the raw key, after the algorithm identifier.
@@ -74,25 +74,25 @@ impl Authority {
 
     /// Issues a broker certificate with a new private key, valid for the given host names and IP
     /// addresses.
-    pub fn issue(&self, names: &[ServerName<'static>], now: WallMs) -> Pem {
-        let mut wanted = params(now, BROKER_DAYS, "Danube broker");
-        wanted.subject_alt_names = names.iter().filter_map(alternative).collect();
-        wanted.is_ca = IsCa::ExplicitNoCa;
-        wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    pub fn issue(&self, names: &[ServerName<'static>], now: WallMs) -> PemKeyPair {
+        let mut leaf = params(now, BROKER_DAYS, "Danube broker");
+        leaf.subject_alt_names = names.iter().filter_map(subject_alt_name).collect();
+        leaf.is_ca = IsCa::ExplicitNoCa;
+        leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Brokers also use the certificate as clients in mutual TLS with each other.
-        wanted.extended_key_usages =
+        leaf.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        wanted.use_authority_key_identifier_extension = true;
+        leaf.use_authority_key_identifier_extension = true;
         let key = KeyPair::generate().expect("the system has random numbers");
         let issuer = params(now, AUTHORITY_DAYS, "Danube cluster authority");
-        let made = wanted.signed_by(&key, &Issuer::from_params(&issuer, &self.key));
-        let certificate = made.expect("the key can sign").pem();
-        Pem { certificate, key: Zeroizing::new(key.serialize_pem()) }
+        let signed = leaf.signed_by(&key, &Issuer::from_params(&issuer, &self.key));
+        let certificate = signed.expect("the key can sign").pem();
+        PemKeyPair { certificate, key: Zeroizing::new(key.serialize_pem()) }
     }
 }
 
 /// Converts a host name or IP address to a subject alternative name.
-fn alternative(name: &ServerName<'_>) -> Option<SanType> {
+fn subject_alt_name(name: &ServerName<'_>) -> Option<SanType> {
     match name {
         ServerName::DnsName(name) => name.as_ref().try_into().ok().map(SanType::DnsName),
         ServerName::IpAddress(address) => Some(SanType::IpAddress((*address).into())),
@@ -111,7 +111,7 @@ fn params(now: WallMs, days: i64, name: &str) -> CertificateParams {
     // Make the serial number positive and exactly 16 bytes long.
     serial[0] = serial[0] & 0x7f | 0x40;
     let mut params = CertificateParams::default();
-    params.not_before = now - EARLY;
+    params.not_before = now - BACKDATE;
     params.not_after = now + Duration::days(days);
     params.serial_number = Some(SerialNumber::from_slice(&serial));
     params.distinguished_name = rcgen::DistinguishedName::new();

@@ -12,7 +12,7 @@ use webpki::KeyUsage;
 
 /// Why a caller failed to authenticate as a broker of this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NoBroker {
+pub enum PeerAuthError {
     #[error("the peer presented no TLS client certificate")]
     NoCertificate,
     /// The signed host name that proves knowledge of the cluster's secret is missing or invalid.
@@ -41,7 +41,7 @@ impl BrokerTrust {
 
     /// Returns the credential that the broker at `host` sends with each peer RPC: its host name and
     /// an HMAC of it.
-    pub fn introduction(&self, host: &str) -> String {
+    pub fn peer_credential(&self, host: &str) -> String {
         format!("{host} {}", self.key.sign(&signed(host)))
     }
 
@@ -52,21 +52,21 @@ impl BrokerTrust {
     /// Returns the first check that failed.
     pub fn check(
         &self,
-        shown: &[CertificateDer<'_>],
-        introduction: &str,
+        presented: &[CertificateDer<'_>],
+        credential: &str,
         now: WallMs,
-    ) -> Result<(), NoBroker> {
-        if shown.is_empty() {
-            return Err(NoBroker::NoCertificate);
+    ) -> Result<(), PeerAuthError> {
+        if presented.is_empty() {
+            return Err(PeerAuthError::NoCertificate);
         }
         // Check the HMAC first, because it is the cheapest check.
-        let said = introduction
+        let verified = credential
             .split_once(' ')
             .filter(|(host, signature)| self.key.has_signed(&signed(host), signature));
-        let (host, _) = said.ok_or(NoBroker::Secret)?;
+        let (host, _) = verified.ok_or(PeerAuthError::Secret)?;
         let name = ServerName::try_from(host).map_err(|_| CertificateError::Name)?;
-        verify(shown, &self.authority, KeyUsage::client_auth(), now)?;
-        let read = verify(shown, &self.authority, KeyUsage::server_auth(), now)?;
+        verify(presented, &self.authority, KeyUsage::client_auth(), now)?;
+        let read = verify(presented, &self.authority, KeyUsage::server_auth(), now)?;
         Ok(read.verify_is_valid_for_subject_name(&name).map_err(|_| CertificateError::Name)?)
     }
 
@@ -74,8 +74,8 @@ impl BrokerTrust {
     ///
     /// # Errors
     /// As [`check`](Self::check).
-    pub fn check_own(&self, own: &Certificate, host: &str, now: WallMs) -> Result<(), NoBroker> {
-        self.check(&own.shown.cert, &self.introduction(host), now)
+    pub fn check_own(&self, own: &Certificate, host: &str, now: WallMs) -> Result<(), PeerAuthError> {
+        self.check(&own.certified_key.cert, &self.peer_credential(host), now)
     }
 }
 

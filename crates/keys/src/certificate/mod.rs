@@ -4,13 +4,13 @@
 
 mod authority;
 mod broker;
-mod shown;
+mod server;
 #[cfg(test)]
 mod tests;
 
-pub use authority::{Authority, Pem};
-pub use broker::{BrokerTrust, NoBroker};
-pub use shown::TlsServer;
+pub use authority::{ClusterCa, PemKeyPair};
+pub use broker::{BrokerTrust, PeerAuthError};
+pub use server::TlsServer;
 
 use danube_core::ids::WallMs;
 use rustls::crypto::CryptoProvider;
@@ -32,9 +32,9 @@ pub enum CertificateError {
     #[error("the certificate is damaged or of an unsupported type")]
     Malformed,
     #[error("the key does not belong to the certificate")]
-    Apart,
+    KeyMismatch,
     #[error("the certificate was not issued by the given authority")]
-    Authority,
+    UntrustedIssuer,
     /// The certificate lacks a required extended key usage. Brokers act as both TLS servers and
     /// clients to each other.
     #[error(
@@ -51,7 +51,7 @@ pub enum CertificateError {
 #[derive(Clone)]
 pub struct Certificate {
     pem: (Vec<u8>, Zeroizing<Vec<u8>>),
-    shown: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
     expires_at: WallMs,
 }
 
@@ -71,12 +71,12 @@ impl Certificate {
         let pem = (certificate.to_vec(), Zeroizing::new(key.to_vec()));
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let expires_at = expires_at(&chain[0])?;
-        let shown =
-            CertifiedKey::from_der(chain, key, &cryptography()).map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => CertificateError::Apart,
+        let certified_key =
+            CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
+                rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
                 _ => CertificateError::Malformed,
             })?;
-        Ok(Certificate { pem, shown: Arc::new(shown), expires_at })
+        Ok(Certificate { pem, certified_key: Arc::new(certified_key), expires_at })
     }
 
     /// Returns the certificate chain and private key as PEM, for use as a TLS client identity.
@@ -91,7 +91,7 @@ impl Certificate {
 
     /// Returns whether the certificate is valid for the host name or IP address `name`.
     pub fn is_for(&self, name: &ServerName<'_>) -> bool {
-        self.read_again().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
+        self.parse_leaf().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
     }
 
     /// Verifies the certificate as a TLS client would at `now`, trusting the PEM CA certificates in
@@ -100,31 +100,31 @@ impl Certificate {
     /// # Errors
     /// Returns the reason why a client would reject the certificate.
     pub fn check(&self, authority: &[u8], now: WallMs) -> Result<(), CertificateError> {
-        verify(&self.shown.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
+        verify(&self.certified_key.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
     }
 
-    fn read_again(&self) -> Result<EndEntityCert<'_>, CertificateError> {
-        EndEntityCert::try_from(&self.shown.cert[0]).map_err(|_| CertificateError::Malformed)
+    fn parse_leaf(&self) -> Result<EndEntityCert<'_>, CertificateError> {
+        EndEntityCert::try_from(&self.certified_key.cert[0]).map_err(|_| CertificateError::Malformed)
     }
 }
 
 /// Verifies that the chain `presented` leads to a `trusted` CA and is valid for `usage` at `now`.
 /// Returns its leaf certificate.
 fn verify<'a>(
-    shown: &'a [CertificateDer<'a>],
+    presented: &'a [CertificateDer<'a>],
     trusted: &[CertificateDer<'_>],
     usage: KeyUsage,
     now: WallMs,
 ) -> Result<EndEntityCert<'a>, CertificateError> {
     let anchors: Vec<_> =
         trusted.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok()).collect();
-    let (first, between) = shown.split_first().ok_or(CertificateError::Malformed)?;
+    let (first, intermediates) = presented.split_first().ok_or(CertificateError::Malformed)?;
     let read = EndEntityCert::try_from(first).map_err(|_| CertificateError::Malformed)?;
     let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
     let checked = read.verify_for_usage(
         webpki::ALL_VERIFICATION_ALGS,
         &anchors,
-        between,
+        intermediates,
         time,
         usage,
         None,
@@ -136,13 +136,13 @@ fn verify<'a>(
             Err(CertificateError::Time)
         }
         Err(webpki::Error::RequiredEkuNotFoundContext(_)) => Err(CertificateError::Usage),
-        Err(_) => Err(CertificateError::Authority),
+        Err(_) => Err(CertificateError::UntrustedIssuer),
     }
 }
 
 /// Returns the rustls crypto provider, which is `ring`.
 #[expect(deprecated, reason = "aws-lc-rs needs a C build, which deny.toml forbids")]
-fn cryptography() -> CryptoProvider {
+fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 

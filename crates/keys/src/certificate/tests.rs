@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 const NOW: WallMs = WallMs(1_800_000_000_000);
 const DAY: u64 = 86_400_000;
 
-fn authority(byte: char) -> Authority {
+fn authority(byte: char) -> ClusterCa {
     let secret = byte.to_string().repeat(32);
     ClusterSecret::new(&secret).expect("long enough").authority()
 }
@@ -16,17 +16,17 @@ fn name(text: &str) -> ServerName<'static> {
     ServerName::try_from(text.to_owned()).expect("a host name or an address")
 }
 
-fn issued(names: &[&str]) -> Pem {
+fn issued(names: &[&str]) -> PemKeyPair {
     let names: Vec<_> = names.iter().map(|text| name(text)).collect();
     authority('a').issue(&names, NOW)
 }
 
-fn read(pem: &Pem) -> Result<Certificate, CertificateError> {
+fn read(pem: &PemKeyPair) -> Result<Certificate, CertificateError> {
     Certificate::read(pem.certificate.as_bytes(), pem.key.as_bytes())
 }
 
 #[test]
-fn a_broker_is_known_by_each_of_its_names_and_no_other() {
+fn certificate_is_valid_only_for_its_names() {
     let certificate =
         read(&issued(&["localhost", "127.0.0.1", "::1", "b.example"])).expect("a pair");
     for known in ["localhost", "127.0.0.1", "::1", "b.example"] {
@@ -38,7 +38,7 @@ fn a_broker_is_known_by_each_of_its_names_and_no_other() {
 }
 
 #[test]
-fn any_broker_with_the_secret_vouches_for_the_others() {
+fn ca_certificates_from_the_same_secret_are_interchangeable() {
     let certificate = read(&issued(&["localhost"])).expect("a pair");
     // A CA certificate generated earlier by another broker with the same secret.
     let ca = authority('a').certificate(WallMs(NOW.0 - 9 * DAY));
@@ -49,30 +49,30 @@ fn any_broker_with_the_secret_vouches_for_the_others() {
     assert_eq!(check(&ca, WallMs(NOW.0 + 366 * DAY)), Err(CertificateError::Time));
     assert_eq!(check(&ca, WallMs(NOW.0 - DAY)), Err(CertificateError::Time));
     let other = authority('b').certificate(NOW);
-    assert_eq!(check(&other, NOW), Err(CertificateError::Authority));
-    assert!(authority('a').made(ca.as_bytes()) && !authority('a').made(other.as_bytes()));
+    assert_eq!(check(&other, NOW), Err(CertificateError::UntrustedIssuer));
+    assert!(authority('a').owns_certificate(ca.as_bytes()) && !authority('a').owns_certificate(other.as_bytes()));
     assert_eq!(expiry(ca.as_bytes()), Ok(WallMs(NOW.0 + 3_641 * DAY)));
 }
 
 #[test]
-fn what_is_no_pair_cannot_be_shown() {
+fn mismatched_or_truncated_pem_is_rejected() {
     let (one, other) = (issued(&["localhost"]), issued(&["localhost"]));
     let refused = |certificate: &str, key: &str| {
         Certificate::read(certificate.as_bytes(), key.as_bytes()).expect_err("the pair is invalid")
     };
-    assert_eq!(refused(&one.certificate, &other.key), CertificateError::Apart);
+    assert_eq!(refused(&one.certificate, &other.key), CertificateError::KeyMismatch);
     assert_eq!(refused("", &one.key), CertificateError::NoCertificate);
     assert_eq!(refused(&one.certificate, "garbage"), CertificateError::NoKey);
     // Truncated files are rejected, wherever they end.
     for len in (0..one.certificate.len() - 1).step_by(7) {
         assert!(
-            read(&Pem { certificate: one.certificate[..len].into(), key: one.key.clone() })
+            read(&PemKeyPair { certificate: one.certificate[..len].into(), key: one.key.clone() })
                 .is_err()
         );
     }
     for len in (0..one.key.len() - 1).step_by(7) {
         let key = Zeroizing::new(one.key[..len].to_owned());
-        assert!(read(&Pem { certificate: one.certificate.clone(), key }).is_err());
+        assert!(read(&PemKeyPair { certificate: one.certificate.clone(), key }).is_err());
     }
     assert!(!format!("{one:?}").contains(&**one.key));
 }

@@ -64,7 +64,7 @@ pub enum TokenError {
 
 /// The identity and validity period that a token asserts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenOf {
+pub struct TokenClaims {
     /// The token's `sub` claim, which revocations are matched against.
     pub subject: PrincipalName,
     /// The principal that the token authenticates.
@@ -77,21 +77,21 @@ pub struct TokenOf {
 
 /// A newly issued token with its claims.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedToken {
     /// The encoded JWT that a client sends.
     pub token: String,
-    pub of: TokenOf,
+    pub claims: TokenClaims,
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for IssuedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("IssuedToken").field("token", &"***").field("claims", &self.of).finish()
+        f.debug_struct("IssuedToken").field("token", &"***").field("claims", &self.claims).finish()
     }
 }
 
 /// The JSON payload of a token. Times are Unix seconds.
 #[derive(Serialize, Deserialize)]
-struct Claims {
+struct JwtPayload {
     sub: String,
     principal_name: String,
     principal_type: String,
@@ -199,10 +199,10 @@ impl TokenKey {
         now: WallMs,
         ttl_ms: u64,
         is_cluster: bool,
-    ) -> Issued {
+    ) -> IssuedToken {
         let issued_s = now.0 / 1_000;
         let expires_s = now.0.saturating_add(ttl_ms).div_ceil(1_000);
-        let claims = Claims {
+        let claims = JwtPayload {
             sub: principal.name.to_string(),
             principal_name: principal.name.to_string(),
             principal_type: principal.kind.as_str().to_owned(),
@@ -213,15 +213,15 @@ impl TokenKey {
             iat: Some(NumericDate::Whole(issued_s)),
         };
         let token = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &self.encoding);
-        let of = TokenOf {
+        let token_claims = TokenClaims {
             subject: principal.name.clone(),
             principal,
             issued_at: Some(WallMs(issued_s * 1_000)),
             expires_at: WallMs(expires_s.saturating_mul(1_000)),
         };
-        Issued {
+        IssuedToken {
             token: token.expect("the claims serialize to JSON and the key is an HS256 key"),
-            of,
+            claims: token_claims,
         }
     }
 
@@ -235,16 +235,16 @@ impl TokenKey {
     ///
     /// # Errors
     /// [`TokenError`] names the failed check and reveals none of the token's content.
-    pub fn verify(&self, token: &str, now: WallMs) -> Result<TokenOf, TokenError> {
+    pub fn verify(&self, token: &str, now: WallMs) -> Result<TokenClaims, TokenError> {
         if token.len() > TOKEN_LEN_MAX {
             return Err(TokenError::Malformed);
         }
-        let read = jsonwebtoken::decode::<Claims>(token, &self.decoding, &self.validation);
+        let read = jsonwebtoken::decode::<JwtPayload>(token, &self.decoding, &self.validation);
         let claims = read.map_err(|error| match error.kind() {
             ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => TokenError::Signature,
             _ => TokenError::Malformed,
         })?;
-        let Claims { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } = claims.claims;
+        let JwtPayload { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } = claims.claims;
         if !ISSUERS.contains(&iss.as_str()) {
             return Err(TokenError::Issuer);
         }
@@ -264,7 +264,7 @@ impl TokenKey {
         let name = |text: &str| PrincipalName::parse(text).map_err(|_| TokenError::Malformed);
         // No token can grant the broker role; brokers authenticate with certificates.
         let kind = PrincipalKind::parse(&principal_type).map_err(|_| TokenError::Malformed)?;
-        Ok(TokenOf {
+        Ok(TokenClaims {
             subject: name(&sub)?,
             principal: Principal { kind, name: name(&principal_name)? },
             issued_at,

@@ -30,7 +30,7 @@ fn signed(header: &Value, claims: &str, secret: &[u8]) -> String {
     format!("{message}.{}", BASE64.encode(tag.as_ref()))
 }
 
-fn ours(claims: &Value) -> String {
+fn signed_with_test_key(claims: &Value) -> String {
     signed(&json!({"alg": "HS256", "typ": "JWT"}), &claims.to_string(), &secret(7))
 }
 
@@ -39,22 +39,22 @@ fn refusal(token: &str) -> TokenError {
 }
 
 #[test]
-fn what_was_issued_is_read_until_it_expires() {
+fn issued_token_verifies_until_it_expires() {
     let principal = Principal {
         kind: PrincipalKind::ServiceAccount,
         name: PrincipalName::parse("shop").expect("well formed"),
     };
     let issued = key().issue(principal.clone(), NOW, 60_000, true);
-    assert_eq!(key().verify(&issued.token, NOW), Ok(issued.of.clone()));
-    assert_eq!(issued.of.principal, principal);
+    assert_eq!(key().verify(&issued.token, NOW), Ok(issued.claims.clone()));
+    assert_eq!(issued.claims.principal, principal);
     assert_eq!(key().verify(&issued.token, WallMs(NOW.0 + 60_000)), Err(TokenError::Expired));
     assert!(!format!("{issued:?} {:?}", key()).contains(&issued.token));
     // Tokens from the upstream Danube project's tools are accepted too.
-    assert!(key().verify(&ours(&claims()), NOW).is_ok());
+    assert!(key().verify(&signed_with_test_key(&claims()), NOW).is_ok());
 }
 
 #[test]
-fn attacks_1_and_2_a_token_that_nobody_signed_is_refused() {
+fn attacks_1_and_2_unsigned_or_wrongly_signed_tokens_are_refused() {
     let text = claims().to_string();
     let unsigned = |alg: &str| {
         let header = json!({"alg": alg, "typ": "JWT"});
@@ -87,14 +87,14 @@ fn attacks_3_and_4_a_header_that_names_another_key_changes_nothing() {
 }
 
 #[test]
-fn attacks_5_6_and_8_claims_that_cannot_be_are_refused() {
+fn attacks_5_6_and_8_invalid_claims_are_refused() {
     let with = |name: &str, value: Value| {
         let mut claims = claims();
         match value {
             Value::Null => drop(claims.as_object_mut().expect("an object").remove(name)),
             value => claims[name] = value,
         }
-        refusal(&ours(&claims))
+        refusal(&signed_with_test_key(&claims))
     };
     for name in ["sub", "principal_name", "principal_type", "iss", "exp"] {
         assert_eq!(with(name, Value::Null), TokenError::Malformed, "{name}");
@@ -127,7 +127,7 @@ fn a_token_for_another_audience_is_refused() {
     ] {
         let mut claims = claims();
         claims["aud"] = audience;
-        assert_eq!(key().verify(&ours(&claims), NOW).map(drop), expected, "{claims}");
+        assert_eq!(key().verify(&signed_with_test_key(&claims), NOW).map(drop), expected, "{claims}");
     }
 }
 
@@ -137,11 +137,11 @@ fn times_may_have_fractions_of_a_second() {
     claims["iat"] = json!(now - 0.25);
     claims["nbf"] = json!(now - 0.125);
     claims["exp"] = json!(now + 0.5);
-    let read = key().verify(&ours(&claims), WallMs(NOW.0 + 499)).expect("it is still valid");
+    let read = key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 499)).expect("it is still valid");
     assert_eq!((read.issued_at, read.expires_at), (Some(WallMs(NOW.0 - 250)), WallMs(NOW.0 + 500)));
-    assert_eq!(key().verify(&ours(&claims), WallMs(NOW.0 + 500)), Err(TokenError::Expired));
+    assert_eq!(key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 500)), Err(TokenError::Expired));
     claims["nbf"] = json!(now + 5.5);
-    assert_eq!(refusal(&ours(&claims)), TokenError::NotYet);
+    assert_eq!(refusal(&signed_with_test_key(&claims)), TokenError::NotYet);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn attack_7_a_flood_of_claims_is_refused_before_it_is_read() {
     for number in 0..1_000 {
         many[format!("claim-{number}")] = json!("x");
     }
-    assert_eq!(refusal(&ours(&many)), TokenError::Malformed);
+    assert_eq!(refusal(&signed_with_test_key(&many)), TokenError::Malformed);
     assert_eq!(refusal(&"x".repeat(10 << 20)), TokenError::Malformed);
     // A duplicate claim is ambiguous, so the token is rejected.
     let twice = claims().to_string().replacen('{', "{\"sub\":\"root\",", 1);

@@ -80,7 +80,7 @@ async fn a_flipped_byte_after_a_crash_loses_no_confirmed_change() {
 }
 
 #[tokio::test]
-async fn a_record_that_is_not_ours_is_named() {
+async fn error_names_the_damaged_record() {
     let (dir, path, _) = closed().await;
     let table: redb::TableDefinition<'_, &str, &[u8]> = redb::TableDefinition::new("raft_state");
     let damage = |key: &str, bytes: &[u8]| {
@@ -99,7 +99,7 @@ async fn a_record_that_is_not_ours_is_named() {
 }
 
 #[tokio::test]
-async fn a_file_that_was_not_finished_is_made_anew() {
+async fn partly_created_file_is_recreated() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("raft.redb.new"), b"half").expect("written");
     let meta = open(dir.path()).await;
@@ -109,7 +109,7 @@ async fn a_file_that_was_not_finished_is_made_anew() {
 }
 
 #[tokio::test]
-async fn a_place_that_cannot_be_used_is_named() {
+async fn error_names_the_unusable_directory() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("occupied");
     std::fs::write(&path, b"").expect("written");

@@ -12,19 +12,19 @@ use tempfile::TempDir;
 
 struct Builder;
 
-impl StoreBuilder<crate::types::Types, Log, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), crate::types::StorageError> {
+impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, RaftLogStore, CatalogStateMachine), crate::types::StorageError> {
         let dir = tempfile::tempdir().expect("a directory");
-        let file = Arc::new(File::open(dir.path(), 0).expect("the file opens"));
-        let machine = Machine::load(Arc::clone(&file), Arc::new(Published::new()))
+        let file = Arc::new(CatalogFile::open(dir.path(), 0).expect("the file opens"));
+        let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::new(PublishedState::new()))
             .expect("the file is sound")
             .expect("there is no snapshot");
-        Ok((dir, Log::new(file), machine))
+        Ok((dir, RaftLogStore::new(file), machine))
     }
 }
 
 #[test]
-fn the_storage_does_what_the_consensus_library_expects() {
+fn storage_passes_the_openraft_suite() {
     Suite::test_all(Builder).expect("every case of its suite holds");
 }
 
@@ -50,7 +50,7 @@ fn the_stored_form_of_the_records_is_pinned() {
     check(blank, &Entry { log_id: id(2, 7), payload: EntryPayload::Blank });
     let command =
         danube_catalog::change::Command::new(StartIncarnation {}.into(), WallMs(5)).encode();
-    let batch = Batch { commands: vec![command] };
+    let batch = CommandBatch { commands: vec![command] };
     check(commands, &Entry { log_id: id(2, 8), payload: EntryPayload::Normal(batch) });
     let alone =
         openraft::Membership::new(vec![[1].into()], BTreeMap::from([(1, BasicNode::default())]));

@@ -4,9 +4,9 @@ mod location;
 mod status;
 mod uploader;
 
-pub use location::{brokers, buffer, place, place_made, prefix};
-pub use status::{CUT_OFF, RemoteStorage, Standing};
-pub use uploader::Shipper;
+pub use location::{brokers, buffer, log_location, prepare_log_location, prefix};
+pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
+pub use uploader::UploadSupervisor;
 
 use crate::CALL_TIMEOUT;
 use danube_core::Fault;
@@ -18,9 +18,9 @@ use tokio::sync::oneshot;
 /// # Errors
 /// `Retry` if the upload does not complete within the call timeout.
 pub async fn wait_until_uploaded(store: &Store) -> Result<(), Fault> {
-    let (tell, told) = oneshot::channel();
-    store.when_shipped(move |outcome| drop(tell.send(outcome)));
-    let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, told).await else {
+    let (tx, rx) = oneshot::channel();
+    store.when_uploaded(move |outcome| drop(tx.send(outcome)));
+    let Ok(Ok(outcome)) = tokio::time::timeout(CALL_TIMEOUT, rx).await else {
         let why = "cannot upload the log to remote storage; see danube ctl cluster storage status";
         return Err(Fault::retry(why));
     };

@@ -6,7 +6,7 @@
 use danube_core::Fault;
 use danube_core::intent::Persistence;
 use danube_store::Store;
-use danube_tier::{AwayDisk, Costs, Pulse, Requests, Shipped, States};
+use danube_tier::{TieredDisk, StorageCosts, RemoteStoreHealth, RemoteRequestCounts, UploadProgress, RemoteCheckpoints};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -14,50 +14,50 @@ use tokio::sync::{Notify, watch as watched};
 use tokio::task::AbortHandle;
 
 /// Maximum upload lag before publishes to topics that need remote storage are rejected.
-const UNSHIPPED_MAX: Duration = Duration::from_secs(5);
+const UPLOAD_LAG_MAX: Duration = Duration::from_secs(5);
 /// Maximum upload lag for `wal_buffered` topics, whose messages are also in the write buffer.
-const BUFFERED_MAX: Duration = Duration::from_mins(1);
+const BUFFERED_UPLOAD_LAG_MAX: Duration = Duration::from_mins(1);
 /// How long a stopping broker waits for the end of its log to be uploaded.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error text while this broker is fenced and cannot reach the catalog leader.
-pub const CUT_OFF: &str =
+pub const FENCED_AND_ISOLATED: &str =
     "the other brokers have given this one up, and it cannot reach them; connect to another one";
 
 /// Error text during the initial upload of the existing log.
-const FILLING: &str = "it is still being given what this broker had before";
+const INITIAL_UPLOAD: &str = "it is still being given what this broker had before";
 
 /// The shared state of this broker's upload to remote storage. It decides whether publishes can be
 /// accepted.
 #[derive(Default)]
 pub struct RemoteStorage {
-    state: watched::Sender<State>,
+    state: watched::Sender<UploadState>,
     /// Time of the first publish that a restore would miss because the initial upload is
     /// incomplete.
     exposed_since: Mutex<Option<Instant>>,
     /// The health of the write buffer, or `None` if no buffer is configured.
-    pub(super) buffer: Mutex<Option<Failing>>,
+    pub(super) buffer: Mutex<Option<WriteBufferHealth>>,
     /// Abort handle of the upload task.
-    run_by: OnceLock<AbortHandle>,
+    upload_task: OnceLock<AbortHandle>,
     /// The log's disk layer, which can offload segments that have been uploaded.
-    pub(super) disk: OnceLock<Arc<AwayDisk>>,
+    pub(super) disk: OnceLock<Arc<TieredDisk>>,
 }
 
 /// Whether to reject publishes while the write buffer is failing, and a channel with its current
 /// error.
-pub(super) type Failing = (bool, watched::Receiver<Option<String>>);
+pub(super) type WriteBufferHealth = (bool, watched::Receiver<Option<String>>);
 
 #[derive(Default, Clone)]
-pub(super) enum State {
+pub(super) enum UploadState {
     /// No remote storage is configured.
     #[default]
     Local,
     /// Remote storage is not open yet. Holds the error of the last attempt, if any.
     Opening(Option<String>),
     /// A new log generation is being created in the object store.
-    Beginning(Arc<Pulse>),
+    Beginning(Arc<RemoteStoreHealth>),
     /// The log is being uploaded.
-    Shipping(Live),
+    Uploading(ActiveUpload),
     /// Another broker has fenced the log, and the catalog cannot be reached to learn which topics
     /// failed over.
     CutOff,
@@ -67,40 +67,40 @@ pub(super) enum State {
 
 /// Handles for observing and controlling a running upload.
 #[derive(Clone)]
-pub(super) struct Live {
-    pub(super) told: watched::Receiver<Shipped>,
-    pub(super) pulse: Arc<Pulse>,
-    pub(super) wanted: Arc<Notify>,
-    pub(super) costs: Arc<Costs>,
-    pub(super) states: States,
+pub(super) struct ActiveUpload {
+    pub(super) progress: watched::Receiver<UploadProgress>,
+    pub(super) health: Arc<RemoteStoreHealth>,
+    pub(super) flush_requested: Arc<Notify>,
+    pub(super) costs: Arc<StorageCosts>,
+    pub(super) states: RemoteCheckpoints,
 }
 
 /// A snapshot of the upload's status, for operators.
 #[derive(Debug, Clone, Default)]
-pub struct Standing {
+pub struct UploadStatus {
     /// `local`, `opening`, `filling`, `shipping`, `behind` or `ended`.
-    pub word: &'static str,
+    pub phase: &'static str,
     /// The upload lag: how much recent data would be lost with this machine. `None` if nothing can
     /// be restored yet.
     pub behind: Option<Duration>,
-    pub shipped: Shipped,
-    pub requests: Requests,
+    pub shipped: UploadProgress,
+    pub requests: RemoteRequestCounts,
     /// The current error, if any.
     pub why: Option<String>,
 }
 
-impl Live {
+impl ActiveUpload {
     /// Returns the upload lag, or `None` during the initial upload.
     fn behind(&self) -> Option<Duration> {
-        self.told.borrow().safe_at.map(|at| at.elapsed())
+        self.progress.borrow().safe_at.map(|at| at.elapsed())
     }
 }
 
 impl RemoteStorage {
-    pub(super) fn set(&self, state: State) {
+    pub(super) fn set(&self, state: UploadState) {
         let was_safe = match self.state.send_replace(state) {
-            State::Shipping(live) => live.behind().is_some(),
-            before => matches!(before, State::Local),
+            UploadState::Uploading(live) => live.behind().is_some(),
+            before => matches!(before, UploadState::Local),
         };
         if was_safe {
             *self.exposed_since.lock() = None;
@@ -113,38 +113,38 @@ impl RemoteStorage {
     /// `Exhausted` if the upload lags or fails, `Retry` if this broker is fenced and isolated, and
     /// `Precondition` if uploading has stopped permanently.
     pub fn check(&self, level: Persistence) -> Result<(), Fault> {
-        if !level.needs_store() {
+        if !level.needs_object_store() {
             return Ok(());
         }
-        let most = match level {
-            Persistence::WalBuffered => BUFFERED_MAX,
-            _ => UNSHIPPED_MAX,
+        let lag_max = match level {
+            Persistence::WalBuffered => BUFFERED_UPLOAD_LAG_MAX,
+            _ => UPLOAD_LAG_MAX,
         };
         let state = self.state.borrow();
-        if let (State::Shipping(_), Persistence::WalBuffered) = (&*state, level) {
+        if let (UploadState::Uploading(_), Persistence::WalBuffered) = (&*state, level) {
             self.check_buffer()?;
         }
         let exposed = || self.exposed_since.lock().get_or_insert_with(Instant::now).elapsed();
         let why = match &*state {
-            State::Shipping(live) => match (live.behind(), level) {
-                (Some(behind), _) if behind <= most => return Ok(()),
+            UploadState::Uploading(live) => match (live.behind(), level) {
+                (Some(behind), _) if behind <= lag_max => return Ok(()),
                 // A `Tier` publish is acknowledged only after its upload, so it can safely wait.
-                (None, Persistence::Tier) if live.pulse.failing().is_none() => return Ok(()),
-                (None, _) if exposed() <= most => return Ok(()),
-                (behind, _) => live.pulse.failing().map_or_else(
-                    || behind.map_or(FILLING, |_| "it is slower than what is published").to_owned(),
+                (None, Persistence::Tier) if live.health.failing().is_none() => return Ok(()),
+                (None, _) if exposed() <= lag_max => return Ok(()),
+                (behind, _) => live.health.failing().map_or_else(
+                    || behind.map_or(INITIAL_UPLOAD, |_| "it is slower than what is published").to_owned(),
                     |(_, why)| why,
                 ),
             },
-            State::Beginning(pulse) => match pulse.failing() {
-                None if exposed() <= most => return Ok(()),
+            UploadState::Beginning(pulse) => match pulse.failing() {
+                None if exposed() <= lag_max => return Ok(()),
                 failing => failing.map_or_else(|| "it does not answer".to_owned(), |(_, why)| why),
             },
-            State::Opening(None) => return Ok(()),
-            State::Opening(Some(why)) => why.clone(),
-            State::CutOff => return Err(Fault::retry(CUT_OFF)),
-            State::Local => "it is not configured any more".to_owned(),
-            State::Ended(why) => {
+            UploadState::Opening(None) => return Ok(()),
+            UploadState::Opening(Some(why)) => why.clone(),
+            UploadState::CutOff => return Err(Fault::retry(FENCED_AND_ISOLATED)),
+            UploadState::Local => "it is not configured any more".to_owned(),
+            UploadState::Ended(why) => {
                 return Err(Fault::precondition(format!(
                     "the topic's messages must be uploaded to remote storage, and this \
                      broker cannot write there: {why}"
@@ -155,25 +155,25 @@ impl RemoteStorage {
         Err(Fault::exhausted(format!(
             "the upload lag has reached the limit of persistence {level}, {} s: {why}; \
              publish again in a moment, or see danube ctl cluster storage status",
-            most.as_secs()
+            lag_max.as_secs()
         )))
     }
 
     /// Returns whether a `wal_shipped` publish must wait for its upload, which it normally does
     /// not. It waits during the initial upload, because an earlier run may have used up the allowed
     /// lag, and as backpressure while the upload is backed up.
-    pub fn holds(&self, level: Persistence, log: &Store) -> bool {
-        let keeps_up = |told: &Shipped| {
-            told.safe_at.is_some() && told.backed_up_at.is_none_or(|at| log.bytes_journaled() < at)
+    pub fn must_wait_for_upload(&self, level: Persistence, log: &Store) -> bool {
+        let keeps_up = |progress: &UploadProgress| {
+            progress.safe_at.is_some() && progress.backpressure_at.is_none_or(|at| log.bytes_journaled() < at)
         };
         level == Persistence::WalShipped
-            && !matches!(&*self.state.borrow(), State::Shipping(live) if keeps_up(&live.told.borrow()))
+            && !matches!(&*self.state.borrow(), UploadState::Uploading(live) if keeps_up(&live.progress.borrow()))
     }
 
     /// Returns whether this broker is fenced and cannot reach the catalog, so its topics may have
     /// failed over without its knowledge.
     pub(crate) fn is_cut_off(&self) -> bool {
-        matches!(*self.state.borrow(), State::CutOff)
+        matches!(*self.state.borrow(), UploadState::CutOff)
     }
 
     fn check_buffer(&self) -> Result<(), Fault> {
@@ -197,31 +197,31 @@ impl RemoteStorage {
     }
 
     /// Returns the current status of the upload.
-    pub fn standing(&self) -> Standing {
+    pub fn status(&self) -> UploadStatus {
         match self.state.borrow().clone() {
-            State::Local => Standing { word: "local", ..Standing::default() },
-            State::Opening(why) => Standing { word: "opening", why, ..Standing::default() },
-            State::Beginning(pulse) => {
+            UploadState::Local => UploadStatus { phase: "local", ..UploadStatus::default() },
+            UploadState::Opening(why) => UploadStatus { phase: "opening", why, ..UploadStatus::default() },
+            UploadState::Beginning(pulse) => {
                 let why = pulse.failing().map(|(_, why)| why);
-                Standing { word: "opening", why, ..Standing::default() }
+                UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
-            State::CutOff => {
-                Standing { word: "opening", why: Some(CUT_OFF.into()), ..Standing::default() }
+            UploadState::CutOff => {
+                UploadStatus { phase: "opening", why: Some(FENCED_AND_ISOLATED.into()), ..UploadStatus::default() }
             }
-            State::Ended(why) => Standing { word: "ended", why: Some(why), ..Standing::default() },
-            State::Shipping(live) => {
-                let shipped = *live.told.borrow();
+            UploadState::Ended(why) => UploadStatus { phase: "ended", why: Some(why), ..UploadStatus::default() },
+            UploadState::Uploading(live) => {
+                let shipped = *live.progress.borrow();
                 let behind = shipped.safe_at.map(|at| at.elapsed());
-                Standing {
-                    word: match behind {
+                UploadStatus {
+                    phase: match behind {
                         None => "filling",
-                        Some(behind) if behind > UNSHIPPED_MAX => "behind",
+                        Some(behind) if behind > UPLOAD_LAG_MAX => "behind",
                         Some(_) => "shipping",
                     },
                     behind,
                     shipped,
-                    requests: live.pulse.requests(),
-                    why: live.pulse.failing().map(|(_, why)| why),
+                    requests: live.health.requests(),
+                    why: live.health.failing().map(|(_, why)| why),
                 }
             }
         }
@@ -229,23 +229,23 @@ impl RemoteStorage {
 
     /// Returns the per-topic accounting of object store usage, or `None` if the log is not being
     /// uploaded.
-    pub fn costs(&self) -> Option<Arc<Costs>> {
+    pub fn costs(&self) -> Option<Arc<StorageCosts>> {
         match &*self.state.borrow() {
-            State::Shipping(live) => Some(Arc::clone(&live.costs)),
+            UploadState::Uploading(live) => Some(Arc::clone(&live.costs)),
             _ => None,
         }
     }
 
     /// Returns the handle to the log's remote checkpoints, or `None` if the log is not being
     /// uploaded.
-    pub fn states(&self) -> Option<States> {
+    pub fn states(&self) -> Option<RemoteCheckpoints> {
         match &*self.state.borrow() {
-            State::Shipping(live) => Some(live.states.clone()),
+            UploadState::Uploading(live) => Some(live.states.clone()),
             _ => None,
         }
     }
 
-    pub fn has(&self, disk: Arc<AwayDisk>) {
+    pub fn set_disk(&self, disk: Arc<TieredDisk>) {
         let first = self.disk.set(disk).is_ok();
         debug_assert!(first, "the log has exactly one disk");
     }
@@ -255,27 +255,27 @@ impl RemoteStorage {
     ///
     /// # Errors
     /// `Retry` if the directory cannot be listed.
-    pub fn files_away(&self, dir: &std::path::Path) -> Result<usize, Fault> {
-        let count = self.disk.get().map_or(Ok(0), |disk| disk.count(dir));
+    pub fn offloaded_file_count(&self, dir: &std::path::Path) -> Result<usize, Fault> {
+        let count = self.disk.get().map_or(Ok(0), |disk| disk.count_offloaded(dir));
         count.map_err(|error| Fault::retry(format!("cannot list {}: {error}", dir.display())))
     }
 
-    pub fn is_run_by(&self, task: AbortHandle) {
-        let first = self.run_by.set(task);
+    pub fn set_upload_task(&self, task: AbortHandle) {
+        let first = self.upload_task.set(task);
         debug_assert!(first.is_ok(), "only one upload task is started");
     }
 
     /// Waits for the initial upload, after which a restore would use this run's log. Returns
     /// `false` if uploading has stopped permanently.
-    pub async fn filled(&self) -> bool {
+    pub async fn wait_for_initial_upload(&self) -> bool {
         let mut states = self.state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
-            if let State::Shipping(mut live) = state {
-                if live.told.wait_for(|shipped| shipped.safe_at.is_some()).await.is_ok() {
+            if let UploadState::Uploading(mut live) = state {
+                if live.progress.wait_for(|shipped| shipped.safe_at.is_some()).await.is_ok() {
                     return true;
                 }
-            } else if matches!(state, State::Ended(_)) {
+            } else if matches!(state, UploadState::Ended(_)) {
                 return false;
             }
             // Cannot fail: `self` owns the sender.
@@ -286,18 +286,18 @@ impl RemoteStorage {
     /// Waits briefly for the journal to be uploaded up to frame `end`, then stops the upload task.
     pub async fn finish(&self, end: u64) {
         self.wait_for(end).await;
-        if let Some(task) = self.run_by.get() {
+        if let Some(task) = self.upload_task.get() {
             task.abort();
         }
     }
 
     async fn wait_for(&self, end: u64) {
-        let State::Shipping(mut live) = self.state.borrow().clone() else { return };
-        if live.told.borrow().safe_at.is_none() {
+        let UploadState::Uploading(mut live) = self.state.borrow().clone() else { return };
+        if live.progress.borrow().safe_at.is_none() {
             return;
         }
-        live.wanted.notify_one();
-        let stored = live.told.wait_for(|shipped| shipped.end >= end);
+        live.flush_requested.notify_one();
+        let stored = live.progress.wait_for(|shipped| shipped.end >= end);
         if !matches!(tokio::time::timeout(FINISH_TIMEOUT, stored).await, Ok(Ok(_))) {
             tracing::warn!("the most recent log writes were not uploaded to remote storage");
         }

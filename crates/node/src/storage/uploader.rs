@@ -1,16 +1,16 @@
 //! The task that uploads this broker's log to the remote storage that the catalog names, and
 //! restarts the upload after a failure, a fence or a change of configuration.
 
-use super::location::{buffer, place_made};
-use super::status::{CUT_OFF, Live, RemoteStorage, State};
+use super::location::{buffer, prepare_log_location};
+use super::status::{FENCED_AND_ISOLATED, ActiveUpload, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
 use danube_meta::Meta;
-use danube_store::{Bases, Cutter};
+use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    Beside, BufferError, Buffering, LocalRetention, OwnerError, PlaceError, ShipError, Shipped,
-    Shipping, begin, watch,
+    CatalogSnapshotFn, WriteBufferError, ValkeyWriter, LocalRetention, OwnershipError, StorageLocationError, UploadError, UploadProgress,
+    LogUploader, begin_generation, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -20,40 +20,40 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch as watched;
 
 /// Delay before a failed upload is restarted.
-const PAUSE: Duration = Duration::from_secs(5);
+const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long to wait for the catalog leader after a fence before this broker considers itself
 /// isolated.
 const REACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts to reach the catalog leader.
-const REJOIN_PAUSE: Duration = Duration::from_millis(250);
+const REJOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between uploaded catalog snapshots in a cluster. A successor uses its own
 /// replica, so no journal frame has to wait for a snapshot.
-const REPLICATED_PAUSE: Duration = Duration::from_secs(10);
+const CLUSTER_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error that stopped the upload of the log.
 #[derive(Debug, thiserror::Error)]
-enum Failed {
+enum UploaderError {
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Place(#[from] StorageLocationError),
     #[error(transparent)]
-    Owner(#[from] OwnerError),
+    Owner(#[from] OwnershipError),
     #[error(transparent)]
-    Ship(#[from] ShipError),
+    Ship(#[from] UploadError),
 }
 
-impl Failed {
+impl UploaderError {
     /// Returns whether the error is permanent, so that retrying cannot help.
     fn is_final(&self) -> bool {
         matches!(
             self,
-            Failed::Owner(OwnerError::Taken { .. })
-                | Failed::Ship(ShipError::Fenced(_) | ShipError::Foreign(_))
+            UploaderError::Owner(OwnershipError::Taken { .. })
+                | UploaderError::Ship(UploadError::Fenced(_) | UploadError::Foreign(_))
         )
     }
 }
 
 /// The task that uploads a broker's log to remote storage.
-pub struct Shipper {
+pub struct UploadSupervisor {
     pub shared: Arc<RemoteStorage>,
     pub meta: Meta,
     /// The journal's directory.
@@ -61,106 +61,106 @@ pub struct Shipper {
     /// Limits on the uploaded segments that are kept on the local disk.
     pub retention: watched::Receiver<LocalRetention>,
     /// Whether another broker may take over this broker's topics in a failover.
-    pub has_heirs: bool,
+    pub has_successors: bool,
     /// Opens a journal reader for the write buffer, starting at the given frame.
-    pub buffer_cutter: Box<dyn Fn(u64) -> Option<Cutter> + Send + Sync>,
+    pub open_buffer_reader: Box<dyn Fn(u64) -> Option<WalReader> + Send + Sync>,
     /// Stops the topics that have failed over, or may have.
     pub fence: Box<dyn Fn() + Send + Sync>,
 }
 
-impl Shipper {
+impl UploadSupervisor {
     /// Uploads the log to the storage that the catalog names, restarting when that setting changes.
     /// Returns when `store` returns `None` because the log is closed.
-    pub async fn run(self, store: impl Fn() -> Option<(Cutter, Bases)>) {
+    pub async fn run(self, store: impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
         loop {
             let wanted = self.meta.view().storage().cloned();
-            let changed = self.other_than(&wanted, Catalog::storage);
+            let changed = self.wait_for_change(&wanted, Catalog::storage);
             let Some(storage) = wanted.clone() else {
-                self.shared.set(State::Local);
+                self.shared.set(UploadState::Local);
                 changed.await;
                 continue;
             };
-            self.shared.set(State::Opening(None));
+            self.shared.set(UploadState::Opening(None));
             tokio::select! {
                 () = changed => {}
-                () = self.keep_shipping(&storage, &store) => return,
+                () = self.upload_with_retries(&storage, &store) => return,
             }
         }
     }
 
     /// Uploads to `storage`, retrying after transient failures. Returns only when the local log is
     /// closed.
-    async fn keep_shipping(&self, storage: &Storage, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+    async fn upload_with_retries(&self, storage: &Storage, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
         while let Some((cutter, bases)) = store() {
-            let Err(failed) = self.ship(storage, cutter, bases).await else { return };
+            let Err(failed) = self.upload(storage, cutter, bases).await else { return };
             let why = failed.to_string();
             let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
-            if is_in_cluster && matches!(failed, Failed::Ship(ShipError::Fenced(_))) {
+            if is_in_cluster && matches!(failed, UploaderError::Ship(UploadError::Fenced(_))) {
                 tracing::warn!(
                     "this broker was declared dead and its log was fenced; starting a new log"
                 );
-                self.reach_others(store).await;
+                self.wait_for_catalog(store).await;
                 continue;
             }
             if failed.is_final() {
                 tracing::error!(why, "log uploads have stopped");
-                self.shared.set(State::Ended(why));
+                self.shared.set(UploadState::Ended(why));
                 self.refuse_waiting(store);
                 return std::future::pending().await;
             }
             tracing::warn!(why, "cannot upload the log; retrying");
-            self.shared.set(State::Opening(Some(why)));
-            tokio::time::sleep(PAUSE).await;
+            self.shared.set(UploadState::Opening(Some(why)));
+            tokio::time::sleep(UPLOAD_RETRY_DELAY).await;
         }
     }
 
-    async fn ship(&self, storage: &Storage, cutter: Cutter, bases: Bases) -> Result<(), Failed> {
-        let place = place_made(storage, self.meta.node())?;
+    async fn upload(&self, storage: &Storage, cutter: WalReader, bases: LogSnapshotter) -> Result<(), UploaderError> {
+        let place = prepare_log_location(storage, self.meta.node())?;
         let secrets = storage.clone();
-        let (store, pulse) = watch(&place, move |text| secrets.redact(text))?;
-        self.shared.set(State::Beginning(Arc::clone(&pulse)));
-        let run = begin(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
+        let (store, pulse) = open_monitored(&place, move |text| secrets.redact(text))?;
+        self.shared.set(UploadState::Beginning(Arc::clone(&pulse)));
+        let run = begin_generation(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;
-        let (tell, told) = watched::channel(Shipped::default());
-        let mut shipping = Shipping::new(store, run, beside(self.meta.clone()), tell);
-        if self.has_heirs {
-            shipping = shipping.with_a_state_for_each_file();
+        let (tx, rx) = watched::channel(UploadProgress::default());
+        let mut shipping = LogUploader::new(store, run, catalog_snapshot_source(self.meta.clone()), tx);
+        if self.has_successors {
+            shipping = shipping.with_checkpoint_per_file();
         }
         let shipping = match self.shared.disk.get() {
-            Some(disk) => shipping.leaving(Arc::clone(disk), self.retention.clone()),
+            Some(disk) => shipping.with_offloading(Arc::clone(disk), self.retention.clone()),
             None => shipping,
         };
-        let (wanted, costs, states) = (shipping.wanted(), shipping.costs(), shipping.states());
-        let buffering = self.keep_buffering(place.to_string(), run, told.clone());
-        self.shared.set(State::Shipping(Live { told, pulse, wanted, costs, states }));
+        let (wanted, costs, states) = (shipping.flush_notifier(), shipping.costs(), shipping.checkpoints());
+        let buffering = self.keep_buffering(place.to_string(), run, rx.clone());
+        self.shared.set(UploadState::Uploading(ActiveUpload { progress: rx, health: pulse, flush_requested: wanted, costs, states }));
         tracing::info!(%place, run, "log uploads are working");
         tokio::select! {
             done = shipping.run(cutter, bases) => Ok(done?),
             never = buffering => match never {},
-            never = danube_tier::keep_sweeping(&place) => match never {},
+            never = danube_tier::sweep_partial_uploads(&place) => match never {},
         }
     }
 
     /// Waits until the catalog leader is reachable after a fence. An unreachable leader alone may
     /// be a lost quorum, which stops no topic. Together with a fence it means that the cluster
     /// continues without this broker, so clients are told to reconnect elsewhere.
-    async fn reach_others(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
+    async fn wait_for_catalog(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
         while !matches!(tokio::time::timeout(REACH_TIMEOUT, self.meta.catch_up()).await, Ok(Ok(())))
         {
             if !self.shared.is_cut_off() {
-                tracing::error!("{CUT_OFF}");
-                self.shared.set(State::CutOff);
+                tracing::error!("{FENCED_AND_ISOLATED}");
+                self.shared.set(UploadState::CutOff);
             }
             (self.fence)();
             self.refuse_waiting(store);
-            tokio::time::sleep(REJOIN_PAUSE).await;
+            tokio::time::sleep(REJOIN_RETRY_DELAY).await;
         }
     }
 
     /// Fails the writes that were waiting for upload at a fence. They pass to the next journal
     /// readers, so this opens and drops those readers.
-    fn refuse_waiting(&self, store: &impl Fn() -> Option<(Cutter, Bases)>) {
-        drop((store(), (self.buffer_cutter)(0)));
+    fn refuse_waiting(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
+        drop((store(), (self.open_buffer_reader)(0)));
     }
 
     /// Registers this broker as alive, then stops the topics that have failed over. Call this after
@@ -169,20 +169,20 @@ impl Shipper {
     /// complete.
     async fn rejoin(&self) {
         while let Err(fault) = mark_alive(&self.meta).await {
-            self.shared.set(State::Opening(Some(fault.message)));
-            tokio::time::sleep(REJOIN_PAUSE).await;
+            self.shared.set(UploadState::Opening(Some(fault.message)));
+            tokio::time::sleep(REJOIN_RETRY_DELAY).await;
         }
         (self.fence)();
     }
 
     /// Waits until the catalog value that `read` selects differs from `current`.
-    async fn other_than<T: PartialEq>(
+    async fn wait_for_change<T: PartialEq>(
         &self,
-        known: &Option<T>,
+        current: &Option<T>,
         read: impl Fn(&Catalog) -> Option<&T>,
     ) {
         let mut revisions = self.meta.watch();
-        while read(&self.meta.view()) == known.as_ref() {
+        while read(&self.meta.view()) == current.as_ref() {
             if revisions.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -195,28 +195,28 @@ impl Shipper {
         &self,
         place: String,
         run: u64,
-        shipped: watched::Receiver<Shipped>,
+        shipped: watched::Receiver<UploadProgress>,
     ) -> Infallible {
         loop {
             let wanted = self.meta.view().write_buffer().cloned();
-            let changed = self.other_than(&wanted, Catalog::write_buffer);
+            let changed = self.wait_for_change(&wanted, Catalog::write_buffer);
             let Some(config) = &wanted else {
                 *self.shared.buffer.lock() = None;
                 changed.await;
                 continue;
             };
-            let (tell, told) = watched::channel(None);
+            let (tx, rx) = watched::channel(None);
             *self.shared.buffer.lock() =
-                Some((config.on_wait_timeout == OnWaitTimeout::Fail, told));
-            let buffering = Buffering::new(
+                Some((config.on_wait_timeout == OnWaitTimeout::Fail, rx));
+            let buffering = ValkeyWriter::new(
                 buffer(config),
                 (&place, run),
-                beside(self.meta.clone()),
+                catalog_snapshot_source(self.meta.clone()),
                 shipped.clone(),
-                tell,
+                tx,
             );
             let kept = async {
-                if let BufferError::Fenced = buffering.run(&self.buffer_cutter).await {
+                if let WriteBufferError::Fenced = buffering.run(&self.open_buffer_reader).await {
                     tracing::error!("the write buffer has another owner");
                 }
                 std::future::pending::<()>().await;
@@ -231,16 +231,16 @@ impl Shipper {
 
 /// Returns the callback that encodes catalog snapshots to upload with the log, for use in a
 /// restore. Unless forced, it skips a snapshot that is unchanged or too recent.
-fn beside(meta: Meta) -> Beside {
+fn catalog_snapshot_source(meta: Meta) -> CatalogSnapshotFn {
     let last: Mutex<Option<(Arc<Catalog>, Instant)>> = Mutex::default();
-    Arc::new(move |in_any_case| {
+    Arc::new(move |force| {
         let view = meta.view();
         let mut last = last.lock();
         let is_fresh = last.as_ref().is_some_and(|(last, at)| {
             let is_replicated = view.brokers().nth(1).is_some();
-            Arc::ptr_eq(last, &view) || (is_replicated && at.elapsed() < REPLICATED_PAUSE)
+            Arc::ptr_eq(last, &view) || (is_replicated && at.elapsed() < CLUSTER_SNAPSHOT_INTERVAL)
         });
-        if is_fresh && !in_any_case {
+        if is_fresh && !force {
             return None;
         }
         let bytes = view.without_storage().encode();

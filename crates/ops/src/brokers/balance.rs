@@ -18,7 +18,7 @@ pub struct Balance {}
 
 /// Distribution of load across the brokers.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Spread {
+pub struct LoadDistribution {
     /// The strategy that defines how a broker's load is measured.
     assignment_strategy: String,
     /// Standard deviation of the load divided by its mean; 0 means perfectly even.
@@ -27,12 +27,12 @@ pub struct Spread {
     max_load: f64,
     min_load: f64,
     std_deviation: f64,
-    brokers: Vec<Load>,
+    brokers: Vec<BrokerLoad>,
 }
 
 /// The load of one broker.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Load {
+struct BrokerLoad {
     broker_id: u64,
     load: f64,
     topic_count: u32,
@@ -43,7 +43,7 @@ struct Load {
 }
 
 impl Operation for Balance {
-    type Output = Spread;
+    type Output = LoadDistribution;
     const SPEC: Spec = Spec {
         path: ("brokers", "balance"),
         access: access::of("/danube_admin.BrokerAdmin/GetClusterBalance"),
@@ -51,49 +51,49 @@ impl Operation for Balance {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Spread, OpError> {
+    async fn run(self, session: &Session) -> Result<LoadDistribution, OpError> {
         let mut brokers = session.brokers().await?;
-        let told = call(brokers.get_cluster_balance(ClusterBalanceRequest {})).await;
-        let told = match told {
-            Ok(told) => told,
-            Err(status) if status.code() == Code::Unimplemented => return alone(session).await,
+        let response = call(brokers.get_cluster_balance(ClusterBalanceRequest {})).await;
+        let response = match response {
+            Ok(response) => response,
+            Err(status) if status.code() == Code::Unimplemented => return standalone_balance(session).await,
             Err(status) => {
                 return Err(channel::error("failed to read the cluster balance", &status));
             }
         };
-        let load = |of: danube_wire::proto::danube_admin::BrokerLoadInfo| Load {
+        let load = |of: danube_wire::proto::danube_admin::BrokerLoadInfo| BrokerLoad {
             broker_id: of.broker_id,
             load: of.load,
             topic_count: of.topic_count,
             is_overloaded: of.is_overloaded,
             is_underloaded: of.is_underloaded,
         };
-        Ok(Spread {
-            assignment_strategy: told.assignment_strategy,
-            coefficient_of_variation: told.coefficient_of_variation,
-            mean_load: told.mean_load,
-            max_load: told.max_load,
-            min_load: told.min_load,
-            std_deviation: told.std_deviation,
-            brokers: told.brokers.into_iter().map(load).collect(),
+        Ok(LoadDistribution {
+            assignment_strategy: response.assignment_strategy,
+            coefficient_of_variation: response.coefficient_of_variation,
+            mean_load: response.mean_load,
+            max_load: response.max_load,
+            min_load: response.min_load,
+            std_deviation: response.std_deviation,
+            brokers: response.brokers.into_iter().map(load).collect(),
         })
     }
 }
 
 /// Builds the balance report for a standalone broker, which does not implement `GetClusterBalance`.
 /// It owns every topic, so the load is reported as even.
-async fn alone(session: &Session) -> Result<Spread, OpError> {
+async fn standalone_balance(session: &Session) -> Result<LoadDistribution, OpError> {
     let only = describe(session).await?.members.pop().unwrap_or_default();
     let (broker_id, load) = (only.broker_id, only.topics as f64);
     let topic_count = u32::try_from(only.topics).unwrap_or(u32::MAX);
-    Ok(Spread {
+    Ok(LoadDistribution {
         assignment_strategy: "fair".to_owned(),
         coefficient_of_variation: 0.0,
         mean_load: load,
         max_load: load,
         min_load: load,
         std_deviation: 0.0,
-        brokers: vec![Load {
+        brokers: vec![BrokerLoad {
             broker_id,
             load,
             topic_count,
@@ -103,11 +103,11 @@ async fn alone(session: &Session) -> Result<Spread, OpError> {
     })
 }
 
-impl Output for Spread {
+impl Output for LoadDistribution {
     fn text(&self) -> String {
         let mut table = Table::new(&["BROKER", "TOPICS", "LOAD", ""]);
         for broker in &self.brokers {
-            let much = match (broker.is_overloaded, broker.is_underloaded) {
+            let label = match (broker.is_overloaded, broker.is_underloaded) {
                 (true, _) => "high",
                 (_, true) => "low",
                 _ => "",
@@ -117,7 +117,7 @@ impl Output for Spread {
                 broker.broker_id.to_string(),
                 topics,
                 format!("{:.2}", broker.load),
-                much.to_owned(),
+                label.to_owned(),
             ]);
         }
         let percent = 100.0 * self.coefficient_of_variation;

@@ -26,15 +26,15 @@ pub struct Connections {
 
 /// The client connections of a broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Connected {
+pub struct ConnectionList {
     /// Sorted by messages in flight (most first), then by connection time (oldest first).
-    connections: Vec<One>,
+    connections: Vec<ClientConnection>,
     /// Number of matching connections, including those beyond the limit.
     total: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct One {
+struct ClientConnection {
     /// Remote address and port.
     address: String,
     /// The name that the client reports for itself; empty if it reports none.
@@ -53,19 +53,19 @@ struct One {
     /// Total number of topics that the client publishes to.
     publishes_total: u64,
     /// Subscriptions that the client consumes; may be truncated.
-    consumes: Vec<Consumed>,
+    consumes: Vec<ConsumedSubscription>,
     /// Total number of subscriptions that the client consumes.
     consumes_total: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Consumed {
+struct ConsumedSubscription {
     topic: String,
     subscription: String,
 }
 
 impl Operation for Connections {
-    type Output = Connected;
+    type Output = ConnectionList;
     const SPEC: Spec = Spec {
         path: ("brokers", "connections"),
         access: access::of("/danube.control.v1.Control/ListConnections"),
@@ -73,25 +73,25 @@ impl Operation for Connections {
         example: "--topic /default/jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Connected, OpError> {
+    async fn run(self, session: &Session) -> Result<ConnectionList, OpError> {
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let topic = topic.map(|topic| topic.to_string());
         let request = ListConnectionsRequest { topic, limit: self.limit };
         let mut control = session.control().await?;
-        let answer = call(control.list_connections(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("failed to list connections", &status))?;
-        let connections = answer.connections.into_iter().map(One::from).collect();
-        Ok(Connected { connections, total: answer.total })
+        let response = call(control.list_connections(request)).await;
+        let response =
+            response.map_err(|status| channel::error("failed to list connections", &status))?;
+        let connections = response.connections.into_iter().map(ClientConnection::from).collect();
+        Ok(ConnectionList { connections, total: response.total })
     }
 }
 
-impl From<Connection> for One {
-    fn from(wire: Connection) -> One {
+impl From<Connection> for ClientConnection {
+    fn from(wire: Connection) -> ClientConnection {
         let consumes = wire.consumes.into_iter();
         let consumes =
-            consumes.map(|known| Consumed { topic: known.topic, subscription: known.subscription });
-        One {
+            consumes.map(|consumed| ConsumedSubscription { topic: consumed.topic, subscription: consumed.subscription });
+        ClientConnection {
             address: wire.address,
             client: wire.client,
             wire: wire.wire,
@@ -106,7 +106,7 @@ impl From<Connection> for One {
     }
 }
 
-impl Output for Connected {
+impl Output for ConnectionList {
     fn text(&self) -> String {
         let mut table = Table::new(&[
             "FROM",
@@ -118,38 +118,38 @@ impl Output for Connected {
             "PUBLISHES TO",
             "CONSUMES",
         ]);
-        for one in &self.connections {
-            let consumes = one.consumes.iter();
+        for connection in &self.connections {
+            let consumes = connection.consumes.iter();
             let consumes =
-                consumes.map(|known| format!("{} of {}", known.subscription, known.topic));
+                consumes.map(|consumed| format!("{} of {}", consumed.subscription, consumed.topic));
             table.row([
-                one.address.clone(),
-                or_none(&one.principal),
-                time(one.since),
-                or_none(&one.wire),
-                or_none(&one_line(&one.client)),
-                one.in_flight.to_string(),
-                some_of(one.publishes.clone(), one.publishes_total),
-                some_of(consumes.collect(), one.consumes_total),
+                connection.address.clone(),
+                or_dash(&connection.principal),
+                time(connection.since),
+                or_dash(&connection.wire),
+                or_dash(&one_line(&connection.client)),
+                connection.in_flight.to_string(),
+                join_truncated(connection.publishes.clone(), connection.publishes_total),
+                join_truncated(consumes.collect(), connection.consumes_total),
             ]);
         }
         table.render()
     }
 
     fn notes(&self) -> Vec<String> {
-        let (told, total) = (self.connections.len() as u64, self.total);
-        let more = format!("{told} of {total} connections are shown; --limit shows more");
-        (told < total).then_some(more).into_iter().collect()
+        let (shown, total) = (self.connections.len() as u64, self.total);
+        let more = format!("{shown} of {total} connections are shown; --limit shows more");
+        (shown < total).then_some(more).into_iter().collect()
     }
 }
 
-fn or_none(text: &str) -> String {
+fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
-fn some_of(named: Vec<String>, total: u64) -> String {
+fn join_truncated(named: Vec<String>, total: u64) -> String {
     match total.saturating_sub(named.len() as u64) {
-        0 => or_none(&named.join(", ")),
+        0 => or_dash(&named.join(", ")),
         more => format!("{} and {more} more", named.join(", ")),
     }
 }
@@ -161,8 +161,8 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_is_not_named_is_counted() {
-        let worker = One::from(Connection {
+    fn truncated_lists_show_the_remaining_count() {
+        let worker = ClientConnection::from(Connection {
             address: "10.0.0.7:4711".into(),
             client: "tonic/0.14\n".into(),
             wire: "native".into(),
@@ -177,8 +177,8 @@ mod tests {
             ..Connection::default()
         });
         let silent =
-            One::from(Connection { address: "10.0.0.8:1".into(), ..Connection::default() });
-        let connected = Connected { connections: vec![worker, silent], total: 9 };
+            ClientConnection::from(Connection { address: "10.0.0.8:1".into(), ..Connection::default() });
+        let connected = ConnectionList { connections: vec![worker, silent], total: 9 };
         expect![[r#"
             FROM           AS      SINCE                     WIRE    CLIENT        HOLDS  PUBLISHES TO  CONSUMES
             10.0.0.7:4711  worker  2026-11-30T12:00:00.250Z  native  tonic/0.14\n  12     -             workers of /default/jobs and 2 more

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 const WINDOW_DEFAULT: u32 = 3_600;
 /// Metrics shown for a broker when the user names none.
-const OF_BROKER: [&str; 5] = [
+const DEFAULT_BROKER_METRICS: [&str; 5] = [
     "danube_broker_messages_in_total",
     "danube_broker_messages_out_total",
     "danube_broker_acks_total",
@@ -22,7 +22,7 @@ const OF_BROKER: [&str; 5] = [
     "danube_connections",
 ];
 /// Metrics shown with `--topic`.
-const OF_TOPIC: [&str; 4] = [
+const TOPIC_METRICS: [&str; 4] = [
     "danube_topic_messages_in_total",
     "danube_consumer_messages_out_total",
     "danube_subscription_ack_total",
@@ -51,7 +51,7 @@ pub struct Figures {
 /// Metric series, sorted by name and then by labels.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct History(Vec<Series>);
+pub struct MetricHistory(Vec<Series>);
 
 /// The history of one metric with one set of labels.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -78,7 +78,7 @@ pub struct Point {
 }
 
 impl Operation for Figures {
-    type Output = History;
+    type Output = MetricHistory;
     const SPEC: Spec = Spec {
         path: ("brokers", "figures"),
         access: access::of("/danube_admin.BrokerAdmin/GetMetricsSnapshot"),
@@ -86,21 +86,21 @@ impl Operation for Figures {
         example: "--window 600",
     };
 
-    async fn run(self, session: &Session) -> Result<History, OpError> {
+    async fn run(self, session: &Session) -> Result<MetricHistory, OpError> {
         let metric_names = match &self.topic {
             Some(topic) => {
                 let topic = topic_name(topic)?;
-                OF_TOPIC.map(|name| format!("{name}{{topic=\"{topic}\"}}")).to_vec()
+                TOPIC_METRICS.map(|name| format!("{name}{{topic=\"{topic}\"}}")).to_vec()
             }
-            None if self.metrics.is_empty() => OF_BROKER.map(str::to_owned).to_vec(),
+            None if self.metrics.is_empty() => DEFAULT_BROKER_METRICS.map(str::to_owned).to_vec(),
             None => self.metrics,
         };
         let request = GetMetricsSnapshotRequest { metric_names, window_seconds: self.window };
         let mut brokers = session.brokers().await?;
-        let answer = call(brokers.get_metrics_snapshot(request)).await;
-        let answer = answer.map_err(|status| channel::error("failed to read metrics", &status))?;
-        super::check(self.broker, answer.broker_id)?;
-        Ok(History(answer.series.into_iter().map(Series::from).collect()))
+        let response = call(brokers.get_metrics_snapshot(request)).await;
+        let response = response.map_err(|status| channel::error("failed to read metrics", &status))?;
+        super::check_broker_id(self.broker, response.broker_id)?;
+        Ok(MetricHistory(response.series.into_iter().map(Series::from).collect()))
     }
 }
 
@@ -136,7 +136,7 @@ fn rates(history: &[MetricPoint]) -> Vec<Point> {
     history.windows(2).filter_map(rate).collect()
 }
 
-impl Output for History {
+impl Output for MetricHistory {
     fn text(&self) -> String {
         let mut table = Table::new(&["METRIC", "LABELS", "NOW", "LAST", "MEAN", "HIGHEST"]);
         for series in &self.0 {
@@ -144,7 +144,7 @@ impl Output for History {
             let (count, sum) = (series.points.len(), values.clone().sum::<f64>());
             let unit = if series.kind == "counter" { "/s" } else { "" };
             let shown = |value: Option<f64>| match value {
-                Some(value) => format!("{}{unit}", number(value)),
+                Some(value) => format!("{}{unit}", format_number(value)),
                 None => "-".to_owned(),
             };
             let labels = series.labels.iter().map(|(name, value)| format!("{name}={value}"));
@@ -154,7 +154,7 @@ impl Output for History {
                     true => "-".to_owned(),
                     false => labels.collect::<Vec<_>>().join(" "),
                 },
-                number(series.value),
+                format_number(series.value),
                 shown(values.clone().next_back()),
                 shown((count > 0).then(|| sum / count as f64)),
                 shown(values.reduce(f64::max)),
@@ -165,7 +165,7 @@ impl Output for History {
 }
 
 /// Formats a number with one decimal place, or none if it is whole or at least 100.
-fn number(value: f64) -> String {
+fn format_number(value: f64) -> String {
     if value.fract() == 0.0 || value >= 100.0 {
         format!("{value:.0}")
     } else {
@@ -193,7 +193,7 @@ mod tests {
                 history: points.collect(),
             })
         };
-        let history = History(vec![
+        let history = MetricHistory(vec![
             series("in", "counter", &[0.0, 0.0, 100.0, 25.0]),
             series("lag", "gauge", &[7.0, 60.0]),
             series("new", "counter", &[3.0]),

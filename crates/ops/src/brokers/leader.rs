@@ -15,12 +15,12 @@ pub struct Leader {}
 
 /// The current leader of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Leading {
+pub struct LeaderInfo {
     leader: String,
 }
 
 impl Operation for Leader {
-    type Output = Leading;
+    type Output = LeaderInfo;
     const SPEC: Spec = Spec {
         path: ("brokers", "leader-broker"),
         access: access::of("/danube_admin.BrokerAdmin/GetLeaderBroker"),
@@ -28,16 +28,16 @@ impl Operation for Leader {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Leading, OpError> {
+    async fn run(self, session: &Session) -> Result<LeaderInfo, OpError> {
         let mut brokers = session.brokers().await?;
-        let answer = call(brokers.get_leader_broker(Empty {})).await;
-        let answer =
-            answer.map_err(|status| channel::error("failed to find the leader", &status))?;
-        Ok(Leading { leader: answer.leader })
+        let response = call(brokers.get_leader_broker(Empty {})).await;
+        let response =
+            response.map_err(|status| channel::error("failed to find the leader", &status))?;
+        Ok(LeaderInfo { leader: response.leader })
     }
 }
 
-impl Output for Leading {
+impl Output for LeaderInfo {
     fn text(&self) -> String {
         format!("Leader: {}", self.leader)
     }

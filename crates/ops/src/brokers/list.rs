@@ -47,17 +47,17 @@ impl Operation for List {
 /// Fetches the list of all brokers in the cluster.
 pub(crate) async fn brokers(session: &Session) -> Result<Vec<Broker>, OpError> {
     let mut brokers = session.brokers().await?;
-    let answer = call(brokers.list_brokers(Empty {})).await;
-    let answer = answer.map_err(|status| channel::error("brokers cannot be listed", &status))?;
-    let broker = |known: danube_wire::proto::danube_admin::BrokerInfo| Broker {
-        broker_id: known.broker_id,
-        broker_status: known.broker_status,
-        broker_addr: known.broker_addr,
-        broker_role: known.broker_role,
-        admin_addr: known.admin_addr,
-        metrics_addr: known.metrics_addr,
+    let response = call(brokers.list_brokers(Empty {})).await;
+    let response = response.map_err(|status| channel::error("brokers cannot be listed", &status))?;
+    let broker = |info: danube_wire::proto::danube_admin::BrokerInfo| Broker {
+        broker_id: info.broker_id,
+        broker_status: info.broker_status,
+        broker_addr: info.broker_addr,
+        broker_role: info.broker_role,
+        admin_addr: info.admin_addr,
+        metrics_addr: info.metrics_addr,
     };
-    Ok(answer.brokers.into_iter().map(broker).collect())
+    Ok(response.brokers.into_iter().map(broker).collect())
 }
 
 impl Output for Brokers {

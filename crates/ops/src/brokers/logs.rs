@@ -41,10 +41,10 @@ pub struct Logs {
 /// Log lines, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Lines(Vec<Line>);
+pub struct BrokerLogRows(Vec<BrokerLogRow>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Line {
+struct BrokerLogRow {
     /// When the line was logged, in milliseconds since the Unix epoch.
     at: u64,
     /// Severity: `ERROR`, `WARN`, `INFO`, `DEBUG` or `TRACE`.
@@ -56,7 +56,7 @@ struct Line {
 }
 
 impl Operation for Logs {
-    type Output = Lines;
+    type Output = BrokerLogRows;
     const SPEC: Spec = Spec {
         path: ("brokers", "logs"),
         access: access::of("/danube_admin.BrokerAdmin/GetBrokerLogs"),
@@ -64,7 +64,7 @@ impl Operation for Logs {
         example: "--level warn --limit 20",
     };
 
-    async fn run(self, session: &Session) -> Result<Lines, OpError> {
+    async fn run(self, session: &Session) -> Result<BrokerLogRows, OpError> {
         let since = self.since.as_deref().map(str::parse::<Rfc3339>).transpose()?;
         let request = GetBrokerLogsRequest {
             level: self.level.unwrap_or_default(),
@@ -74,16 +74,16 @@ impl Operation for Logs {
             limit: self.limit,
         };
         let mut brokers = session.brokers().await?;
-        let answer = call(brokers.get_broker_logs(request)).await;
-        let answer = answer.map_err(|status| channel::error("cannot read the log", &status))?;
-        super::check(self.broker, answer.broker_id)?;
-        Ok(Lines(answer.entries.into_iter().map(Line::from).collect()))
+        let response = call(brokers.get_broker_logs(request)).await;
+        let response = response.map_err(|status| channel::error("cannot read the log", &status))?;
+        super::check_broker_id(self.broker, response.broker_id)?;
+        Ok(BrokerLogRows(response.entries.into_iter().map(BrokerLogRow::from).collect()))
     }
 }
 
-impl From<LogEntry> for Line {
-    fn from(wire: LogEntry) -> Line {
-        Line {
+impl From<LogEntry> for BrokerLogRow {
+    fn from(wire: LogEntry) -> BrokerLogRow {
+        BrokerLogRow {
             at: wire.timestamp_ms,
             level: wire.level,
             target: wire.target,
@@ -93,9 +93,9 @@ impl From<LogEntry> for Line {
     }
 }
 
-impl Output for Lines {
+impl Output for BrokerLogRows {
     fn text(&self) -> String {
-        let lines = self.0.iter().map(|Line { at, level, target, message, fields }| {
+        let lines = self.0.iter().map(|BrokerLogRow { at, level, target, message, fields }| {
             let at = Rfc3339(WallMs(*at));
             let fields = fields.iter().map(|(name, value)| format!(" {name}={}", one_line(value)));
             let fields: String = fields.collect();
@@ -111,9 +111,9 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn each_line_is_one_line() {
+    fn newlines_in_log_entries_are_escaped() {
         let line = |level: &str, message: &str| {
-            Line::from(LogEntry {
+            BrokerLogRow::from(LogEntry {
                 timestamp_ms: 1_796_040_000_250,
                 level: level.into(),
                 target: "danube_broker::admin".into(),
@@ -121,7 +121,7 @@ mod tests {
                 fields: [("topic".into(), "/n/t".into()), ("by".into(), "a\nb".into())].into(),
             })
         };
-        let lines = Lines(vec![line("INFO", "created"), line("ERROR", "two\nlines")]);
+        let lines = BrokerLogRows(vec![line("INFO", "created"), line("ERROR", "two\nlines")]);
         expect![[r"
             2026-11-30T12:00:00.250Z INFO  danube_broker::admin: created by=a\nb topic=/n/t
             2026-11-30T12:00:00.250Z ERROR danube_broker::admin: two\nlines by=a\nb topic=/n/t"]]

@@ -16,7 +16,7 @@ use crate::error::OpError;
 pub use activate::Activate;
 pub use balance::Balance;
 pub use connections::Connections;
-pub use figures::{Figures, History, Point, Series};
+pub use figures::{Figures, MetricHistory, Point, Series};
 pub use leader::Leader;
 pub(crate) use list::brokers;
 pub use list::{Broker, List};
@@ -26,10 +26,10 @@ pub use rebalance::Rebalance;
 pub use unload::Unload;
 
 /// Fails if the user asked for a specific broker ID and a different broker responded.
-fn check(wanted: Option<u64>, answered: u64) -> Result<(), OpError> {
-    match wanted {
-        Some(wanted) if wanted != answered => {
-            Err(OpError::refused(format!("connected to broker {answered}, not to broker {wanted}"))
+fn check_broker_id(expected: Option<u64>, actual: u64) -> Result<(), OpError> {
+    match expected {
+        Some(expected) if expected != actual => {
+            Err(OpError::refused(format!("connected to broker {actual}, not to broker {expected}"))
                 .help("`danube ctl brokers list` shows the address of each broker"))
         }
         _ => Ok(()),

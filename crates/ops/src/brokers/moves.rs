@@ -18,14 +18,14 @@ pub struct Moves {}
 
 /// Topic moves in progress.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Moving {
+pub struct MovesInProgress {
     total: u64,
     /// The first 100 moves.
-    moves: Vec<Move>,
+    moves: Vec<PendingMove>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Move {
+struct PendingMove {
     topic: String,
     from: u64,
     to: u64,
@@ -34,7 +34,7 @@ struct Move {
 }
 
 impl Operation for Moves {
-    type Output = Moving;
+    type Output = MovesInProgress;
     const SPEC: Spec = Spec {
         path: ("brokers", "moves"),
         access: access::of("/danube.control.v1.Control/DescribeCluster"),
@@ -42,23 +42,23 @@ impl Operation for Moves {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Moving, OpError> {
-        let told = describe(session).await?;
-        let one = |TopicMove { topic, from, to, waits_for, since_ms }| Move {
+    async fn run(self, session: &Session) -> Result<MovesInProgress, OpError> {
+        let cluster = describe(session).await?;
+        let convert = |TopicMove { topic, from, to, waits_for, since_ms }| PendingMove {
             topic,
             from,
             to,
             waits_for,
             since: since_ms.map(|ms| Rfc3339(WallMs(ms)).to_string()),
         };
-        Ok(Moving { total: told.moves_total, moves: told.moves.into_iter().map(one).collect() })
+        Ok(MovesInProgress { total: cluster.moves_total, moves: cluster.moves.into_iter().map(convert).collect() })
     }
 }
 
-impl Output for Moving {
+impl Output for MovesInProgress {
     fn text(&self) -> String {
         let mut table = Table::new(&["TOPIC", "FROM", "TO", "SINCE", "WAITS FOR"]);
-        for Move { topic, from, to, waits_for, since } in &self.moves {
+        for PendingMove { topic, from, to, waits_for, since } in &self.moves {
             table.row([
                 topic.clone(),
                 from.to_string(),

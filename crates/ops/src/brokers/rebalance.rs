@@ -27,12 +27,12 @@ pub struct Rebalanced {
     dry_run: bool,
     /// Number of moves that were started; they finish in the background.
     moves_executed: u32,
-    proposed_moves: Vec<Move>,
+    proposed_moves: Vec<RebalanceMove>,
 }
 
 /// A proposed move of one topic to another broker.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Move {
+struct RebalanceMove {
     topic_name: String,
     from_broker: u64,
     to_broker: u64,
@@ -52,15 +52,15 @@ impl Operation for Rebalance {
         let Rebalance { dry_run, max_moves } = self;
         let mut brokers = session.brokers().await?;
         let request = RebalanceRequest { dry_run, max_moves };
-        let told = call(brokers.trigger_rebalance(session.request(request))).await;
-        let told = told.map_err(|status| channel::error("failed to rebalance", &status))?;
-        let moves = told.proposed_moves.into_iter().map(|it| Move {
-            topic_name: it.topic_name,
-            from_broker: it.from_broker,
-            to_broker: it.to_broker,
-            reason: it.reason,
+        let response = call(brokers.trigger_rebalance(session.request(request))).await;
+        let response = response.map_err(|status| channel::error("failed to rebalance", &status))?;
+        let moves = response.proposed_moves.into_iter().map(|proposed| RebalanceMove {
+            topic_name: proposed.topic_name,
+            from_broker: proposed.from_broker,
+            to_broker: proposed.to_broker,
+            reason: proposed.reason,
         });
-        let (moves_executed, proposed_moves) = (told.moves_executed, moves.collect());
+        let (moves_executed, proposed_moves) = (response.moves_executed, moves.collect());
         Ok(Rebalanced { dry_run, moves_executed, proposed_moves })
     }
 }
@@ -71,12 +71,12 @@ impl Output for Rebalanced {
             return "no move would make the load more even\n".to_owned();
         }
         let mut table = Table::new(&["TOPIC", "FROM", "TO", "WHY"]);
-        for it in &self.proposed_moves {
+        for proposed in &self.proposed_moves {
             table.row([
-                it.topic_name.clone(),
-                it.from_broker.to_string(),
-                it.to_broker.to_string(),
-                it.reason.clone(),
+                proposed.topic_name.clone(),
+                proposed.from_broker.to_string(),
+                proposed.to_broker.to_string(),
+                proposed.reason.clone(),
             ]);
         }
         let what = match self.dry_run {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// Extra time allowed for the response after `--timeout-seconds` has elapsed.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+const RESPONSE_GRACE: Duration = Duration::from_secs(15);
 
 /// Drain a broker: stop assigning topics to it and move its topics to other brokers
 #[derive(Debug, clap::Args)]
@@ -69,17 +69,17 @@ impl Operation for Unload {
             dry_run: self.dry_run,
             timeout_seconds: self.timeout_seconds,
         };
-        let limit = Duration::from_secs(self.timeout_seconds.into()) + ANSWER_TIMEOUT;
-        let told = call_within(limit, brokers.unload_broker(session.request(request))).await;
-        let told = told.map_err(|status| channel::error("failed to unload the broker", &status))?;
+        let limit = Duration::from_secs(self.timeout_seconds.into()) + RESPONSE_GRACE;
+        let response = call_within(limit, brokers.unload_broker(session.request(request))).await;
+        let response = response.map_err(|status| channel::error("failed to unload the broker", &status))?;
         Ok(Unloaded {
             broker_id,
-            started: told.started,
-            total: told.total,
-            succeeded: told.succeeded,
-            pending: told.pending,
-            failed: told.failed,
-            failed_topics: told.failed_topics,
+            started: response.started,
+            total: response.total,
+            succeeded: response.succeeded,
+            pending: response.pending,
+            failed: response.failed,
+            failed_topics: response.failed_topics,
         })
     }
 }

@@ -36,10 +36,10 @@ impl Operation for FinalizeUpgrade {
 
     async fn run(self, session: &Session) -> Result<Finalized, OpError> {
         let request = session.request(FinalizeUpgradeRequest {});
-        let told = call(session.control().await?.finalize_upgrade(request)).await;
-        let told =
-            told.map_err(|status| channel::error("failed to finalize the upgrade", &status))?;
-        Ok(Finalized { level: told.level })
+        let response = call(session.control().await?.finalize_upgrade(request)).await;
+        let response =
+            response.map_err(|status| channel::error("failed to finalize the upgrade", &status))?;
+        Ok(Finalized { level: response.level })
     }
 }
 

@@ -1,6 +1,6 @@
 //! `cluster load-manager`: configures load measurement and automatic rebalancing.
 
-use super::Settings;
+use super::EffectiveSettings;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -51,7 +51,7 @@ pub struct LoadManager {
 }
 
 impl Operation for LoadManager {
-    type Output = Settings;
+    type Output = EffectiveSettings;
     const SPEC: Spec = Spec {
         path: ("cluster", "load-manager"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureLoadManager"),
@@ -59,7 +59,7 @@ impl Operation for LoadManager {
         example: "--rebalance true --profile conservative",
     };
 
-    async fn run(self, session: &Session) -> Result<Settings, OpError> {
+    async fn run(self, session: &Session) -> Result<EffectiveSettings, OpError> {
         let request = session.request(ConfigureLoadManagerRequest {
             assignment_strategy: self.assignment_strategy,
             load_report_interval_seconds: self.load_report_interval_seconds,
@@ -73,9 +73,9 @@ impl Operation for LoadManager {
             blacklist_topics: self.blacklist_topics,
             replace_blacklist: self.replace_blacklist,
         });
-        let told = call(session.cluster().await?.configure_load_manager(request)).await;
-        let told =
-            told.map_err(|status| channel::error("failed to configure the load manager", &status))?;
-        Ok(Settings::of(&told.message))
+        let response = call(session.cluster().await?.configure_load_manager(request)).await;
+        let response =
+            response.map_err(|status| channel::error("failed to configure the load manager", &status))?;
+        Ok(EffectiveSettings::from_message(&response.message))
     }
 }

@@ -29,21 +29,21 @@ pub use wal::Wal;
 
 /// The settings now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Settings {
+pub struct EffectiveSettings {
     /// Setting values, keyed by name.
     settings: Map<String, Value>,
 }
 
-impl Settings {
+impl EffectiveSettings {
     /// Parses the `message` field of a response. This broker sends a JSON object; the upstream
     /// broker sends plain text, which is kept under the key `message`.
-    fn of(message: &str) -> Settings {
+    fn from_message(message: &str) -> EffectiveSettings {
         let sentence = |_| Map::from_iter([("message".to_owned(), message.into())]);
-        Settings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }
+        EffectiveSettings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }
     }
 }
 
-impl Output for Settings {
+impl Output for EffectiveSettings {
     fn text(&self) -> String {
         let line = |(name, value): (&String, &Value)| match value {
             Value::String(word) => format!("{name}: {word}"),

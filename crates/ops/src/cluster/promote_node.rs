@@ -19,12 +19,12 @@ pub struct PromoteNode {
 
 /// The result of promoting a broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Changed {
+pub struct NodePromoted {
     message: String,
 }
 
 impl Operation for PromoteNode {
-    type Output = Changed;
+    type Output = NodePromoted;
     const SPEC: Spec = Spec {
         path: ("cluster", "promote-node"),
         access: access::of("/danube_admin.ClusterAdmin/PromoteNode"),
@@ -32,17 +32,17 @@ impl Operation for PromoteNode {
         example: "--node-id 7",
     };
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<NodePromoted, OpError> {
         let mut cluster = session.cluster().await?;
         let request = session.request(PromoteNodeRequest { node_id: self.node_id });
         let done = call(cluster.promote_node(request)).await;
         let done =
             done.map_err(|status| channel::error("failed to promote the broker", &status))?;
-        Ok(Changed { message: done.message })
+        Ok(NodePromoted { message: done.message })
     }
 }
 
-impl Output for Changed {
+impl Output for NodePromoted {
     fn text(&self) -> String {
         self.message.clone()
     }

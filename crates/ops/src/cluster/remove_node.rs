@@ -19,12 +19,12 @@ pub struct RemoveNode {
 
 /// The result of removing a broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Changed {
+pub struct NodeRemoved {
     message: String,
 }
 
 impl Operation for RemoveNode {
-    type Output = Changed;
+    type Output = NodeRemoved;
     const SPEC: Spec = Spec {
         path: ("cluster", "remove-node"),
         access: access::of("/danube_admin.ClusterAdmin/RemoveNode"),
@@ -36,16 +36,16 @@ impl Operation for RemoveNode {
         Some(format!("broker {} will be removed from the cluster", self.node_id))
     }
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<NodeRemoved, OpError> {
         let mut cluster = session.cluster().await?;
         let request = session.request(RemoveNodeRequest { node_id: self.node_id });
         let done = call(cluster.remove_node(request)).await;
         let done = done.map_err(|status| channel::error("failed to remove the broker", &status))?;
-        Ok(Changed { message: done.message })
+        Ok(NodeRemoved { message: done.message })
     }
 }
 
-impl Output for Changed {
+impl Output for NodeRemoved {
     fn text(&self) -> String {
         self.message.clone()
     }

@@ -20,15 +20,15 @@ pub struct Status {}
 
 /// The current status of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Cluster {
+pub struct ClusterStatusReport {
     /// Deployment mode: `standalone` or `cluster`.
     mode: String,
     /// Overall health: `healthy`, `degraded` or `no quorum`.
     health: String,
     /// Observations about the cluster's health, problems first.
-    findings: Vec<Finding>,
+    findings: Vec<HealthFinding>,
     /// The state, role and topic count of each broker.
-    members: Vec<Member>,
+    members: Vec<MemberStatus>,
     /// Raft state; absent on a standalone broker.
     consensus: Option<Consensus>,
     /// The addresses of each broker.
@@ -36,14 +36,14 @@ pub struct Cluster {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Finding {
+struct HealthFinding {
     what: String,
     /// The recommended action.
     next: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Member {
+struct MemberStatus {
     broker_id: u64,
     address: String,
     /// Broker state: `active`, `draining`, `drained`, `silent` (unreachable) or `away` (declared
@@ -69,7 +69,7 @@ struct Consensus {
 }
 
 impl Operation for Status {
-    type Output = Cluster;
+    type Output = ClusterStatusReport;
     const SPEC: Spec = Spec {
         path: ("cluster", "status"),
         access: access::of("/danube_admin.ClusterAdmin/ClusterStatus"),
@@ -77,10 +77,10 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Cluster, OpError> {
+    async fn run(self, session: &Session) -> Result<ClusterStatusReport, OpError> {
         let mut cluster = session.cluster().await?;
         // Send the three RPCs concurrently: without a leader, each of them waits for an election.
-        let (status, told, brokers) = tokio::join!(
+        let (status, description, brokers) = tokio::join!(
             call(cluster.cluster_status(Empty {})),
             describe(session),
             brokers(session)
@@ -101,45 +101,45 @@ impl Operation for Status {
             }
         };
         let mode = if consensus.is_some() { "cluster" } else { "standalone" };
-        let told = told?;
-        let finding = |ClusterFinding { what, next }| Finding { what, next };
+        let description = description?;
+        let finding = |ClusterFinding { what, next }| HealthFinding { what, next };
         let member =
             |ClusterMember { broker_id, address, state, reason, role, topics, pinned, .. }| {
-                Member { broker_id, address, state, reason, role, topics, pinned }
+                MemberStatus { broker_id, address, state, reason, role, topics, pinned }
             };
-        Ok(Cluster {
+        Ok(ClusterStatusReport {
             mode: mode.to_owned(),
-            health: told.health,
-            findings: told.findings.into_iter().map(finding).collect(),
-            members: told.members.into_iter().map(member).collect(),
+            health: description.health,
+            findings: description.findings.into_iter().map(finding).collect(),
+            members: description.members.into_iter().map(member).collect(),
             consensus,
             brokers: brokers?,
         })
     }
 }
 
-impl Output for Cluster {
+impl Output for ClusterStatusReport {
     fn text(&self) -> String {
         let mut text = format!("Mode: {}", self.mode);
-        if let Some(known) = &self.consensus {
+        if let Some(raft) = &self.consensus {
             text += &format!(
                 "\nNode: {} ({})\nLeader: {}\nTerm: {}\nLast Applied: {}\nVoters: {:?}\nLearners: {:?}",
-                known.self_node_id,
-                known.raft_addr,
-                known.leader_id,
-                known.current_term,
-                known.last_applied,
-                known.voters,
-                known.learners
+                raft.self_node_id,
+                raft.raft_addr,
+                raft.leader_id,
+                raft.current_term,
+                raft.last_applied,
+                raft.voters,
+                raft.learners
             );
         }
         let mut table = Table::new(&["BROKER", "STATUS", "ADDRESS", "ROLE", "TOPICS"]);
-        for Member { broker_id, address, state, role, topics, .. } in &self.members {
+        for MemberStatus { broker_id, address, state, role, topics, .. } in &self.members {
             let [id, topics] = [broker_id, topics].map(u64::to_string);
             table.row([id, state.clone(), address.clone(), role.clone(), topics]);
         }
         text += &format!("\n\n{}\n\nHealth: {}", table.render(), self.health);
-        for Finding { what, next } in &self.findings {
+        for HealthFinding { what, next } in &self.findings {
             text += &format!("\n{what}");
             text.extend(next.iter().map(|next| format!("\n  next: {next}")));
         }

@@ -33,11 +33,11 @@ impl Operation for UpgradeStatus {
     };
 
     async fn run(self, session: &Session) -> Result<Upgrade, OpError> {
-        let told = describe(session).await?;
-        let newest_level = told.members.iter().map(|it| it.level).fold(told.level, u32::max);
-        let older = told.members.iter().filter(|it| it.level < newest_level);
-        let older_brokers = older.map(|it| it.broker_id).collect();
-        Ok(Upgrade { level: told.level, newest_level, older_brokers })
+        let cluster = describe(session).await?;
+        let newest_level = cluster.members.iter().map(|member| member.level).fold(cluster.level, u32::max);
+        let older = cluster.members.iter().filter(|member| member.level < newest_level);
+        let older_brokers = older.map(|member| member.broker_id).collect();
+        Ok(Upgrade { level: cluster.level, newest_level, older_brokers })
     }
 }
 

@@ -1,6 +1,6 @@
 //! `cluster wal`: configures local retention, rotation and fsync of the log.
 
-use super::Settings;
+use super::EffectiveSettings;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -45,7 +45,7 @@ pub struct Wal {
 }
 
 impl Operation for Wal {
-    type Output = Settings;
+    type Output = EffectiveSettings;
     const SPEC: Spec = Spec {
         path: ("cluster", "wal"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureWalRetention"),
@@ -53,7 +53,7 @@ impl Operation for Wal {
         example: "--retention-time-minutes 2880 --retention-size-mb 20480",
     };
 
-    async fn run(self, session: &Session) -> Result<Settings, OpError> {
+    async fn run(self, session: &Session) -> Result<EffectiveSettings, OpError> {
         let request = session.request(ConfigureWalRetentionRequest {
             retention_time_minutes: self.retention_time_minutes,
             retention_size_mb: self.retention_size_mb,
@@ -65,8 +65,8 @@ impl Operation for Wal {
             flush_max_batch_bytes: self.flush_max_batch_bytes,
             clear_retention: self.clear_retention,
         });
-        let told = call(session.cluster().await?.configure_wal_retention(request)).await;
-        let told = told.map_err(|status| channel::error("failed to configure the log", &status))?;
-        Ok(Settings::of(&told.message))
+        let response = call(session.cluster().await?.configure_wal_retention(request)).await;
+        let response = response.map_err(|status| channel::error("failed to configure the log", &status))?;
+        Ok(EffectiveSettings::from_message(&response.message))
     }
 }

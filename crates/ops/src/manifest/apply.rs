@@ -1,7 +1,7 @@
 //! `apply`: creates and updates the objects that a manifest declares.
 
 use super::files::ManifestArgs;
-use super::plan::{APPLY_TIMEOUT_S, How, Plan, ask, validate};
+use super::plan::{APPLY_TIMEOUT_S, ApplyOptions, Plan, submit_manifest, validate};
 use crate::args::topic_name;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -74,7 +74,7 @@ impl Operation for Apply {
         if self.validate_only {
             return validate(&self.manifest);
         }
-        let how = How {
+        let options = ApplyOptions {
             dry_run: self.dry_run,
             prune: self.prune,
             prune_kinds: self.prune_allow,
@@ -87,6 +87,6 @@ impl Operation for Apply {
             force: self.force,
             timeout: Duration::from_secs(self.timeout.into()),
         };
-        ask(&self.manifest, how, session).await
+        submit_manifest(&self.manifest, options, session).await
     }
 }

@@ -1,7 +1,7 @@
 //! `diff`: shows what `apply` would change.
 
 use super::files::ManifestArgs;
-use super::plan::{How, Plan, ask};
+use super::plan::{ApplyOptions, Plan, submit_manifest};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -27,8 +27,8 @@ impl Operation for Diff {
     };
 
     async fn run(self, session: &Session) -> Result<Plan, OpError> {
-        let how = How { dry_run: true, prune: self.prune, ..How::default() };
-        let mut plan = ask(&self.manifest, how, session).await?;
+        let options = ApplyOptions { dry_run: true, prune: self.prune, ..ApplyOptions::default() };
+        let mut plan = submit_manifest(&self.manifest, options, session).await?;
         plan.is_diff = true;
         Ok(plan)
     }

@@ -1,6 +1,6 @@
 //! `drift`: lists objects that no longer match the manifests that were applied.
 
-use super::Field;
+use super::FieldDiff;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -35,7 +35,7 @@ struct Drift {
     /// Kind of drift: `changed`, `missing` or `unmanaged`.
     how: String,
     /// The fields that differ: `old` is the declared value and `new` is the current one.
-    fields: Vec<Field>,
+    fields: Vec<FieldDiff>,
     /// When the object was last changed after the manifest was applied.
     changed_at: Option<String>,
     /// The principal that changed the object, if known.
@@ -55,14 +55,14 @@ impl Operation for ListDrift {
 
     async fn run(self, session: &Session) -> Result<Drifts, OpError> {
         let mut control = session.control().await?;
-        let answer = call(control.list_drift(ListDriftRequest { owner: self.owner })).await;
-        let answer = answer.map_err(|status| channel::error("drift cannot be listed", &status))?;
-        let drift = answer.drift.into_iter().map(|found| Drift {
+        let response = call(control.list_drift(ListDriftRequest { owner: self.owner })).await;
+        let response = response.map_err(|status| channel::error("drift cannot be listed", &status))?;
+        let drift = response.drift.into_iter().map(|found| Drift {
             owner: (!found.owner.is_empty()).then_some(found.owner),
             kind: found.kind,
             name: found.name,
             how: found.how,
-            fields: found.fields.into_iter().map(Field::of).collect(),
+            fields: found.fields.into_iter().map(FieldDiff::from_proto).collect(),
             changed_at: found.changed_at.map(time),
             changed_by: found.changed_by,
             change: found.change,

@@ -39,10 +39,10 @@ impl Operation for Export {
     async fn run(self, session: &Session) -> Result<Exported, OpError> {
         let request = ExportManifestRequest { namespaces: self.namespace, owner: self.owner };
         let mut control = session.control().await?;
-        let answer = call(control.export_manifest(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("failed to export a manifest", &status))?;
-        Ok(Exported { manifest: answer.text })
+        let response = call(control.export_manifest(request)).await;
+        let response =
+            response.map_err(|status| channel::error("failed to export a manifest", &status))?;
+        Ok(Exported { manifest: response.text })
     }
 }
 

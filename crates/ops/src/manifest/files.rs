@@ -33,7 +33,7 @@ pub struct ManifestArgs {
 
 /// The contents of the manifest files and of the schema definition files that they refer to.
 #[derive(Debug, Default)]
-pub(super) struct Files {
+pub(super) struct LoadedManifest {
     pub(super) files: Vec<ManifestFile>,
     pub(super) definitions: HashMap<String, String>,
 }
@@ -43,8 +43,8 @@ impl ManifestArgs {
     ///
     /// # Errors
     /// A usage error if a file cannot be read or an environment variable is not set.
-    pub(super) fn read(&self) -> Result<Files, OpError> {
-        let mut read = Files::default();
+    pub(super) fn read(&self) -> Result<LoadedManifest, OpError> {
+        let mut read = LoadedManifest::default();
         if let Some(text) = &self.manifest {
             read.files
                 .push(ManifestFile { name: "manifest".into(), text: text.expose().to_owned() });
@@ -58,19 +58,19 @@ impl ManifestArgs {
         Ok(read)
     }
 
-    fn read_one(&self, path: &Path, read: &mut Files) -> Result<(), OpError> {
+    fn read_one(&self, path: &Path, read: &mut LoadedManifest) -> Result<(), OpError> {
         let is_stdin = path == Path::new("-");
         let name = if is_stdin { "stdin".to_owned() } else { path.display().to_string() };
         let text = if is_stdin { stdin()? } else { contents(path, &name)? };
         let text = if self.env { substitute(&text, &name)? } else { text };
         // Ignore parse errors here: the broker reports them together with all other problems.
         let named = manifest::read(&name, &text).map(|documents| Manifest::files(&documents));
-        let home = path.parent().filter(|_| !is_stdin).unwrap_or(Path::new(""));
+        let base_dir = path.parent().filter(|_| !is_stdin).unwrap_or(Path::new(""));
         for file in named.unwrap_or_default() {
             if let std::collections::hash_map::Entry::Vacant(entry) =
                 read.definitions.entry(file.clone())
             {
-                entry.insert(contents(&home.join(&file), &file)?);
+                entry.insert(contents(&base_dir.join(&file), &file)?);
             }
         }
         read.files.push(ManifestFile { name, text });
@@ -84,12 +84,12 @@ fn expand(path: &Path) -> Result<Vec<PathBuf>, OpError> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let cannot = |error: std::io::Error| {
+    let read_error = |error: std::io::Error| {
         OpError::usage(format!("directory `{}` cannot be read: {error}", path.display()))
     };
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(path).map_err(cannot)? {
-        let file = entry.map_err(cannot)?.path();
+    for entry in std::fs::read_dir(path).map_err(read_error)? {
+        let file = entry.map_err(read_error)?.path();
         let extension = file.extension().and_then(|extension| extension.to_str());
         if matches!(extension, Some("yml" | "yaml" | "json")) {
             found.push(file);
@@ -106,12 +106,12 @@ fn expand(path: &Path) -> Result<Vec<PathBuf>, OpError> {
 }
 
 fn contents(path: &Path, name: &str) -> Result<String, OpError> {
-    let cannot = |why: String| OpError::usage(format!("file `{name}` cannot be read: {why}"));
-    let len = std::fs::metadata(path).map_err(|error| cannot(error.to_string()))?.len();
+    let read_error = |why: String| OpError::usage(format!("file `{name}` cannot be read: {why}"));
+    let len = std::fs::metadata(path).map_err(|error| read_error(error.to_string()))?.len();
     if len > BYTES_MAX {
-        return Err(cannot(format!("it has {len} bytes; the limit is {BYTES_MAX}")));
+        return Err(read_error(format!("it has {len} bytes; the limit is {BYTES_MAX}")));
     }
-    std::fs::read_to_string(path).map_err(|error| cannot(error.to_string()))
+    std::fs::read_to_string(path).map_err(|error| read_error(error.to_string()))
 }
 
 fn stdin() -> Result<String, OpError> {

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 /// A planned or observed change to one field of an object.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
-pub(crate) struct Field {
+pub(crate) struct FieldDiff {
     field: String,
     /// The previous value; absent if the field was not set.
     old: Option<Value>,
@@ -26,11 +26,11 @@ pub(crate) struct Field {
     new: Option<Value>,
 }
 
-impl Field {
-    fn of(wire: danube_wire::proto::control::FieldChange) -> Field {
+impl FieldDiff {
+    fn from_proto(wire: danube_wire::proto::control::FieldChange) -> FieldDiff {
         // A value that is not valid JSON is kept as a string.
         let value = |text: String| serde_json::from_str(&text).unwrap_or(Value::String(text));
-        Field { field: wire.field, old: wire.old.map(value), new: wire.new.map(value) }
+        FieldDiff { field: wire.field, old: wire.old.map(value), new: wire.new.map(value) }
     }
 
     /// Formats the change as `field: old -> new`.

@@ -1,6 +1,6 @@
 //! Sends a manifest to the broker and renders the plan that it returns.
 
-use super::Field;
+use super::FieldDiff;
 use super::files::ManifestArgs;
 use crate::channel::{self, call_within};
 use crate::error::OpError;
@@ -16,12 +16,12 @@ use std::time::Duration;
 pub(super) const APPLY_TIMEOUT_S: u32 = 300;
 
 /// The plan actions that change something, each with its past tense for output.
-const DONE: [(&str, &str); 4] =
+const ACTION_PAST_TENSES: [(&str, &str); 4] =
     [("create", "created"), ("update", "updated"), ("replace", "replaced"), ("prune", "pruned")];
 
 /// Options for applying a manifest.
 #[derive(Debug, Clone)]
-pub(super) struct How {
+pub(super) struct ApplyOptions {
     pub(super) dry_run: bool,
     pub(super) prune: bool,
     pub(super) prune_kinds: Vec<String>,
@@ -31,9 +31,9 @@ pub(super) struct How {
     pub(super) timeout: Duration,
 }
 
-impl Default for How {
-    fn default() -> How {
-        How {
+impl Default for ApplyOptions {
+    fn default() -> ApplyOptions {
+        ApplyOptions {
             dry_run: false,
             prune: false,
             prune_kinds: Vec::new(),
@@ -55,8 +55,8 @@ pub struct Plan {
     /// A one-line summary of the planned or completed changes.
     message: String,
     /// Number of plan steps for each action.
-    summary: Summary,
-    items: Vec<Item>,
+    summary: PlanSummary,
+    items: Vec<PlanStep>,
     /// Objects that the owner declared earlier and no longer declares; `--prune` deletes them.
     undeclared: Vec<String>,
     #[serde(skip)]
@@ -65,7 +65,7 @@ pub struct Plan {
 
 /// Number of plan steps for each action.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-struct Summary {
+struct PlanSummary {
     create: usize,
     update: usize,
     replace: usize,
@@ -81,7 +81,7 @@ struct Summary {
 
 /// One step of a plan.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Item {
+struct PlanStep {
     /// The planned action: `create`, `update`, `replace`, `unchanged`, `conflict`, `prune`,
     /// `blocked` or `valid`.
     action: String,
@@ -89,7 +89,7 @@ struct Item {
     name: String,
     /// Where the manifest declares the object, as `file:line`.
     at: Option<String>,
-    fields: Vec<Field>,
+    fields: Vec<FieldDiff>,
     /// The reason for a `conflict` or `blocked` action.
     why: Option<String>,
     warnings: Vec<String>,
@@ -101,9 +101,9 @@ struct Item {
 }
 
 /// Sends a manifest to the broker and returns the resulting plan.
-pub(super) async fn ask(
+pub(super) async fn submit_manifest(
     manifest: &ManifestArgs,
-    how: How,
+    options: ApplyOptions,
     session: &Session,
 ) -> Result<Plan, OpError> {
     let files = manifest.read()?;
@@ -111,22 +111,22 @@ pub(super) async fn ask(
         files: files.files,
         definitions: files.definitions,
         owner: manifest.owner.clone(),
-        dry_run: how.dry_run,
-        prune: how.prune,
-        force: how.force,
-        prune_kinds: how.prune_kinds,
-        replace: how.replace,
-        update_subscriptions: how.update_subscriptions,
+        dry_run: options.dry_run,
+        prune: options.prune,
+        force: options.force,
+        prune_kinds: options.prune_kinds,
+        replace: options.replace,
+        update_subscriptions: options.update_subscriptions,
     };
     let mut control = session.control().await?;
-    let asked = control.apply_manifest(session.request(request));
-    let answer = call_within(how.timeout, asked).await;
-    let answer =
-        answer.map_err(|status| channel::error("the manifest cannot be applied", &status))?;
-    if !answer.problems.is_empty() {
-        return Err(wrong(&answer.problems.iter().map(line).collect::<Vec<_>>()));
+    let rpc = control.apply_manifest(session.request(request));
+    let response = call_within(options.timeout, rpc).await;
+    let response =
+        response.map_err(|status| channel::error("the manifest cannot be applied", &status))?;
+    if !response.problems.is_empty() {
+        return Err(invalid_manifest(&response.problems.iter().map(format_problem).collect::<Vec<_>>()));
     }
-    Ok(Plan::of(answer, how.dry_run))
+    Ok(Plan::from_proto(response, options.dry_run))
 }
 
 /// Validates a manifest as far as is possible without a broker.
@@ -136,8 +136,8 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
     let definitions = files.definitions.into_iter().collect();
     let parsed = Manifest::read(texts, manifest.owner.as_deref(), &definitions);
     let parsed = parsed
-        .map_err(|problems| wrong(&problems.iter().map(ToString::to_string).collect::<Vec<_>>()))?;
-    let items = parsed.objects.iter().map(|declared| Item {
+        .map_err(|problems| invalid_manifest(&problems.iter().map(ToString::to_string).collect::<Vec<_>>()))?;
+    let items = parsed.objects.iter().map(|declared| PlanStep {
         action: "valid".to_owned(),
         kind: declared.key.kind().to_owned(),
         name: declared.key.name(),
@@ -148,13 +148,13 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
         result: None,
         error: None,
     });
-    let items: Vec<Item> = items.collect();
+    let items: Vec<PlanStep> = items.collect();
     Ok(Plan {
         owner: parsed.owner,
         dry_run: true,
         refused: false,
         message: format!("{} entries are valid; no broker was contacted", items.len()),
-        summary: Summary { valid: items.len(), ..Summary::default() },
+        summary: PlanSummary { valid: items.len(), ..PlanSummary::default() },
         items,
         undeclared: Vec::new(),
         is_diff: false,
@@ -162,7 +162,7 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
 }
 
 /// Builds the usage error that lists the problems of an invalid manifest.
-fn wrong(problems: &[String]) -> OpError {
+fn invalid_manifest(problems: &[String]) -> OpError {
     let message = match problems.len() {
         1 => "the manifest has 1 error; nothing was changed".to_owned(),
         count => format!("the manifest has {count} errors; nothing was changed"),
@@ -170,8 +170,8 @@ fn wrong(problems: &[String]) -> OpError {
     OpError::usage(message).details(problems)
 }
 
-fn line(problem: &control::ManifestProblem) -> String {
-    let at = place(problem.file.as_deref(), problem.line);
+fn format_problem(problem: &control::ManifestProblem) -> String {
+    let at = source_location(problem.file.as_deref(), problem.line);
     let at = at.map(|at| format!("{at}: ")).unwrap_or_default();
     match problem.entry.as_str() {
         "" => format!("{at}{}", problem.why),
@@ -179,15 +179,15 @@ fn line(problem: &control::ManifestProblem) -> String {
     }
 }
 
-fn place(file: Option<&str>, line: Option<u32>) -> Option<String> {
+fn source_location(file: Option<&str>, line: Option<u32>) -> Option<String> {
     Some(format!("{}:{}", file?, line?))
 }
 
 impl Plan {
-    fn of(answer: ApplyManifestResponse, dry_run: bool) -> Plan {
-        let items: Vec<Item> = answer.items.into_iter().map(Item::of).collect();
+    fn from_proto(response: ApplyManifestResponse, dry_run: bool) -> Plan {
+        let items: Vec<PlanStep> = response.items.into_iter().map(PlanStep::from_proto).collect();
         let count = |action| items.iter().filter(|item| item.action == action).count();
-        let summary = Summary {
+        let summary = PlanSummary {
             create: count("create"),
             update: count("update"),
             replace: count("replace"),
@@ -196,22 +196,22 @@ impl Plan {
             conflict: count("conflict"),
             blocked: count("blocked"),
             valid: 0,
-            not_done: items.iter().filter(|item| !item.is_settled()).count(),
+            not_done: items.iter().filter(|item| !item.is_ok()).count(),
         };
         Plan {
-            owner: answer.owner,
+            owner: response.owner,
             dry_run,
-            refused: answer.refused,
-            message: message(&items, !dry_run && !answer.refused),
+            refused: response.refused,
+            message: message(&items, !dry_run && !response.refused),
             summary,
             items,
-            undeclared: answer.undeclared,
+            undeclared: response.undeclared,
             is_diff: false,
         }
     }
 
     fn changes(&self) -> usize {
-        let Summary { create, update, replace, prune, .. } = self.summary;
+        let PlanSummary { create, update, replace, prune, .. } = self.summary;
         create + update + replace + prune
     }
 
@@ -221,13 +221,13 @@ impl Plan {
 }
 
 /// Summarizes the planned changes, or the completed ones if `is_applied`.
-fn message(items: &[Item], is_real: bool) -> String {
-    let count = |word| items.iter().filter(|item| item.word() == word).count();
+fn message(items: &[PlanStep], is_applied: bool) -> String {
+    let count = |word| items.iter().filter(|item| item.label() == word).count();
     let mut words = Vec::new();
-    for (action, done) in DONE {
-        match if is_real { count(done) } else { count(action) } {
+    for (action, done) in ACTION_PAST_TENSES {
+        match if is_applied { count(done) } else { count(action) } {
             0 if action == "replace" => {}
-            count if is_real => words.push(format!("{count} {done}")),
+            count if is_applied => words.push(format!("{count} {done}")),
             count => words.push(format!("{count} to {action}")),
         }
     }
@@ -235,15 +235,15 @@ fn message(items: &[Item], is_real: bool) -> String {
     words.join(", ")
 }
 
-impl Item {
-    fn of(wire: control::PlanItem) -> Item {
+impl PlanStep {
+    fn from_proto(wire: control::PlanItem) -> PlanStep {
         let given = |text: String| (!text.is_empty()).then_some(text);
-        Item {
-            at: place(wire.file.as_deref(), wire.line),
+        PlanStep {
+            at: source_location(wire.file.as_deref(), wire.line),
             action: wire.action,
             kind: wire.kind,
             name: wire.name,
-            fields: wire.fields.into_iter().map(Field::of).collect(),
+            fields: wire.fields.into_iter().map(FieldDiff::from_proto).collect(),
             why: given(wire.why),
             warnings: wire.warnings,
             result: given(wire.result),
@@ -252,13 +252,13 @@ impl Item {
     }
 
     /// Returns whether the step succeeded or has no outcome.
-    fn is_settled(&self) -> bool {
+    fn is_ok(&self) -> bool {
         self.result.as_deref().is_none_or(|result| result == "done")
     }
 
     /// Returns the step's action, in the past tense if it has been carried out.
-    fn word(&self) -> &str {
-        let done = DONE.iter().find(|(action, _)| *action == self.action);
+    fn label(&self) -> &str {
+        let done = ACTION_PAST_TENSES.iter().find(|(action, _)| *action == self.action);
         match (self.result.as_deref(), done) {
             (Some("done"), Some((_, done))) => done,
             _ => &self.action,
@@ -267,7 +267,7 @@ impl Item {
 
     /// Appends the step to `text`, followed by its field changes, warnings and error.
     fn lines(&self, text: &mut String) {
-        *text += &format!("{:<9} {:<12} {}\n", self.word(), self.kind, self.name);
+        *text += &format!("{:<9} {:<12} {}\n", self.label(), self.kind, self.name);
         for field in &self.fields {
             *text += &format!("            {}\n", field.line());
         }
@@ -318,7 +318,7 @@ impl Output for Plan {
     }
 
     fn refused(&self) -> Option<String> {
-        let Summary { conflict, blocked, .. } = self.summary;
+        let PlanSummary { conflict, blocked, .. } = self.summary;
         if self.refused {
             return Some(format!(
                 "the manifest cannot be applied: {conflict} conflicts, {blocked} blocked; nothing \

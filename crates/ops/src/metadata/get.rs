@@ -1,6 +1,6 @@
 //! `metadata get`: prints one catalog document.
 
-use super::value;
+use super::parse_document;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -34,11 +34,11 @@ impl Operation for Get {
 
     async fn run(self, session: &Session) -> Result<Document, OpError> {
         let key = self.key;
-        let doing = format!("document `{}` cannot be read", key.escape_debug());
+        let context = format!("document `{}` cannot be read", key.escape_debug());
         let mut control = session.control().await?;
-        let answer = call(control.get_document(GetDocumentRequest { key })).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        Ok(Document(value(&answer.document.unwrap_or_default().json)))
+        let response = call(control.get_document(GetDocumentRequest { key })).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        Ok(Document(parse_document(&response.document.unwrap_or_default().json)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! `metadata list`: prints catalog documents by key prefix.
 
-use super::value;
+use super::parse_document;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -36,12 +36,12 @@ impl Operation for List {
 
     async fn run(self, session: &Session) -> Result<Documents, OpError> {
         let prefix = self.prefix;
-        let doing = format!("documents under `{}` cannot be read", prefix.escape_debug());
+        let context = format!("documents under `{}` cannot be read", prefix.escape_debug());
         let mut control = session.control().await?;
-        let answer = call(control.list_documents(ListDocumentsRequest { prefix })).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let documents = answer.documents.into_iter();
-        Ok(Documents(documents.map(|one| (one.key, value(&one.json))).collect()))
+        let response = call(control.list_documents(ListDocumentsRequest { prefix })).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        let documents = response.documents.into_iter();
+        Ok(Documents(documents.map(|one| (one.key, parse_document(&one.json))).collect()))
     }
 }
 

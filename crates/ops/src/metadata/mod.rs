@@ -9,6 +9,6 @@ pub use list::List;
 use serde_json::Value;
 
 /// Parses a document as JSON. Falls back to a string, in case a newer broker sends another format.
-fn value(text: &str) -> Value {
+fn parse_document(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|_| Value::from(text))
 }

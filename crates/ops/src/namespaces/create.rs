@@ -44,9 +44,9 @@ impl Operation for Create {
         let name = NamespaceName::parse(&self.name)?;
         let mut namespaces = session.namespaces().await?;
         let request = NamespaceRequest { name: name.to_string() };
-        let answer = call(namespaces.create_namespace(session.request(request))).await;
-        let doing = format!("namespace `{name}` cannot be created");
-        let made = channel::made(&doing, self.if_not_exists, answer)?;
+        let response = call(namespaces.create_namespace(session.request(request))).await;
+        let context = format!("namespace `{name}` cannot be created");
+        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
         Ok(Created { created: made.map(|_| name.clone()), namespace: name })
     }
 }

@@ -16,10 +16,10 @@ pub struct List {}
 /// Namespace names, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Names(Vec<String>);
+pub struct NamespaceNames(Vec<String>);
 
 impl Operation for List {
-    type Output = Names;
+    type Output = NamespaceNames;
     const SPEC: Spec = Spec {
         path: ("namespaces", "list"),
         access: access::of("/danube_admin.BrokerAdmin/ListNamespaces"),
@@ -27,12 +27,12 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Names, OpError> {
-        names(session).await.map(Names)
+    async fn run(self, session: &Session) -> Result<NamespaceNames, OpError> {
+        names(session).await.map(NamespaceNames)
     }
 }
 
-impl Output for Names {
+impl Output for NamespaceNames {
     fn text(&self) -> String {
         self.0.join("\n")
     }
@@ -44,7 +44,7 @@ impl Output for Names {
 /// If the broker rejects the request or cannot be reached.
 pub async fn names(session: &Session) -> Result<Vec<String>, OpError> {
     let mut brokers = session.brokers().await?;
-    let answer = call(brokers.list_namespaces(Empty {})).await;
-    let answer = answer.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
-    Ok(answer.namespaces)
+    let response = call(brokers.list_namespaces(Empty {})).await;
+    let response = response.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
+    Ok(response.namespaces)
 }

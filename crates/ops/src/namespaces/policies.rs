@@ -4,7 +4,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::topics::{Setting, table};
+use crate::topics::{Setting, settings_table};
 use danube_catalog::access::{self, Effect};
 use danube_core::NamespaceName;
 use danube_wire::proto::control::{GetNamespacePoliciesRequest, GetNamespacePoliciesResponse};
@@ -21,20 +21,20 @@ pub struct Policies {
 
 /// The effective limits of a namespace.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Limits {
+pub struct NamespaceLimits {
     namespace: String,
     policies: Vec<Setting>,
 }
 
-impl Limits {
-    pub(super) fn of(namespace: &NamespaceName, answer: GetNamespacePoliciesResponse) -> Limits {
-        let policies = answer.policies.into_iter().map(Setting::from).collect();
-        Limits { namespace: namespace.to_string(), policies }
+impl NamespaceLimits {
+    pub(super) fn from_proto(namespace: &NamespaceName, response: GetNamespacePoliciesResponse) -> NamespaceLimits {
+        let policies = response.policies.into_iter().map(Setting::from).collect();
+        NamespaceLimits { namespace: namespace.to_string(), policies }
     }
 }
 
 impl Operation for Policies {
-    type Output = Limits;
+    type Output = NamespaceLimits;
     const SPEC: Spec = Spec {
         path: ("namespaces", "policies"),
         access: access::of("/danube.control.v1.Control/GetNamespacePolicies"),
@@ -42,19 +42,19 @@ impl Operation for Policies {
         example: "default",
     };
 
-    async fn run(self, session: &Session) -> Result<Limits, OpError> {
+    async fn run(self, session: &Session) -> Result<NamespaceLimits, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         let mut control = session.control().await?;
         let request = GetNamespacePoliciesRequest { namespace: namespace.to_string() };
-        let answer = call(control.get_namespace_policies(request)).await.map_err(|status| {
+        let response = call(control.get_namespace_policies(request)).await.map_err(|status| {
             channel::error(&format!("policies of namespace `{namespace}` cannot be read"), &status)
         })?;
-        Ok(Limits::of(&namespace, answer))
+        Ok(NamespaceLimits::from_proto(&namespace, response))
     }
 }
 
-impl Output for Limits {
+impl Output for NamespaceLimits {
     fn text(&self) -> String {
-        format!("Namespace: {}\n\n{}", self.namespace, table(&self.policies))
+        format!("Namespace: {}\n\n{}", self.namespace, settings_table(&self.policies))
     }
 }

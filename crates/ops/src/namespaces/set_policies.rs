@@ -1,7 +1,7 @@
 //! `namespaces set-policies`: changes the limits of a namespace.
 
-use super::policies::Limits;
-use crate::args::{Pair, limits};
+use super::policies::NamespaceLimits;
+use crate::args::{KeyValueArg, limits};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -17,22 +17,22 @@ pub struct SetPolicies {
     #[arg(value_name = "NAMESPACE")]
     namespace: String,
     #[command(flatten)]
-    change: Change,
+    change: LimitChanges,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
+struct LimitChanges {
     /// Limit to set, such as max_producers_per_topic=10; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
-    limit: Vec<Pair>,
+    limit: Vec<KeyValueArg>,
     /// Limit to remove, so that the broker's default applies again
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
 }
 
 impl Operation for SetPolicies {
-    type Output = Limits;
+    type Output = NamespaceLimits;
     const SPEC: Spec = Spec {
         path: ("namespaces", "set-policies"),
         access: access::of("/danube.control.v1.Control/SetNamespacePolicies"),
@@ -40,7 +40,7 @@ impl Operation for SetPolicies {
         example: "default --limit max_producers_per_topic=10 --unset max_publish_rate",
     };
 
-    async fn run(self, session: &Session) -> Result<Limits, OpError> {
+    async fn run(self, session: &Session) -> Result<NamespaceLimits, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         let request = SetNamespacePoliciesRequest {
             namespace: namespace.to_string(),
@@ -48,10 +48,10 @@ impl Operation for SetPolicies {
             clear: self.change.unset,
         };
         let mut control = session.control().await?;
-        let answer = call(control.set_namespace_policies(session.request(request))).await;
-        let answer = answer.map_err(|status| {
+        let response = call(control.set_namespace_policies(session.request(request))).await;
+        let response = response.map_err(|status| {
             channel::error(&format!("policies of namespace `{namespace}` cannot be set"), &status)
         })?;
-        Ok(Limits::of(&namespace, answer))
+        Ok(NamespaceLimits::from_proto(&namespace, response))
     }
 }

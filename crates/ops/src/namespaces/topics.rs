@@ -20,12 +20,12 @@ pub struct Topics {
 
 /// The names of a namespace's topics, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Members {
+pub struct NamespaceTopics {
     topics: Vec<String>,
 }
 
 impl Operation for Topics {
-    type Output = Members;
+    type Output = NamespaceTopics;
     const SPEC: Spec = Spec {
         path: ("namespaces", "topics"),
         access: access::of("/danube_admin.NamespaceAdmin/GetNamespaceTopics"),
@@ -33,18 +33,18 @@ impl Operation for Topics {
         example: "default",
     };
 
-    async fn run(self, session: &Session) -> Result<Members, OpError> {
+    async fn run(self, session: &Session) -> Result<NamespaceTopics, OpError> {
         let namespace = NamespaceName::parse(&self.namespace)?;
         let mut namespaces = session.namespaces().await?;
         let request = NamespaceRequest { name: namespace.to_string() };
-        let answer = call(namespaces.get_namespace_topics(request)).await.map_err(|status| {
+        let response = call(namespaces.get_namespace_topics(request)).await.map_err(|status| {
             channel::error(&format!("topics of namespace `{namespace}` cannot be listed"), &status)
         })?;
-        Ok(Members { topics: answer.topics })
+        Ok(NamespaceTopics { topics: response.topics })
     }
 }
 
-impl Output for Members {
+impl Output for NamespaceTopics {
     fn text(&self) -> String {
         self.topics.join("\n")
     }

@@ -6,7 +6,7 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -24,19 +24,19 @@ pub struct Check {
     #[command(flatten)]
     definition: DefinitionArg,
     /// Compatibility mode to use instead of the subject's
-    #[arg(long, value_name = "MODE", value_parser = words::compatibility())]
+    #[arg(long, value_name = "MODE", value_parser = choices::compatibility())]
     mode: Option<String>,
     /// JSON Schema strictness level to use instead of the subject's
-    #[arg(long, value_name = "LEVEL", value_parser = words::json_level())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::json_level())]
     json_level: Option<String>,
     /// Protobuf strictness level to use instead of the subject's
-    #[arg(long, value_name = "LEVEL", value_parser = words::protobuf_level())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::protobuf_level())]
     protobuf_level: Option<String>,
 }
 
 /// The result of a schema compatibility check.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Verdict {
+pub struct CompatibilityReport {
     subject: String,
     compatible: bool,
     mode: String,
@@ -46,15 +46,15 @@ pub struct Verdict {
     versions: Vec<u32>,
     /// The existing version that the definition is equivalent to, if any.
     same_as: Option<u32>,
-    breaks: Vec<Break>,
-    warnings: Vec<Warning>,
+    breaks: Vec<Incompatibility>,
+    warnings: Vec<CompatibilityWarning>,
     /// Whether more problems were found than are listed.
     truncated: bool,
     fingerprint: String,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Break {
+struct Incompatibility {
     version: u32,
     /// The direction that fails: `new_reads_old` (backward) or `old_reads_new` (forward).
     direction: String,
@@ -67,7 +67,7 @@ struct Break {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Warning {
+struct CompatibilityWarning {
     version: u32,
     path: String,
     rule: String,
@@ -75,7 +75,7 @@ struct Warning {
 }
 
 impl Operation for Check {
-    type Output = Verdict;
+    type Output = CompatibilityReport;
     const SPEC: Spec = Spec {
         path: ("schemas", "check"),
         access: access::of("/danube.control.v1.Control/CheckSchema"),
@@ -83,7 +83,7 @@ impl Operation for Check {
         example: "order-events --schema-type avro --file order.avsc --mode full",
     };
 
-    async fn run(self, session: &Session) -> Result<Verdict, OpError> {
+    async fn run(self, session: &Session) -> Result<CompatibilityReport, OpError> {
         let subject = self.subject.name()?;
         let (schema_type, definition) = self.definition.read()?;
         let mode: Option<Compatibility> = self.mode.as_deref().map(str::parse).transpose()?;
@@ -99,19 +99,19 @@ impl Operation for Check {
             protobuf_level: protobuf.map(|level| level.to_string()),
         };
         let mut control = session.control().await?;
-        let answer = call(control.check_schema(request)).await.map_err(|status| {
+        let response = call(control.check_schema(request)).await.map_err(|status| {
             channel::error(
                 &format!("subject `{subject}`: the definition cannot be checked"),
                 &status,
             )
         })?;
-        Ok(Verdict::of(subject.to_string(), answer))
+        Ok(CompatibilityReport::from_proto(subject.to_string(), response))
     }
 }
 
-impl Verdict {
-    fn of(subject: String, wire: CheckSchemaResponse) -> Verdict {
-        Verdict {
+impl CompatibilityReport {
+    fn from_proto(subject: String, wire: CheckSchemaResponse) -> CompatibilityReport {
+        CompatibilityReport {
             subject,
             compatible: wire.compatible,
             mode: wire.compatibility_mode,
@@ -119,11 +119,11 @@ impl Verdict {
             protobuf_level: wire.protobuf_level,
             versions: wire.versions,
             same_as: wire.same_as,
-            breaks: wire.breaks.into_iter().map(Break::from).collect(),
+            breaks: wire.breaks.into_iter().map(Incompatibility::from).collect(),
             warnings: wire
                 .warnings
                 .into_iter()
-                .map(|wire| Warning {
+                .map(|wire| CompatibilityWarning {
                     version: wire.version,
                     path: wire.path,
                     rule: wire.rule,
@@ -150,9 +150,9 @@ impl Verdict {
     }
 }
 
-impl From<SchemaBreak> for Break {
-    fn from(wire: SchemaBreak) -> Break {
-        Break {
+impl From<SchemaBreak> for Incompatibility {
+    fn from(wire: SchemaBreak) -> Incompatibility {
+        Incompatibility {
             version: wire.version,
             direction: wire.direction,
             path: wire.path,
@@ -166,7 +166,7 @@ impl From<SchemaBreak> for Break {
 }
 
 /// Returns the heading that says which readers cannot read which data.
-fn for_whom(direction: &str) -> &str {
+fn direction_heading(direction: &str) -> &str {
     match direction {
         "new_reads_old" => "readers of the new schema cannot read what was written with",
         "old_reads_new" => "what is written with the new schema cannot be read by readers of",
@@ -174,7 +174,7 @@ fn for_whom(direction: &str) -> &str {
     }
 }
 
-impl Output for Verdict {
+impl Output for CompatibilityReport {
     fn text(&self) -> String {
         let mut lines = vec![self.headline()];
         let mut heading = None;
@@ -183,7 +183,7 @@ impl Output for Verdict {
             if heading != Some(own) {
                 heading = Some(own);
                 lines.push(String::new());
-                lines.push(format!("{} version {}:", for_whom(&found.direction), found.version));
+                lines.push(format!("{} version {}:", direction_heading(&found.direction), found.version));
             }
             let path = if found.path.is_empty() { "(root)" } else { &found.path };
             lines.push(format!("  {path}  [{}]", found.rule));
@@ -235,7 +235,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_verdict_reads_like_a_diff() {
+    fn the_report_is_rendered_as_a_diff() {
         let found = |version: u32, direction: &str, path: &str, old: &str, new: &str| SchemaBreak {
             version,
             direction: direction.into(),
@@ -264,7 +264,7 @@ mod tests {
             versions: vec![1, 2],
             ..Default::default()
         };
-        let verdict = Verdict::of("orders".into(), wire);
+        let verdict = CompatibilityReport::from_proto("orders".into(), wire);
         expect![[r#"
             INCOMPATIBLE: orders (2 versions, 1 to 2), mode full
 
@@ -293,7 +293,7 @@ mod tests {
             Some("subject `orders` would reject the definition: 3 incompatibilities")
         );
         let fine = CheckSchemaResponse { compatible: true, same_as: Some(3), ..Default::default() };
-        let fine = Verdict::of("orders".into(), fine);
+        let fine = CompatibilityReport::from_proto("orders".into(), fine);
         assert_eq!(fine.text(), "compatible: equivalent to version 3 of orders");
         assert_eq!(fine.refused(), None);
     }

@@ -1,7 +1,7 @@
 //! Arguments shared by the schema operations: a subject, and a definition from a file or as text.
 
 use crate::error::OpError;
-use crate::words;
+use crate::choices;
 use danube_core::{SchemaType, SubjectName};
 use std::path::PathBuf;
 
@@ -27,15 +27,15 @@ impl SubjectArg {
 #[derive(Debug, clap::Args)]
 pub struct DefinitionArg {
     /// Schema language, or a primitive message type that needs no definition
-    #[arg(long, value_name = "TYPE", value_parser = words::schema_type())]
+    #[arg(long, value_name = "TYPE", value_parser = choices::schema_type())]
     schema_type: String,
     #[command(flatten)]
-    source: Source,
+    source: DefinitionSource,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-struct Source {
+struct DefinitionSource {
     /// File that contains the schema definition
     #[arg(long, value_name = "FILE")]
     // Command line only: callers that send JSON arguments use `schema`.
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     fn given(schema_type: &str, file: Option<&str>, schema: Option<&str>) -> DefinitionArg {
-        let source = Source { file: file.map(Into::into), schema: schema.map(Into::into) };
+        let source = DefinitionSource { file: file.map(Into::into), schema: schema.map(Into::into) };
         DefinitionArg { schema_type: schema_type.into(), source }
     }
 

@@ -18,7 +18,7 @@ pub struct Delete {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
-    what: What,
+    what: VersionSelector,
     /// Confirm the deletion (required)
     #[arg(short = 'y', long, visible_alias = "yes")]
     confirm: bool,
@@ -26,7 +26,7 @@ pub struct Delete {
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct What {
+struct VersionSelector {
     /// Version to delete
     #[arg(long, value_name = "N")]
     version: Option<u32>,
@@ -59,8 +59,8 @@ impl Operation for Delete {
             ))
             .help("give --confirm to proceed"));
         }
-        let doing = format!("failed to delete from subject `{subject}`");
-        let failed = |status| channel::error(&doing, &status);
+        let context = format!("failed to delete from subject `{subject}`");
+        let failed = |status| channel::error(&context, &status);
         let versions = match (self.what.version, self.what.all) {
             (Some(version), false) => {
                 let subject = subject.to_string();

@@ -18,7 +18,7 @@ use serde::Serialize;
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
-    which: Which,
+    which: SchemaSelector,
     /// Version number [default: the latest]
     #[arg(long, value_name = "N")]
     version: Option<u32>,
@@ -26,7 +26,7 @@ pub struct Get {
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Which {
+struct SchemaSelector {
     /// Subject name
     #[arg(long, value_name = "SUBJECT")]
     subject: Option<String>,
@@ -64,14 +64,14 @@ impl Operation for Get {
 
     async fn run(self, session: &Session) -> Result<Version, OpError> {
         let mut schemas = session.schemas().await?;
-        let doing = match (&self.which.subject, self.which.id) {
+        let description = match (&self.which.subject, self.which.id) {
             (Some(subject), None) => {
                 format!("schema of subject `{}`", SubjectName::parse(subject)?)
             }
             (None, Some(id)) => format!("schema with id `{id}`"),
             _ => return Err(OpError::usage("give either --subject or --id")),
         };
-        let failed = |status| channel::error(&format!("{doing} cannot be read"), &status);
+        let failed = |status| channel::error(&format!("{description} cannot be read"), &status);
         let latest = match (self.which.subject, self.which.id) {
             (Some(subject), _) => {
                 let request = GetLatestSchemaRequest { subject };

@@ -19,7 +19,7 @@ pub struct GetCompatibility {
 
 /// A subject's compatibility settings, its versions and the topics that use it.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Promise {
+pub struct SubjectCompatibility {
     subject: String,
     schema_id: u64,
     schema_type: String,
@@ -31,7 +31,7 @@ pub struct Promise {
 }
 
 impl Operation for GetCompatibility {
-    type Output = Promise;
+    type Output = SubjectCompatibility;
     const SPEC: Spec = Spec {
         path: ("schemas", "get-compatibility"),
         access: access::of("/danube.control.v1.Control/DescribeSubject"),
@@ -39,14 +39,14 @@ impl Operation for GetCompatibility {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<Promise, OpError> {
+    async fn run(self, session: &Session) -> Result<SubjectCompatibility, OpError> {
         let subject = self.subject.name()?;
         let mut control = session.control().await?;
         let request = DescribeSubjectRequest { subject: subject.to_string() };
         let wire = call(control.describe_subject(request)).await.map_err(|status| {
             channel::error(&format!("subject `{subject}` cannot be described"), &status)
         })?;
-        Ok(Promise {
+        Ok(SubjectCompatibility {
             subject: wire.subject,
             schema_id: wire.schema_id,
             schema_type: wire.schema_type,
@@ -74,7 +74,7 @@ pub(super) fn with_level(
     }
 }
 
-impl Output for Promise {
+impl Output for SubjectCompatibility {
     fn text(&self) -> String {
         let versions: Vec<String> = self.versions.iter().map(u32::to_string).collect();
         let mode = with_level(

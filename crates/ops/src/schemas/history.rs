@@ -29,10 +29,10 @@ pub struct History {
 /// The latest 200 schema changes, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Entries(Vec<Entry>);
+pub struct SchemaChanges(Vec<SchemaChange>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Entry {
+struct SchemaChange {
     /// Time of the change, in milliseconds since the Unix epoch.
     at: u64,
     by: String,
@@ -44,7 +44,7 @@ struct Entry {
 }
 
 impl Operation for History {
-    type Output = Entries;
+    type Output = SchemaChanges;
     const SPEC: Spec = Spec {
         path: ("schemas", "history"),
         access: access::of("/danube.control.v1.Control/ListSchemaHistory"),
@@ -52,7 +52,7 @@ impl Operation for History {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<Entries, OpError> {
+    async fn run(self, session: &Session) -> Result<SchemaChanges, OpError> {
         let subject = self.subject.as_deref().map(SubjectName::parse).transpose()?;
         let topic = self.topic.as_deref().map(TopicName::parse).transpose()?;
         let request = ListSchemaHistoryRequest {
@@ -60,20 +60,20 @@ impl Operation for History {
             topic: topic.map(|name| name.to_string()),
         };
         let mut control = session.control().await?;
-        let answer = call(control.list_schema_history(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the history cannot be read", &status))?;
-        Ok(Entries(answer.entries.into_iter().map(Entry::from).collect()))
+        let response = call(control.list_schema_history(request)).await;
+        let response =
+            response.map_err(|status| channel::error("the history cannot be read", &status))?;
+        Ok(SchemaChanges(response.entries.into_iter().map(SchemaChange::from).collect()))
     }
 }
 
-impl From<SchemaHistoryEntry> for Entry {
-    fn from(wire: SchemaHistoryEntry) -> Entry {
+impl From<SchemaHistoryEntry> for SchemaChange {
+    fn from(wire: SchemaHistoryEntry) -> SchemaChange {
         let value = |text: String| match text.is_empty() {
             true => Value::Null,
             false => serde_json::from_str(&text).unwrap_or(Value::String(text)),
         };
-        Entry {
+        SchemaChange {
             at: wire.at,
             by: wire.by,
             event: wire.event,
@@ -86,7 +86,7 @@ impl From<SchemaHistoryEntry> for Entry {
 }
 
 /// Formats a JSON value on one line, with object fields as `key=value`.
-fn shown(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => one_line(text),
@@ -101,7 +101,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-impl Output for Entries {
+impl Output for SchemaChanges {
     fn text(&self) -> String {
         let mut table = Table::new(&["WHEN", "BY", "EVENT", "WHAT", "FROM", "TO"]);
         for entry in &self.0 {
@@ -115,8 +115,8 @@ impl Output for Entries {
                 or_dash(&entry.by),
                 entry.event.clone(),
                 or_dash(&what),
-                or_dash(&shown(&entry.from)),
-                or_dash(&shown(&entry.to)),
+                or_dash(&format_value(&entry.from)),
+                or_dash(&format_value(&entry.to)),
             ]);
         }
         table.render()
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn a_history_is_a_table() {
         let wire = |event: &str, version, topic: Option<&str>, from: &str, to: &str| {
-            Entry::from(SchemaHistoryEntry {
+            SchemaChange::from(SchemaHistoryEntry {
                 at: 1_796_040_000_250,
                 by: "ann from 10.0.0.7".into(),
                 event: event.into(),
@@ -141,7 +141,7 @@ mod tests {
                 topic: topic.map(Into::into),
             })
         };
-        let entries = Entries(vec![
+        let entries = SchemaChanges(vec![
             wire("registered", Some(1), None, "", "\"sha256:ab\""),
             wire("compatibility_set", None, None, r#"{"mode":"backward"}"#, r#"{"mode":"full"}"#),
             wire(

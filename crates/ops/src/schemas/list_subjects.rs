@@ -18,7 +18,7 @@ pub struct ListSubjects {}
 /// Schema subjects, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Listed(Vec<Subject>);
+pub struct SubjectList(Vec<Subject>);
 
 #[derive(Debug, Serialize, JsonSchema)]
 struct Subject {
@@ -31,7 +31,7 @@ struct Subject {
 }
 
 impl Operation for ListSubjects {
-    type Output = Listed;
+    type Output = SubjectList;
     const SPEC: Spec = Spec {
         path: ("schemas", "list-subjects"),
         access: access::of("/danube_schema.SchemaRegistry/ListSubjects"),
@@ -39,12 +39,12 @@ impl Operation for ListSubjects {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Listed, OpError> {
+    async fn run(self, session: &Session) -> Result<SubjectList, OpError> {
         let mut schemas = session.schemas().await?;
-        let answer = call(schemas.list_subjects(ListSubjectsRequest {})).await;
-        let answer =
-            answer.map_err(|status| channel::error("subjects cannot be listed", &status))?;
-        let subjects = answer.subjects.into_iter().map(|wire| Subject {
+        let response = call(schemas.list_subjects(ListSubjectsRequest {})).await;
+        let response =
+            response.map_err(|status| channel::error("subjects cannot be listed", &status))?;
+        let subjects = response.subjects.into_iter().map(|wire| Subject {
             subject: wire.subject,
             schema_type: wire.schema_type,
             latest_version: wire.latest_version,
@@ -53,11 +53,11 @@ impl Operation for ListSubjects {
             schema_id: wire.schema_id,
             tags: wire.tags,
         });
-        Ok(Listed(subjects.collect()))
+        Ok(SubjectList(subjects.collect()))
     }
 }
 
-impl Output for Listed {
+impl Output for SubjectList {
     fn text(&self) -> String {
         let mut table =
             Table::new(&["SUBJECT", "TYPE", "LATEST", "COMPATIBILITY", "SCHEMA ID", "TAGS"]);

@@ -58,15 +58,15 @@ impl Operation for Register {
             tags: self.tags,
         });
         let mut schemas = session.schemas().await?;
-        let answer = call(schemas.register_schema(request)).await.map_err(|status| {
+        let response = call(schemas.register_schema(request)).await.map_err(|status| {
             channel::error(&format!("failed to register a version of subject `{subject}`"), &status)
         })?;
         Ok(Registered {
             subject: subject.to_string(),
-            schema_id: answer.schema_id,
-            version: answer.version,
-            is_new_version: answer.is_new_version,
-            fingerprint: answer.fingerprint,
+            schema_id: response.schema_id,
+            version: response.version,
+            is_new_version: response.is_new_version,
+            fingerprint: response.fingerprint,
         })
     }
 }

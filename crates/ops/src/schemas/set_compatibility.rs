@@ -6,7 +6,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -20,26 +20,26 @@ pub struct SetCompatibility {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
-    change: Change,
+    change: CompatibilityChanges,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
+struct CompatibilityChanges {
     /// Compatibility mode: which versions must be able to read each other's messages
-    #[arg(long, value_name = "MODE", value_parser = words::compatibility())]
+    #[arg(long, value_name = "MODE", value_parser = choices::compatibility())]
     mode: Option<String>,
     /// How strictly JSON Schema objects that allow additional properties are compared
-    #[arg(long, value_name = "LEVEL", value_parser = words::json_level())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::json_level())]
     json_level: Option<String>,
     /// Which aspects of a Protobuf schema must stay compatible
-    #[arg(long, value_name = "LEVEL", value_parser = words::protobuf_level())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::protobuf_level())]
     protobuf_level: Option<String>,
 }
 
 /// The subject's compatibility settings after the change.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Promised {
+pub struct CompatibilityUpdated {
     subject: String,
     compatibility_mode: String,
     json_level: String,
@@ -47,7 +47,7 @@ pub struct Promised {
 }
 
 impl Operation for SetCompatibility {
-    type Output = Promised;
+    type Output = CompatibilityUpdated;
     const SPEC: Spec = Spec {
         path: ("schemas", "set-compatibility"),
         access: access::of("/danube.control.v1.Control/SetCompatibility"),
@@ -55,7 +55,7 @@ impl Operation for SetCompatibility {
         example: "order-events --mode full",
     };
 
-    async fn run(self, session: &Session) -> Result<Promised, OpError> {
+    async fn run(self, session: &Session) -> Result<CompatibilityUpdated, OpError> {
         let subject = self.subject.name()?;
         let mode: Option<Compatibility> =
             self.change.mode.as_deref().map(str::parse).transpose()?;
@@ -73,7 +73,7 @@ impl Operation for SetCompatibility {
         let wire = call(control.set_compatibility(request)).await.map_err(|status| {
             channel::error(&format!("compatibility of `{subject}` cannot be set"), &status)
         })?;
-        Ok(Promised {
+        Ok(CompatibilityUpdated {
             subject: subject.to_string(),
             compatibility_mode: wire.compatibility_mode,
             json_level: wire.json_level,
@@ -82,9 +82,9 @@ impl Operation for SetCompatibility {
     }
 }
 
-impl Output for Promised {
+impl Output for CompatibilityUpdated {
     fn text(&self) -> String {
-        let Promised { subject, compatibility_mode, json_level, protobuf_level } = self;
+        let CompatibilityUpdated { subject, compatibility_mode, json_level, protobuf_level } = self;
         let mode = with_level(compatibility_mode, None, json_level, protobuf_level);
         format!("Subject: {subject}\nCompatibility: {mode}")
     }

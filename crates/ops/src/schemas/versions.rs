@@ -22,10 +22,10 @@ pub struct Versions {
 /// The versions of a subject, sorted by number.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Listed(Vec<Version>);
+pub struct VersionList(Vec<VersionSummary>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Version {
+struct VersionSummary {
     version: u32,
     schema_id: u64,
     /// Registration time, in seconds since the Unix epoch.
@@ -36,7 +36,7 @@ struct Version {
 }
 
 impl Operation for Versions {
-    type Output = Listed;
+    type Output = VersionList;
     const SPEC: Spec = Spec {
         path: ("schemas", "versions"),
         access: access::of("/danube_schema.SchemaRegistry/ListVersions"),
@@ -44,14 +44,14 @@ impl Operation for Versions {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<Listed, OpError> {
+    async fn run(self, session: &Session) -> Result<VersionList, OpError> {
         let subject = self.subject.name()?;
         let mut schemas = session.schemas().await?;
         let request = ListVersionsRequest { subject: subject.to_string() };
-        let answer = call(schemas.list_versions(request)).await.map_err(|status| {
+        let response = call(schemas.list_versions(request)).await.map_err(|status| {
             channel::error(&format!("versions of `{subject}` cannot be listed"), &status)
         })?;
-        let versions = answer.versions.into_iter().map(|wire| Version {
+        let versions = response.versions.into_iter().map(|wire| VersionSummary {
             version: wire.version,
             schema_id: wire.schema_id,
             created_at: wire.created_at,
@@ -59,11 +59,11 @@ impl Operation for Versions {
             description: wire.description,
             fingerprint: wire.fingerprint,
         });
-        Ok(Listed(versions.collect()))
+        Ok(VersionList(versions.collect()))
     }
 }
 
-impl Output for Listed {
+impl Output for VersionList {
     fn text(&self) -> String {
         let mut table = Table::new(&["VERSION", "CREATED", "BY", "FINGERPRINT", "DESCRIPTION"]);
         for version in &self.0 {

@@ -1,11 +1,11 @@
 //! `security check`: explains an authorization decision.
 
-use super::{Grant, place};
+use super::{Grant, format_scope};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::CheckAccessRequest;
 use schemars::JsonSchema;
@@ -19,7 +19,7 @@ pub struct Check {
     #[arg(long, value_name = "PRINCIPAL")]
     principal: String,
     /// Permission to check
-    #[arg(long, value_name = "PERMISSION", value_parser = words::permission())]
+    #[arg(long, value_name = "PERMISSION", value_parser = choices::permission())]
     permission: String,
     /// Topic (`/agents/tasks`) or namespace (`agents`) to check on; the cluster if omitted
     #[arg(long, value_name = "RESOURCE", default_value = "")]
@@ -28,7 +28,7 @@ pub struct Check {
 
 /// The result of checking whether a principal has a permission.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Verdict {
+pub struct AccessDecision {
     /// The principal that was checked.
     principal: String,
     /// The permission that was checked.
@@ -46,7 +46,7 @@ pub struct Verdict {
 }
 
 impl Operation for Check {
-    type Output = Verdict;
+    type Output = AccessDecision;
     const SPEC: Spec = Spec {
         path: ("security", "check"),
         access: access::of("/danube.control.v1.Control/CheckAccess"),
@@ -54,7 +54,7 @@ impl Operation for Check {
         example: "--principal user:ann --permission Produce --resource /agents/tasks",
     };
 
-    async fn run(self, session: &Session) -> Result<Verdict, OpError> {
+    async fn run(self, session: &Session) -> Result<AccessDecision, OpError> {
         let Check { principal, permission, resource } = self;
         let request = CheckAccessRequest {
             principal: principal.clone(),
@@ -62,50 +62,50 @@ impl Operation for Check {
             resource: resource.clone(),
         };
         let mut control = session.control().await?;
-        let answer =
+        let response =
             call(control.check_access(session.request(request))).await.map_err(|status| {
                 channel::error(
                     &format!("failed to check the permissions of `{principal}`"),
                     &status,
                 )
             })?;
-        Ok(Verdict {
+        Ok(AccessDecision {
             principal,
             permission,
             resource,
-            allowed: answer.allowed,
-            by_configuration: answer.by_configuration,
-            grants: answer.grants.into_iter().map(Grant::from).collect(),
-            roles: answer.roles,
+            allowed: response.allowed,
+            by_configuration: response.by_configuration,
+            grants: response.grants.into_iter().map(Grant::from).collect(),
+            roles: response.roles,
         })
     }
 }
 
-impl Verdict {
-    fn on(&self) -> &str {
+impl AccessDecision {
+    fn resource_label(&self) -> &str {
         if self.resource.is_empty() { "the cluster" } else { &self.resource }
     }
 }
 
-impl Output for Verdict {
+impl Output for AccessDecision {
     fn text(&self) -> String {
         if self.by_configuration {
             return "yes: the broker's configuration gives this principal full access".to_owned();
         }
         let by = self.grants.iter().map(|grant| {
-            let place = place(&grant.scope, &grant.resource);
+            let place = format_scope(&grant.scope, &grant.resource);
             format!("yes: binding {} gives {} on {place}", grant.binding, grant.roles.join(", "))
         });
         by.collect::<Vec<_>>().join("\n")
     }
 
     fn refused(&self) -> Option<String> {
-        let Verdict { principal, permission, .. } = self;
+        let AccessDecision { principal, permission, .. } = self;
         (!self.allowed).then(|| {
             format!(
                 "no binding gives `{principal}` {permission} on {}; to allow it, bind one of \
                  the roles {}: `danube ctl security bindings create`",
-                self.on(),
+                self.resource_label(),
                 self.roles.join(", ")
             )
         })

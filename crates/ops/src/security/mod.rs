@@ -37,6 +37,6 @@ impl From<control::Grant> for Grant {
 }
 
 /// Formats a binding's scope and resource for display.
-fn place(scope: &str, resource: &str) -> String {
+fn format_scope(scope: &str, resource: &str) -> String {
     if resource.is_empty() { scope.to_owned() } else { format!("{scope} {resource}") }
 }

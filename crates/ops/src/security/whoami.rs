@@ -1,6 +1,6 @@
 //! `security whoami`: shows the caller's identity and permissions.
 
-use super::{Grant, place};
+use super::{Grant, format_scope};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -39,14 +39,14 @@ impl Operation for WhoAmI {
 
     async fn run(self, session: &Session) -> Result<Identity, OpError> {
         let mut control = session.control().await?;
-        let answer = call(control.who_am_i(session.request(WhoAmIRequest {}))).await;
-        let answer = answer
+        let response = call(control.who_am_i(session.request(WhoAmIRequest {}))).await;
+        let response = response
             .map_err(|status| channel::error("failed to look up the caller's identity", &status))?;
         Ok(Identity {
-            principal: answer.principal,
-            expires_at: answer.expires_at_ms.map(view::time),
-            may_do_everything: answer.may_do_everything,
-            grants: answer.grants.into_iter().map(Grant::from).collect(),
+            principal: response.principal,
+            expires_at: response.expires_at_ms.map(view::time),
+            may_do_everything: response.may_do_everything,
+            grants: response.grants.into_iter().map(Grant::from).collect(),
         })
     }
 }
@@ -68,7 +68,7 @@ impl Output for Identity {
         let mut table = Table::new(&["ON", "ROLES", "PERMISSIONS", "BINDING"]);
         for grant in &self.grants {
             table.row([
-                place(&grant.scope, &grant.resource),
+                format_scope(&grant.scope, &grant.resource),
                 grant.roles.join(", "),
                 grant.permissions.join(", "),
                 grant.binding.clone(),

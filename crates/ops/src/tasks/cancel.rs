@@ -1,6 +1,6 @@
 //! `tasks cancel`: cancels a task tree across topics.
 
-use super::{Within, find};
+use super::{TopicScopeArg, find};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -22,7 +22,7 @@ pub struct Cancel {
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
-    within: Within,
+    within: TopicScopeArg,
     /// Reason to record on the cancelled tasks
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -83,15 +83,15 @@ impl Cancel {
         done: &mut Cancelled,
     ) -> Result<(), OpError> {
         if done.topics.insert(topic.clone()) {
-            let doing = format!("`{}` cannot be cancelled on `{topic}`", self.root);
+            let context = format!("`{}` cannot be cancelled on `{topic}`", self.root);
             let request = CancelTasksRequest {
                 topic,
                 root: self.root.clone(),
                 reason: self.reason.clone().unwrap_or_default(),
             };
-            let answer = call(session.tasks().await?.cancel_tasks(request)).await;
+            let response = call(session.tasks().await?.cancel_tasks(request)).await;
             done.interrupted +=
-                answer.map_err(|status| channel::error(&doing, &status))?.interrupted;
+                response.map_err(|status| channel::error(&context, &status))?.interrupted;
         }
         Ok(())
     }

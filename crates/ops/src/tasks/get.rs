@@ -1,6 +1,6 @@
 //! `tasks get`: shows one task.
 
-use super::{Task, TaskArg, Tasks, find};
+use super::{Task, TaskArg, TaskList, find};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
@@ -19,7 +19,7 @@ pub struct Get {
 }
 
 impl Operation for Get {
-    type Output = Found;
+    type Output = TaskDetails;
     const SPEC: Spec = Spec {
         path: ("tasks", "get"),
         access: access::of("/danube.task.v1.Tasks/ListTasks"),
@@ -27,16 +27,16 @@ impl Operation for Get {
         example: "/default/agent-jobs@0",
     };
 
-    async fn run(self, session: &Session) -> Result<Found, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskDetails, OpError> {
         let id = self.task.id()?;
         let request = ListTasksRequest { task: id.to_string(), ..ListTasksRequest::default() };
-        match Tasks::from(find(session, request).await?) {
-            Tasks { tasks, .. } if !tasks.is_empty() => Ok(Found { tasks }),
-            Tasks { gaps, .. } if gaps.is_empty() => {
+        match TaskList::from(find(session, request).await?) {
+            TaskList { tasks, .. } if !tasks.is_empty() => Ok(TaskDetails { tasks }),
+            TaskList { gaps, .. } if gaps.is_empty() => {
                 Err(Fault::not_found(format!("there is no task `{id}`; see danube ctl tasks list"))
                     .into())
             }
-            Tasks { gaps, .. } => {
+            TaskList { gaps, .. } => {
                 Err(OpError::refused(format!("task `{id}` cannot be read: {}", gaps.join("; "))))
             }
         }
@@ -45,11 +45,11 @@ impl Operation for Get {
 
 /// The state of one task in each subscription of its topic.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Found {
+pub struct TaskDetails {
     tasks: Vec<Task>,
 }
 
-impl Output for Found {
+impl Output for TaskDetails {
     fn text(&self) -> String {
         self.tasks.iter().map(lines).collect::<Vec<_>>().join("\n\n")
     }
@@ -77,8 +77,8 @@ fn lines(task: &Task) -> String {
         ("priority", task.priority.clone()),
         ("published", task.published.map(time)),
     ];
-    let known = facts
+    let present = facts
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name:<14}{}", one_line(&value?))));
-    known.collect::<Vec<_>>().join("\n")
+    present.collect::<Vec<_>>().join("\n")
 }

@@ -1,10 +1,10 @@
 //! `tasks list`: lists unfinished tasks.
 
-use super::{Tasks, Within, find};
+use super::{TaskList, TopicScopeArg, find};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 
@@ -12,9 +12,9 @@ use danube_wire::proto::task::ListTasksRequest;
 #[derive(Debug, clap::Args)]
 pub struct List {
     #[command(flatten)]
-    within: Within,
+    within: TopicScopeArg,
     /// Show only tasks in this state
-    #[arg(long, value_name = "STATE", value_parser = words::task_state())]
+    #[arg(long, value_name = "STATE", value_parser = choices::task_state())]
     state: Option<String>,
     /// Maximum number of tasks to show
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -22,7 +22,7 @@ pub struct List {
 }
 
 impl Operation for List {
-    type Output = Tasks;
+    type Output = TaskList;
     const SPEC: Spec = Spec {
         path: ("tasks", "list"),
         access: access::of("/danube.task.v1.Tasks/ListTasks"),
@@ -30,7 +30,7 @@ impl Operation for List {
         example: "--topic /default/agent-jobs --state running",
     };
 
-    async fn run(self, session: &Session) -> Result<Tasks, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskList, OpError> {
         let (state, limit) = (self.state.unwrap_or_default(), self.limit);
         Ok(find(session, ListTasksRequest { state, limit, ..self.within.request()? }).await?.into())
     }

@@ -53,13 +53,13 @@ impl TaskArg {
 
 /// The topics in which to search for tasks.
 #[derive(Debug, clap::Args)]
-struct Within {
+struct TopicScopeArg {
     /// Topic to search, or a pattern such as /agents/** [default: all task queues]
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
 }
 
-impl Within {
+impl TopicScopeArg {
     fn request(&self) -> Result<ListTasksRequest, OpError> {
         let topic = match self.topic.as_deref() {
             Some(name) if !name.contains('*') => topic_name(name)?.to_string(),
@@ -103,7 +103,7 @@ pub struct Task {
 
 impl From<wire::Task> for Task {
     fn from(task: wire::Task) -> Task {
-        let text = |text: String| Some(text).filter(|it| !it.is_empty());
+        let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let at = |ms: u64| Some(ms).filter(|ms| *ms > 0);
         Task {
             id: task.id,
@@ -129,7 +129,7 @@ impl From<wire::Task> for Task {
 
 /// A list of tasks with counts by state.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Tasks {
+pub struct TaskList {
     tasks: Vec<Task>,
     /// Number of scanned tasks in each state.
     states: BTreeMap<String, u64>,
@@ -137,14 +137,14 @@ pub struct Tasks {
     gaps: Vec<String>,
 }
 
-impl From<ListTasksResponse> for Tasks {
-    fn from(found: ListTasksResponse) -> Tasks {
+impl From<ListTasksResponse> for TaskList {
+    fn from(found: ListTasksResponse) -> TaskList {
         let tasks = found.tasks.into_iter().map(Task::from).collect();
-        Tasks { tasks, states: found.states.into_iter().collect(), gaps: found.gaps }
+        TaskList { tasks, states: found.states.into_iter().collect(), gaps: found.gaps }
     }
 }
 
-impl Output for Tasks {
+impl Output for TaskList {
     fn text(&self) -> String {
         let mut table = Table::new(&[
             "TASK",
@@ -183,7 +183,7 @@ impl Output for Tasks {
             STATES.iter().filter_map(|state| Some(format!("{} {state}", self.states.get(*state)?)));
         let mut lines =
             vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
-        lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty()));
+        lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));
         lines.extend(self.gaps.iter().cloned());
         lines.join("\n")
     }
@@ -191,7 +191,7 @@ impl Output for Tasks {
 
 /// A task that was parked or resumed.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Changed {
+pub struct TaskStateChange {
     task: String,
     /// The change that was made: parked or resumed.
     change: &'static str,
@@ -199,7 +199,7 @@ pub struct Changed {
     subscriptions: Vec<String>,
 }
 
-impl Output for Changed {
+impl Output for TaskStateChange {
     fn text(&self) -> String {
         format!("{} {} for {}", self.change, self.task, self.subscriptions.join(", "))
     }

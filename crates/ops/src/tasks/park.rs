@@ -1,6 +1,6 @@
 //! `tasks park`: suspends a task.
 
-use super::{Changed, TaskArg};
+use super::{TaskStateChange, TaskArg};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -30,7 +30,7 @@ pub struct Park {
 }
 
 impl Operation for Park {
-    type Output = Changed;
+    type Output = TaskStateChange;
     const SPEC: Spec = Spec {
         path: ("tasks", "park"),
         access: access::of("/danube.task.v1.Tasks/ParkTask"),
@@ -38,7 +38,7 @@ impl Operation for Park {
         example: "/default/agent-jobs@0 --reason review --at-most 24h --default no",
     };
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
         let task = self.task.id()?.to_string();
         let request = ParkTaskRequest {
             task: task.clone(),
@@ -47,9 +47,9 @@ impl Operation for Park {
             timeout_ms: self.at_most.as_deref().map_or(Ok(0), duration_ms)?,
             default_answer: self.default.unwrap_or_default().into(),
         };
-        let answer = call(session.tasks().await?.park_task(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the task cannot be parked", &status))?;
-        Ok(Changed { task, change: "parked", subscriptions: answer.subscriptions })
+        let response = call(session.tasks().await?.park_task(request)).await;
+        let response =
+            response.map_err(|status| channel::error("the task cannot be parked", &status))?;
+        Ok(TaskStateChange { task, change: "parked", subscriptions: response.subscriptions })
     }
 }

@@ -1,6 +1,6 @@
 //! `tasks resume`: resumes a parked task.
 
-use super::{Changed, TaskArg};
+use super::{TaskStateChange, TaskArg};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -22,7 +22,7 @@ pub struct Resume {
 }
 
 impl Operation for Resume {
-    type Output = Changed;
+    type Output = TaskStateChange;
     const SPEC: Spec = Spec {
         path: ("tasks", "resume"),
         access: access::of("/danube.task.v1.Tasks/ResumeTask"),
@@ -30,7 +30,7 @@ impl Operation for Resume {
         example: "/default/agent-jobs@0 --answer yes",
     };
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
         let task = self.task.id()?.to_string();
         let request = ResumeTaskRequest {
             task: task.clone(),
@@ -40,6 +40,6 @@ impl Operation for Resume {
         let answer = call(session.tasks().await?.resume_task(request)).await;
         let answer =
             answer.map_err(|status| channel::error("the task cannot be resumed", &status))?;
-        Ok(Changed { task, change: "resumed", subscriptions: answer.subscriptions })
+        Ok(TaskStateChange { task, change: "resumed", subscriptions: answer.subscriptions })
     }
 }

@@ -1,6 +1,6 @@
 //! `tasks schedule`: creates or replaces a recurring schedule.
 
-use crate::args::{Pair, TopicArg, pairs};
+use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -36,7 +36,7 @@ pub struct Schedule {
     key: Option<String>,
     /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
-    attribute: Vec<Pair>,
+    attribute: Vec<KeyValueArg>,
 }
 
 impl Operation for Schedule {
@@ -51,7 +51,7 @@ impl Operation for Schedule {
     async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
         let Schedule { topic, name, cron, every, timezone, message, key, attribute } = self;
         let (message, attributes) = (message.unwrap_or_default(), pairs(&attribute)?);
-        set(
+        set_schedule(
             session,
             &topic,
             name,
@@ -62,7 +62,7 @@ impl Operation for Schedule {
 }
 
 /// Creates or replaces a schedule, or removes it if `schedule` is `None`.
-pub(super) async fn set(
+pub(super) async fn set_schedule(
     session: &Session,
     topic: &TopicArg,
     name: String,
@@ -71,11 +71,11 @@ pub(super) async fn set(
     let topic = topic.name()?.to_string();
     let request =
         session.request(SetScheduleRequest { topic: topic.clone(), name: name.clone(), schedule });
-    let answer = call(session.tasks().await?.set_schedule(request)).await;
-    let answer = answer.map_err(|status| {
+    let response = call(session.tasks().await?.set_schedule(request)).await;
+    let response = response.map_err(|status| {
         channel::error(&format!("the schedules of `{topic}` cannot be changed"), &status)
     })?;
-    Ok(Scheduled { topic, name, next: Some(answer.next).filter(|ms| *ms > 0) })
+    Ok(Scheduled { topic, name, next: Some(response.next).filter(|ms| *ms > 0) })
 }
 
 /// A schedule that was set or removed.

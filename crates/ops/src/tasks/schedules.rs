@@ -19,7 +19,7 @@ pub struct Schedules {
 }
 
 impl Operation for Schedules {
-    type Output = Listed;
+    type Output = ScheduleList;
     const SPEC: Spec = Spec {
         path: ("tasks", "schedules"),
         access: access::of("/danube.task.v1.Tasks/ListSchedules"),
@@ -27,34 +27,34 @@ impl Operation for Schedules {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Listed, OpError> {
+    async fn run(self, session: &Session) -> Result<ScheduleList, OpError> {
         let request = ListSchedulesRequest { topic: self.topic.name()?.to_string() };
-        let answer = call(session.tasks().await?.list_schedules(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("schedules cannot be listed", &status))?;
-        let one = |ListedSchedule { name, when, next }| One { name, when, next };
-        Ok(Listed { schedules: answer.schedules.into_iter().map(one).collect() })
+        let response = call(session.tasks().await?.list_schedules(request)).await;
+        let response =
+            response.map_err(|status| channel::error("schedules cannot be listed", &status))?;
+        let convert = |ListedSchedule { name, when, next }| ScheduleRow { name, when, next };
+        Ok(ScheduleList { schedules: response.schedules.into_iter().map(convert).collect() })
     }
 }
 
 /// The schedules of a topic.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Listed {
-    schedules: Vec<One>,
+pub struct ScheduleList {
+    schedules: Vec<ScheduleRow>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct One {
+struct ScheduleRow {
     name: String,
     when: String,
     /// When the schedule fires next, in milliseconds since the Unix epoch; 0 means never.
     next: u64,
 }
 
-impl Output for Listed {
+impl Output for ScheduleList {
     fn text(&self) -> String {
         let mut table = Table::new(&["NAME", "WHEN", "NEXT"]);
-        for One { name, when, next } in &self.schedules {
+        for ScheduleRow { name, when, next } in &self.schedules {
             table.row([
                 name.clone(),
                 when.clone(),

@@ -1,6 +1,6 @@
 //! `tasks tree`: shows a task tree.
 
-use super::{Task, Tasks, Within, find};
+use super::{Task, TaskList, TopicScopeArg, find};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -17,11 +17,11 @@ pub struct Tree {
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
-    within: Within,
+    within: TopicScopeArg,
 }
 
 impl Operation for Tree {
-    type Output = Tasks;
+    type Output = TaskList;
     const SPEC: Spec = Spec {
         path: ("tasks", "tree"),
         access: access::of("/danube.task.v1.Tasks/ListTasks"),
@@ -29,22 +29,22 @@ impl Operation for Tree {
         example: "run-7",
     };
 
-    async fn run(self, session: &Session) -> Result<Tasks, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskList, OpError> {
         let request =
             ListTasksRequest { root: self.root, limit: u32::MAX, ..self.within.request()? };
-        let found = Tasks::from(find(session, request).await?);
-        Ok(Tasks { tasks: below_parents(found.tasks), ..found })
+        let found = TaskList::from(find(session, request).await?);
+        Ok(TaskList { tasks: order_as_tree(found.tasks), ..found })
     }
 }
 
 /// Orders tasks depth-first below their parents and sets their depth. Parent IDs are free text, so
 /// tasks with a missing parent or in a cycle are still included.
-fn below_parents(mut tasks: Vec<Task>) -> Vec<Task> {
+fn order_as_tree(mut tasks: Vec<Task>) -> Vec<Task> {
     tasks.sort_by_key(|task| (task.published, task.id.len(), task.id.clone()));
     let ids: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
     let mut children: BTreeMap<Option<String>, Vec<Task>> = BTreeMap::new();
     for task in tasks.into_iter().rev() {
-        children.entry(task.parent.clone().filter(|it| ids.contains(it))).or_default().push(task);
+        children.entry(task.parent.clone().filter(|parent| ids.contains(parent))).or_default().push(task);
     }
     let mut ordered = Vec::new();
     while let Some((_, mut stack)) = children.pop_first() {
@@ -63,14 +63,14 @@ mod tests {
     use danube_wire::proto::task as wire;
 
     #[test]
-    fn children_stand_below_their_parents_and_a_circle_is_shown_too() {
-        let told =
+    fn children_follow_their_parents_and_cycles_are_kept() {
+        let edges =
             [("a", ""), ("b", "a"), ("c", "a"), ("d", "b"), ("e", "gone"), ("x", "y"), ("y", "x")];
-        let tasks = told.map(|(id, parent)| {
+        let tasks = edges.map(|(id, parent)| {
             wire::Task { id: id.into(), parent: parent.into(), ..Default::default() }.into()
         });
         let shown: Vec<_> =
-            below_parents(tasks.into()).iter().map(|it| format!("{}{}", it.id, it.depth)).collect();
+            order_as_tree(tasks.into()).iter().map(|task| format!("{}{}", task.id, task.depth)).collect();
         assert_eq!(shown.join(" "), "a0 b1 d2 c1 e0 y0 x1");
     }
 }

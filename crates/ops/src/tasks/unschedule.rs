@@ -1,6 +1,6 @@
 //! `tasks unschedule`: removes a schedule.
 
-use super::schedule::{Scheduled, set};
+use super::schedule::{Scheduled, set_schedule};
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -27,6 +27,6 @@ impl Operation for Unschedule {
     };
 
     async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
-        set(session, &self.topic, self.name, None).await
+        set_schedule(session, &self.topic, self.name, None).await
     }
 }

@@ -38,7 +38,7 @@ impl Output for Template {
     fn text(&self) -> String {
         let mut table = Table::new(&["SETTING", "VALUE"]);
         for name in self.settings.keys() {
-            table.row([name.clone(), self.word(name)]);
+            table.row([name.clone(), self.setting_text(name)]);
         }
         format!("Template: {}\nTopics: {}\n\n{}", self.pattern, self.topics, table.render())
     }

@@ -39,9 +39,9 @@ impl Output for Templates {
         for template in &self.0 {
             table.row([
                 template.pattern.clone(),
-                template.word("intent"),
-                template.word("delivery"),
-                template.word("expires_after_idle_ms"),
+                template.setting_text("intent"),
+                template.setting_text("delivery"),
+                template.setting_text("expires_after_idle_ms"),
                 template.topics.to_string(),
             ]);
         }

@@ -40,7 +40,7 @@ impl From<control::Template> for Template {
 
 impl Template {
     /// Returns a setting as text, or `-` if it is not set.
-    fn word(&self, name: &str) -> String {
+    fn setting_text(&self, name: &str) -> String {
         match self.settings.get(name) {
             Some(Value::String(word)) => word.clone(),
             Some(value) => value.to_string(),
@@ -56,7 +56,7 @@ async fn templates(
 ) -> Result<Vec<Template>, OpError> {
     let mut control = session.control().await?;
     let request = ListTemplatesRequest { pattern: pattern.map(ToString::to_string) };
-    let answer = call(control.list_templates(request)).await;
-    let answer = answer.map_err(|status| channel::error("templates cannot be read", &status))?;
-    Ok(answer.templates.into_iter().map(Template::from).collect())
+    let response = call(control.list_templates(request)).await;
+    let response = response.map_err(|status| channel::error("templates cannot be read", &status))?;
+    Ok(response.templates.into_iter().map(Template::from).collect())
 }

@@ -22,7 +22,7 @@ pub struct Cost {
 
 /// Remote storage usage, extrapolated from the measurement period to one day.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Daily {
+pub struct DailyStorageCost {
     /// Length of the measurement period in milliseconds; absent if there is no remote storage.
     measured_ms: Option<u64>,
     /// Total write requests per day, including the checkpoints and segments that a restore needs.
@@ -30,11 +30,11 @@ pub struct Daily {
     reads: u64,
     bytes: u64,
     /// Usage by topic, most expensive first.
-    topics: Vec<Topic>,
+    topics: Vec<TopicStorageCost>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Topic {
+struct TopicStorageCost {
     topic: String,
     /// The topic's share of the write requests per day. Most requests carry data of several topics.
     writes: f64,
@@ -42,7 +42,7 @@ struct Topic {
 }
 
 impl Operation for Cost {
-    type Output = Daily;
+    type Output = DailyStorageCost;
     const SPEC: Spec = Spec {
         path: ("tier", "cost"),
         access: access::of("/danube.control.v1.Control/DescribeStorage"),
@@ -50,43 +50,43 @@ impl Operation for Cost {
         example: "--limit 5",
     };
 
-    async fn run(self, session: &Session) -> Result<Daily, OpError> {
+    async fn run(self, session: &Session) -> Result<DailyStorageCost, OpError> {
         let mut control = session.control().await?;
         let request = DescribeStorageRequest { costs: self.limit };
-        let answer = call(control.describe_storage(request)).await;
-        let answer = answer
+        let response = call(control.describe_storage(request)).await;
+        let response = response
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;
-        Ok(Daily::new(answer))
+        Ok(DailyStorageCost::new(response))
     }
 }
 
-impl Daily {
-    fn new(answer: DescribeStorageResponse) -> Daily {
-        let rate = DAY_MS / answer.measured_ms.unwrap_or(1).max(1) as f64;
+impl DailyStorageCost {
+    fn new(response: DescribeStorageResponse) -> DailyStorageCost {
+        let rate = DAY_MS / response.measured_ms.unwrap_or(1).max(1) as f64;
         let daily = |count: u64| (count as f64 * rate).round() as u64;
-        let topics = answer.costs.into_iter().map(|cost| Topic {
+        let topics = response.costs.into_iter().map(|cost| TopicStorageCost {
             topic: cost.topic,
             writes: (cost.writes * rate * 10.0).round() / 10.0,
             bytes: daily(cost.bytes),
         });
-        Daily {
-            measured_ms: answer.measured_ms,
-            writes: daily(answer.writes),
-            reads: daily(answer.reads),
-            bytes: daily(answer.bytes),
+        DailyStorageCost {
+            measured_ms: response.measured_ms,
+            writes: daily(response.writes),
+            reads: daily(response.reads),
+            bytes: daily(response.bytes),
             topics: topics.collect(),
         }
     }
 }
 
-impl Output for Daily {
+impl Output for DailyStorageCost {
     fn text(&self) -> String {
         let Some(measured_ms) = self.measured_ms else {
             return "the log is not uploaded to remote storage, so there is no cost".to_owned();
         };
         let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
         let mut table = Table::new(&["TOPIC", "WRITES A DAY", "MB A DAY"]);
-        for Topic { topic, writes, bytes } in &self.topics {
+        for TopicStorageCost { topic, writes, bytes } in &self.topics {
             table.row([topic.clone(), format!("{writes:.0}"), megabytes(*bytes)]);
         }
         format!(
@@ -107,10 +107,10 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_day_is_told_at_the_rate_of_what_was_measured() {
+    fn usage_is_extrapolated_to_a_day() {
         let cost = StorageCost { topic: "/default/jobs".into(), writes: 12.5, bytes: 300_000 };
         let costs = vec![cost];
-        let answer = DescribeStorageResponse {
+        let response = DescribeStorageResponse {
             writes: 30,
             reads: 2,
             bytes: 450_000,
@@ -122,6 +122,6 @@ mod tests {
             TOPIC          WRITES A DAY  MB A DAY
             /default/jobs  18000         432.0
             All together: 43200 writes, 2880 reads and 648.0 MB a day, at the rate of the last 60 s"#]]
-        .assert_eq(&Daily::new(answer).text());
+        .assert_eq(&DailyStorageCost::new(response).text());
     }
 }

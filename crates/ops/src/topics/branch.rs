@@ -21,14 +21,14 @@ pub struct Branch {
     #[arg(value_name = "TARGET")]
     target: String,
     #[command(flatten)]
-    until: Until,
+    until: BranchPoint,
 }
 
 /// The last message that the branch shares with its source, given in one of three ways. Defaults to
 /// the latest message.
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-struct Until {
+struct BranchPoint {
     /// Last message to include in the branch: latest, offset:N or time:RFC3339 [default: latest]
     #[arg(long, value_name = "POSITION")]
     at: Option<Position>,
@@ -40,9 +40,9 @@ struct Until {
     at_timestamp_ns: Option<u64>,
 }
 
-impl Until {
+impl BranchPoint {
     /// Returns the `at_offset` and `at_timestamp_ns` fields of the request. At most one is set.
-    fn place(&self) -> Result<(Option<u64>, Option<u64>), OpError> {
+    fn to_request_fields(&self) -> Result<(Option<u64>, Option<u64>), OpError> {
         match (self.at, self.at_offset, self.at_timestamp_ns) {
             (None, offset, ns) if offset.is_none() || ns.is_none() => Ok((offset, ns)),
             (Some(Position::Latest), None, None) => Ok((None, None)),
@@ -84,7 +84,7 @@ impl Operation for Branch {
 
     async fn run(self, session: &Session) -> Result<Branched, OpError> {
         let (source, target) = (self.source.name()?, topic_name(&self.target)?);
-        let (at_offset, at_timestamp_ns) = self.until.place()?;
+        let (at_offset, at_timestamp_ns) = self.until.to_request_fields()?;
         let request = BranchTopicRequest {
             source_topic: source.to_string(),
             target_topic: target.to_string(),
@@ -92,16 +92,16 @@ impl Operation for Branch {
             at_timestamp_ns,
         };
         let mut topics = session.topics().await?;
-        let answer = call(topics.branch_topic(session.request(request))).await;
-        let answer = answer.map_err(|status| {
+        let response = call(topics.branch_topic(session.request(request))).await;
+        let response = response.map_err(|status| {
             channel::error(&format!("topic `{source}` cannot be branched"), &status)
         })?;
         Ok(Branched {
-            topic: answer.target_topic,
-            source: answer.source_topic,
-            last_offset: answer.branched_up_to_offset,
-            segments: answer.copied_segments,
-            messages: answer.copied_local_messages,
+            topic: response.target_topic,
+            source: response.source_topic,
+            last_offset: response.branched_up_to_offset,
+            segments: response.copied_segments,
+            messages: response.copied_local_messages,
         })
     }
 }

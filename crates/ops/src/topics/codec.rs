@@ -24,15 +24,15 @@ pub(super) struct ClientPort {
 impl ClientPort {
     /// Connects to the owner of the topic's first partition. `context` is the prefix for error
     /// messages.
-    pub(super) async fn of(
+    pub(super) async fn connect(
         topic: &DescribeTopicResponse,
         session: &Session,
-        doing: &str,
+        context: &str,
     ) -> Result<ClientPort, OpError> {
         let owner = topic.partitions.first().map(|first| &first.broker_id);
         let mut brokers = session.brokers().await?;
         let list = call(brokers.list_brokers(Empty {})).await;
-        let list = list.map_err(|status| channel::error(doing, &status))?;
+        let list = list.map_err(|status| channel::error(context, &status))?;
         let owner = list.brokers.into_iter().find(|broker| Some(&broker.broker_id) == owner);
         let address = owner.as_ref().map(|broker| broker.broker_addr.clone()).unwrap_or_default();
         // If one port serves both clients and administration, the connected broker forwards calls
@@ -46,19 +46,19 @@ impl ClientPort {
 
     /// Fetches a schema version, or the latest if `version` is `None`, and builds a codec for it.
     pub(super) async fn codec(&self, which: Which, version: Option<u32>) -> Result<Codec, OpError> {
-        let doing = match &which {
+        let context = match &which {
             Which::SchemaId(id) => format!("schema id {id} cannot be used"),
             Which::Subject(subject) => format!("schema of subject `{subject}` cannot be used"),
         };
         let mut schemas = SchemasClient::new(self.channel.clone());
         let found =
             call(schemas.get_schema(GetSchemaRequest { which: Some(which), version })).await;
-        let found = found.map_err(|status| channel::error(&doing, &status))?;
+        let found = found.map_err(|status| channel::error(&context, &status))?;
         let references: BTreeMap<String, Vec<u8>> =
             found.references.into_iter().map(|(name, text)| (name, text.to_vec())).collect();
         let schema =
             Schema::parse_stored(found.schema_type.parse()?, &found.definition, &references)
-                .map_err(|error| OpError::refused(format!("{doing}: {error}")))?;
+                .map_err(|error| OpError::refused(format!("{context}: {error}")))?;
         Ok(Codec { id: found.schema_id, version: found.version, subject: found.subject, schema })
     }
 }

@@ -1,11 +1,11 @@
 //! `topics configure`: changes the durability, retention, limits and labels of a topic.
 
-use crate::args::{Pair, TopicArg, limits, pairs};
+use crate::args::{KeyValueArg, TopicArg, limits, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::{duration_ms, size};
 use danube_wire::proto::control::ConfigureTopicRequest;
@@ -18,19 +18,19 @@ pub struct Configure {
     #[command(flatten)]
     topic: TopicArg,
     #[command(flatten)]
-    change: Change,
+    change: TopicSettingChanges,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
+struct TopicSettingChanges {
     /// Local sync mode, which decides what an acknowledged publish survives: nothing, a broker
     /// crash, or a power loss
-    #[arg(long, value_name = "MODE", value_parser = words::wal_sync_mode())]
+    #[arg(long, value_name = "MODE", value_parser = choices::wal_sync_mode())]
     wal_sync_mode: Option<String>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
     /// upload shortly after, or in remote storage
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Delete messages older than this: 7d, 12h, 30m, 45s, 500ms, or forever
     #[arg(long, value_name = "DURATION")]
@@ -43,14 +43,14 @@ struct Change {
     dead_letter_topic: Option<String>,
     /// Limit to set, such as max_publish_rate=500; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
-    limit: Vec<Pair>,
+    limit: Vec<KeyValueArg>,
     /// Task dispatch setting, such as concurrency_per_key=2, rate_per_key=10/s or
     /// priorities=weighted
     #[arg(long, value_name = "SETTING=VALUE")]
-    queue: Vec<Pair>,
+    queue: Vec<KeyValueArg>,
     /// Label to set on the topic
     #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<Pair>,
+    label: Vec<KeyValueArg>,
     /// Setting to reset, so that it is inherited from the intent, the namespace or the broker again
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
@@ -58,13 +58,13 @@ struct Change {
 
 /// The topics whose settings were changed.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
+pub struct TopicConfigured {
     /// The name of the topic, or the names of its partitions.
     configured: Vec<String>,
 }
 
 impl Operation for Configure {
-    type Output = Configured;
+    type Output = TopicConfigured;
     const SPEC: Spec = Spec {
         path: ("topics", "configure"),
         access: access::of("/danube.control.v1.Control/ConfigureTopic"),
@@ -72,7 +72,7 @@ impl Operation for Configure {
         example: "/default/agent-jobs --retention-time 7d --limit max_publish_rate=500",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicConfigured, OpError> {
         let topic = self.topic.name()?;
         let change = self.change;
         let request = ConfigureTopicRequest {
@@ -88,15 +88,15 @@ impl Operation for Configure {
             clear: change.unset,
         };
         let mut control = session.control().await?;
-        let answer = call(control.configure_topic(session.request(request))).await;
-        let answer = answer.map_err(|status| {
+        let response = call(control.configure_topic(session.request(request))).await;
+        let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
-        Ok(Configured { configured: answer.topics })
+        Ok(TopicConfigured { configured: response.topics })
     }
 }
 
-impl Output for Configured {
+impl Output for TopicConfigured {
     fn text(&self) -> String {
         let lines = self.configured.iter().map(|topic| format!("configured topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")

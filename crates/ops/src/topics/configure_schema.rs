@@ -1,6 +1,6 @@
 //! `topics configure-schema`: sets a topic's schema subject and validation policy.
 
-use super::get_schema_config::{Config, Policy};
+use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -20,14 +20,14 @@ pub struct ConfigureSchema {
     subject: String,
     /// What to do with a message that does not match the schema
     #[arg(long, value_enum, value_name = "POLICY", default_value = "none")]
-    validation_policy: Policy,
+    validation_policy: ValidationPolicyArg,
     /// Decode and validate payloads, instead of checking only the schema ID
     #[arg(long)]
     enable_payload_validation: bool,
 }
 
 impl Operation for ConfigureSchema {
-    type Output = Config;
+    type Output = TopicSchemaSettings;
     const SPEC: Spec = Spec {
         path: ("topics", "configure-schema"),
         access: access::of("/danube_schema.SchemaRegistry/ConfigureTopicSchema"),
@@ -35,19 +35,19 @@ impl Operation for ConfigureSchema {
         example: "/default/orders --subject orders-value --validation-policy enforce",
     };
 
-    async fn run(self, session: &Session) -> Result<Config, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
         let topic = self.topic.name()?;
         let subject = SubjectName::parse(&self.subject)?;
         let request = session.request(ConfigureTopicSchemaRequest {
             topic_name: topic.to_string(),
             schema_subject: subject.to_string(),
-            validation_policy: self.validation_policy.word().to_owned(),
+            validation_policy: self.validation_policy.as_str().to_owned(),
             enable_payload_validation: self.enable_payload_validation,
         });
         let mut schemas = session.schemas().await?;
         call(schemas.configure_topic_schema(request)).await.map_err(|status| {
             channel::error(&format!("schema of topic `{topic}` cannot be set"), &status)
         })?;
-        super::get_schema_config::current(&topic, session).await
+        super::get_schema_config::fetch_schema_settings(&topic, session).await
     }
 }

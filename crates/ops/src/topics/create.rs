@@ -5,7 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Delivery;
 use danube_wire::proto::control::CreateTopicRequest;
@@ -18,7 +18,7 @@ pub struct Create {
     #[command(flatten)]
     topic: TopicArg,
     /// What the topic is for; selects the defaults for delivery, durability, retries and retention
-    #[arg(long, value_name = "INTENT", value_parser = words::intent())]
+    #[arg(long, value_name = "INTENT", value_parser = choices::intent())]
     intent: Option<String>,
     /// Number of partitions; 0 creates an unpartitioned topic
     #[arg(long, value_name = "N")]
@@ -28,7 +28,7 @@ pub struct Create {
     dispatch_strategy: Option<DispatchStrategy>,
     /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
     /// upload shortly after, or in remote storage
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Schema subject that the topic's messages must match
     #[arg(long, value_name = "SUBJECT")]
@@ -88,10 +88,10 @@ impl Operation for Create {
             persistence: self.persistence,
         };
         let mut control = session.control().await?;
-        let answer = call(control.create_topic(session.request(request))).await;
-        let doing = format!("topic `{topic}` cannot be created");
-        let made = channel::made(&doing, self.if_not_exists, answer)?;
-        let created = made.map(|answer| answer.topics).unwrap_or_default();
+        let response = call(control.create_topic(session.request(request))).await;
+        let context = format!("topic `{topic}` cannot be created");
+        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        let created = made.map(|response| response.topics).unwrap_or_default();
         Ok(Created { created, topic: topic.to_string() })
     }
 }

@@ -5,7 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Position;
 use danube_wire::proto::control::CreateSubscriptionRequest;
@@ -19,7 +19,7 @@ pub struct CreateSubscription {
     subscription: SubscriptionArg,
     /// Subscription type, which decides how messages are distributed among consumers [default:
     /// shared]
-    #[arg(long = "type", value_name = "TYPE", value_parser = words::subscription_type())]
+    #[arg(long = "type", value_name = "TYPE", value_parser = choices::subscription_type())]
     r#type: Option<String>,
     /// Position to start from: earliest, latest, offset:N or time:RFC3339 [default: latest;
     /// earliest for the first subscription of a task_queue or audit_log]
@@ -56,10 +56,10 @@ impl Operation for CreateSubscription {
             position: self.start.map(String::from),
         };
         let mut control = session.control().await?;
-        let answer = call(control.create_subscription(session.request(request))).await;
-        let doing = format!("subscription `{subscription}` of `{topic}` cannot be created");
-        let made = channel::made(&doing, self.if_not_exists, answer)?;
-        let topics = made.map(|answer| answer.topics).unwrap_or_default();
+        let response = call(control.create_subscription(session.request(request))).await;
+        let context = format!("subscription `{subscription}` of `{topic}` cannot be created");
+        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        let topics = made.map(|response| response.topics).unwrap_or_default();
         Ok(Created { subscription: subscription.to_string(), topics })
     }
 }

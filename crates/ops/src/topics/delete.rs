@@ -1,6 +1,6 @@
 //! `topics delete`: deletes a topic.
 
-use super::description;
+use super::describe_topic;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -52,13 +52,13 @@ impl Operation for Delete {
         })?;
         // Ignore errors: the dead-letter topic may not exist.
         let left = match topic.dead_letter() {
-            Ok(letters) => description(&letters, session).await.ok(),
+            Ok(dlq) => describe_topic(&dlq, session).await.ok(),
             Err(_) => None,
         };
-        let has_some = |known: &DescribeTopicResponse| {
-            known.partitions.iter().any(|part| part.next_offset > part.start_offset)
+        let has_messages = |described: &DescribeTopicResponse| {
+            described.partitions.iter().any(|part| part.next_offset > part.start_offset)
         };
-        let dead_letters = left.filter(has_some).map(|known| known.name);
+        let dead_letters = left.filter(has_messages).map(|described| described.name);
         Ok(Deleted { deleted: topic, dead_letters })
     }
 }
@@ -69,9 +69,9 @@ impl Output for Deleted {
     }
 
     fn notes(&self) -> Vec<String> {
-        let note = |letters: &String| {
+        let note = |dlq: &String| {
             format!(
-                "its dead letters are kept in `{letters}`; delete that topic too if they are \
+                "its dead letters are kept in `{dlq}`; delete that topic too if they are \
                  not needed"
             )
         };

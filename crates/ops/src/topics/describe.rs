@@ -1,7 +1,7 @@
 //! `topics describe`: shows a topic's settings, schema, partitions and subscriptions. The first
 //! lines of the text follow the upstream Danube project's documentation.
 
-use super::description;
+use super::describe_topic;
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{self, Operation, Spec};
@@ -21,7 +21,7 @@ pub struct Describe {
 }
 
 impl Operation for Describe {
-    type Output = Topic;
+    type Output = DescribedTopic;
     const SPEC: Spec = Spec {
         path: ("topics", "describe"),
         access: access::of("/danube.control.v1.Control/DescribeTopic"),
@@ -29,18 +29,18 @@ impl Operation for Describe {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Topic, OpError> {
-        Ok(description(&self.topic.name()?, session).await?.into())
+    async fn run(self, session: &Session) -> Result<DescribedTopic, OpError> {
+        Ok(describe_topic(&self.topic.name()?, session).await?.into())
     }
 }
 
 /// The settings and state of a topic, including all its partitions.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Topic {
+pub struct DescribedTopic {
     topic: String,
     broker_id: String,
     delivery: String,
-    intent: Option<Intent>,
+    intent: Option<DescribedIntent>,
     wal_sync_mode: String,
     /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
     /// `wal_shipped` or `tier`.
@@ -59,13 +59,13 @@ pub struct Topic {
     /// What happens to published messages while the topic has no subscription; absent if it has
     /// one.
     unheard: Option<String>,
-    partitions: Vec<Partition>,
-    subscriptions: Vec<Subscription>,
+    partitions: Vec<DescribedPartition>,
+    subscriptions: Vec<DescribedSubscription>,
 }
 
 /// The topic's intent and the settings that were stored with it.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Intent {
+struct DescribedIntent {
     #[serde(skip)]
     summary: String,
     intent: String,
@@ -80,7 +80,7 @@ struct Intent {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct DescribedPartition {
     name: String,
     topic_id: u32,
     broker_id: String,
@@ -93,7 +93,7 @@ struct Partition {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Subscription {
+struct DescribedSubscription {
     name: String,
     topic: String,
     r#type: String,
@@ -109,13 +109,13 @@ struct Subscription {
     /// Machine-readable reason why delivery is stalled, such as `key_blocked`.
     why_code: String,
     /// Up to 20 messages that have failed and are still unacknowledged, blocking ones first.
-    failing: Vec<Failing>,
+    failing: Vec<FailedDelivery>,
     failure_policy: Option<FailurePolicy>,
     consumers: Vec<Consumer>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Failing {
+struct FailedDelivery {
     offset: u64,
     key: Option<String>,
     /// Number of delivery attempts so far.
@@ -153,9 +153,9 @@ struct Consumer {
     pattern: Option<String>,
 }
 
-impl From<control::DescribeTopicResponse> for Topic {
-    fn from(wire: control::DescribeTopicResponse) -> Topic {
-        Topic {
+impl From<control::DescribeTopicResponse> for DescribedTopic {
+    fn from(wire: control::DescribeTopicResponse) -> DescribedTopic {
+        DescribedTopic {
             topic: wire.name,
             intent: wire.intent.map(Into::into),
             partitions: wire.partitions.into_iter().map(Into::into).collect(),
@@ -178,9 +178,9 @@ impl From<control::DescribeTopicResponse> for Topic {
     }
 }
 
-impl From<control::IntentSettings> for Intent {
-    fn from(wire: control::IntentSettings) -> Intent {
-        Intent {
+impl From<control::IntentSettings> for DescribedIntent {
+    fn from(wire: control::IntentSettings) -> DescribedIntent {
+        DescribedIntent {
             summary: wire.summary,
             intent: wire.intent,
             delivery: wire.delivery,
@@ -195,9 +195,9 @@ impl From<control::IntentSettings> for Intent {
     }
 }
 
-impl From<control::Partition> for Partition {
-    fn from(wire: control::Partition) -> Partition {
-        Partition {
+impl From<control::Partition> for DescribedPartition {
+    fn from(wire: control::Partition) -> DescribedPartition {
+        DescribedPartition {
             name: wire.name,
             topic_id: wire.topic_id,
             broker_id: wire.broker_id,
@@ -208,9 +208,9 @@ impl From<control::Partition> for Partition {
     }
 }
 
-impl From<control::Subscription> for Subscription {
-    fn from(wire: control::Subscription) -> Subscription {
-        Subscription {
+impl From<control::Subscription> for DescribedSubscription {
+    fn from(wire: control::Subscription) -> DescribedSubscription {
+        DescribedSubscription {
             failure_policy: wire.failure_policy.map(Into::into),
             consumers: wire.consumers.into_iter().map(Into::into).collect(),
             name: wire.name,
@@ -231,9 +231,9 @@ impl From<control::Subscription> for Subscription {
     }
 }
 
-impl From<control::FailingMessage> for Failing {
-    fn from(wire: control::FailingMessage) -> Failing {
-        Failing {
+impl From<control::FailingMessage> for FailedDelivery {
+    fn from(wire: control::FailingMessage) -> FailedDelivery {
+        FailedDelivery {
             offset: wire.offset,
             key: wire.key,
             attempts: wire.attempts,
@@ -272,55 +272,55 @@ impl From<control::Consumer> for Consumer {
     }
 }
 
-impl operation::Output for Topic {
+impl operation::Output for DescribedTopic {
     fn text(&self) -> String {
         text(self)
     }
 }
 
-fn text(answer: &Topic) -> String {
+fn text(topic: &DescribedTopic) -> String {
     let mut lines = vec![
-        format!("Topic: {}", answer.topic),
-        format!("Broker ID: {}", answer.broker_id),
-        format!("Delivery: {}", answer.delivery),
+        format!("Topic: {}", topic.topic),
+        format!("Broker ID: {}", topic.broker_id),
+        format!("Delivery: {}", topic.delivery),
     ];
-    match &answer.intent {
+    match &topic.intent {
         Some(intent) => lines.push(format!("Intent: {}", intent.summary)),
-        None => lines.push(format!("WAL Sync: {}", answer.wal_sync_mode)),
+        None => lines.push(format!("WAL Sync: {}", topic.wal_sync_mode)),
     }
-    if let Ok(level) = Persistence::parse(&answer.persistence)
-        && level.needs_store()
+    if let Ok(level) = Persistence::parse(&topic.persistence)
+        && level.needs_object_store()
     {
         lines.push(format!("Persistence: {}", level.as_str()));
     }
-    lines.extend(answer.template.iter().map(|pattern| format!("Template: {pattern}")));
-    lines.extend(answer.branch_of.iter().map(|source| format!("Branch of: {source}")));
-    lines.extend(schema(answer));
-    lines.push(format!("Partitions: {}", answer.partitions.len()));
-    lines.push(indented(&partitions(&answer.partitions)));
-    if answer.subscriptions.is_empty() {
+    lines.extend(topic.template.iter().map(|pattern| format!("Template: {pattern}")));
+    lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));
+    lines.extend(schema(topic));
+    lines.push(format!("Partitions: {}", topic.partitions.len()));
+    lines.push(indented(&partitions(&topic.partitions)));
+    if topic.subscriptions.is_empty() {
         lines.push("Subscriptions: None".into());
-        lines.extend(answer.unheard.iter().map(|unheard| format!("  {unheard}")));
+        lines.extend(topic.unheard.iter().map(|unheard| format!("  {unheard}")));
     } else {
-        lines.push(format!("Subscriptions: {}", answer.subscriptions.len()));
-        lines.push(indented(&subscriptions(&answer.subscriptions)));
-        lines.extend(answer.subscriptions.iter().flat_map(remarks));
+        lines.push(format!("Subscriptions: {}", topic.subscriptions.len()));
+        lines.push(indented(&subscriptions(&topic.subscriptions)));
+        lines.extend(topic.subscriptions.iter().flat_map(remarks));
     }
     lines.join("\n")
 }
 
-fn schema(answer: &Topic) -> Vec<String> {
-    let Some(subject) = &answer.schema_subject else { return vec!["Schema: None".into()] };
+fn schema(topic: &DescribedTopic) -> Vec<String> {
+    let Some(subject) = &topic.schema_subject else { return vec!["Schema: None".into()] };
     let mut lines = vec![format!("Schema: {subject}")];
-    if let Some(id) = answer.schema_id {
+    if let Some(id) = topic.schema_id {
         let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".into());
         lines.push(format!("Schema ID: {id}"));
-        lines.push(format!("Schema Version: {}", answer.schema_version.unwrap_or_default()));
-        lines.push(format!("Schema Type: {}", text(&answer.schema_type)));
-        lines.push(format!("Compatibility: {}", text(&answer.compatibility_mode)));
+        lines.push(format!("Schema Version: {}", topic.schema_version.unwrap_or_default()));
+        lines.push(format!("Schema Type: {}", text(&topic.schema_type)));
+        lines.push(format!("Compatibility: {}", text(&topic.compatibility_mode)));
     }
-    if let Some(policy) = &answer.validation_policy {
-        let payload = if answer.payload_validation { "on" } else { "off" };
+    if let Some(policy) = &topic.validation_policy {
+        let payload = if topic.payload_validation { "on" } else { "off" };
         lines.push(format!("Validation: {policy}, payload validation {payload}"));
     }
     lines
@@ -330,7 +330,7 @@ fn indented(table: &Table) -> String {
     format!("  {}", table.render().replace('\n', "\n  "))
 }
 
-fn partitions(partitions: &[Partition]) -> Table {
+fn partitions(partitions: &[DescribedPartition]) -> Table {
     let mut table = Table::new(&["PARTITION", "BROKER", "FIRST OFFSET", "NEXT OFFSET"]);
     for partition in partitions {
         table.row([
@@ -343,7 +343,7 @@ fn partitions(partitions: &[Partition]) -> Table {
     table
 }
 
-fn subscriptions(subscriptions: &[Subscription]) -> Table {
+fn subscriptions(subscriptions: &[DescribedSubscription]) -> Table {
     let mut table = Table::new(&[
         "SUBSCRIPTION",
         "PARTITION",
@@ -374,23 +374,23 @@ fn subscriptions(subscriptions: &[Subscription]) -> Table {
 
 /// Returns notes on a subscription: skipped or dropped messages, why it is stalled, and its pattern
 /// consumers.
-fn remarks(subscription: &Subscription) -> Vec<String> {
+fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     let mut remarks = Vec::new();
-    let mut say = |remark: String| {
+    let mut add_remark = |remark: String| {
         remarks.push(format!("  {} on {}: {remark}", subscription.name, subscription.topic));
     };
     if subscription.unmatched > 0 {
-        say(format!("{} skipped, no key filter matches their key", subscription.unmatched));
+        add_remark(format!("{} skipped, no key filter matches their key", subscription.unmatched));
     }
     if subscription.dropped > 0 {
-        say(format!("{} dropped, a consumer was too slow", subscription.dropped));
+        add_remark(format!("{} dropped, a consumer was too slow", subscription.dropped));
     }
     if !subscription.why.is_empty() {
-        say(subscription.why.clone());
+        add_remark(subscription.why.clone());
     }
     for consumer in subscription.consumers.iter().filter(|consumer| consumer.connected) {
         if let Some(pattern) = &consumer.pattern {
-            say(format!("consumer {} is subscribed to the pattern {pattern}", consumer.name));
+            add_remark(format!("consumer {} is subscribed to the pattern {pattern}", consumer.name));
         }
     }
     remarks
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_without_intent_says_how_it_syncs() {
+    fn a_topic_without_intent_shows_its_sync_mode() {
         let plain =
             control::DescribeTopicResponse { intent: None, subscriptions: Vec::new(), ..jobs() };
         expect![[r#"
@@ -480,7 +480,7 @@ mod tests {
 
     #[test]
     fn json_nests_the_intent() {
-        let document = serde_json::to_value(Topic::from(jobs())).expect("plain data");
+        let document = serde_json::to_value(DescribedTopic::from(jobs())).expect("plain data");
         assert_eq!(document["intent"]["intent"], "task_queue");
         assert_eq!(document["subscriptions"][0]["backlog"], 8);
         assert_eq!(document["schema_subject"], Value::Null);

@@ -57,11 +57,11 @@ impl Operation for Discard {
             ..ReplayDeadLettersRequest::default()
         };
         let mut control = session.control().await?;
-        let answer = call(control.replay_dead_letters(request)).await.map_err(|status| {
-            let doing = format!("dead letter {offset} of `{topic}` cannot be discarded");
-            channel::error(&doing, &status)
+        let response = call(control.replay_dead_letters(request)).await.map_err(|status| {
+            let context = format!("dead letter {offset} of `{topic}` cannot be discarded");
+            channel::error(&context, &status)
         })?;
-        let reason = answer.letters.into_iter().next().and_then(|letter| letter.reason);
+        let reason = response.letters.into_iter().next().and_then(|letter| letter.reason);
         Ok(Discarded { topic, offset, reason })
     }
 }

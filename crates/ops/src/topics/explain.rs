@@ -33,12 +33,12 @@ pub struct Explanation {
     /// one.
     unheard: Option<String>,
     settings: Vec<Setting>,
-    subscriptions: BTreeMap<String, Explained>,
+    subscriptions: BTreeMap<String, SubscriptionExplanation>,
 }
 
 /// The effective settings of a subscription.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-pub struct Explained {
+pub struct SubscriptionExplanation {
     /// True if the subscription does not exist yet and its policy was set in advance.
     is_awaited: bool,
     /// What happens to a message whose delivery fails.
@@ -77,29 +77,29 @@ impl Operation for Explain {
         let topic = self.topic.name()?;
         let mut control = session.control().await?;
         let request = ExplainTopicRequest { name: topic.to_string() };
-        let answer = call(control.explain_topic(request)).await.map_err(|status| {
+        let response = call(control.explain_topic(request)).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be explained"), &status)
         })?;
         let mut settings = Vec::new();
-        let mut subscriptions: BTreeMap<String, Explained> = BTreeMap::new();
-        for mut setting in answer.settings {
+        let mut subscriptions: BTreeMap<String, SubscriptionExplanation> = BTreeMap::new();
+        for mut setting in response.settings {
             match setting.subscription.take() {
                 None => settings.push(setting.into()),
                 Some(name) => subscriptions.entry(name).or_default().settings.push(setting.into()),
             }
         }
-        for (name, failures) in answer.failures {
+        for (name, failures) in response.failures {
             subscriptions.entry(name).or_default().failures = Some(failures);
         }
-        for name in answer.awaited {
+        for name in response.awaited {
             subscriptions.entry(name).or_default().is_awaited = true;
         }
         Ok(Explanation {
             topic: topic.to_string(),
-            partitions: answer.partitions,
-            publish: answer.publish,
-            ack: answer.ack,
-            unheard: answer.unheard,
+            partitions: response.partitions,
+            publish: response.publish,
+            ack: response.ack,
+            unheard: response.unheard,
             settings,
             subscriptions,
         })
@@ -107,7 +107,7 @@ impl Operation for Explain {
 }
 
 /// Renders settings as a table of name, value and origin.
-pub(crate) fn table(settings: &[Setting]) -> String {
+pub(crate) fn settings_table(settings: &[Setting]) -> String {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for Setting { name, value, unit, origin } in settings {
         let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
@@ -127,10 +127,10 @@ impl Output for Explanation {
             0 => String::new(),
             count => format!(" ({count} partitions)"),
         };
-        let mut text = format!("Topic: {}{of}\n\n{}", self.topic, table(&self.settings));
+        let mut text = format!("Topic: {}{of}\n\n{}", self.topic, settings_table(&self.settings));
         for (name, explained) in &self.subscriptions {
             let but = if explained.is_awaited { ", which does not exist yet" } else { "" };
-            text += &format!("\n\nSubscription: {name}{but}\n\n{}", table(&explained.settings));
+            text += &format!("\n\nSubscription: {name}{but}\n\n{}", settings_table(&explained.settings));
             if let Some(failures) = &explained.failures {
                 text += &format!("\n\nFailures: {failures}");
             }

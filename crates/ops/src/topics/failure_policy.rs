@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// The retry and dead-letter policy of a subscription.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Policy {
+pub struct SubscriptionFailurePolicyView {
     #[schemars(with = "String")]
     topic: TopicName,
     #[schemars(with = "String")]
@@ -34,14 +34,14 @@ pub struct Policy {
     source: BTreeMap<String, String>,
 }
 
-impl Policy {
-    pub(super) fn of(
+impl SubscriptionFailurePolicyView {
+    pub(super) fn new(
         topic: &TopicName,
         subscription: &SubscriptionName,
         policy: FailurePolicy,
         is_there: bool,
-    ) -> Policy {
-        Policy {
+    ) -> SubscriptionFailurePolicyView {
+        SubscriptionFailurePolicyView {
             topic: topic.clone(),
             subscription: subscription.clone(),
             max_redelivery_count: policy.max_redelivery_count,
@@ -59,9 +59,9 @@ impl Policy {
         }
     }
 
-    pub(super) fn from(self, sources: Vec<control::FieldSource>) -> Policy {
-        let source = sources.into_iter().map(|known| (known.field, known.source)).collect();
-        Policy { source, ..self }
+    pub(super) fn with_sources(self, sources: Vec<control::FieldSource>) -> SubscriptionFailurePolicyView {
+        let source = sources.into_iter().map(|entry| (entry.field, entry.source)).collect();
+        SubscriptionFailurePolicyView { source, ..self }
     }
 
     /// Lists the fields grouped by origin, such as `intent (poison_policy), fallback
@@ -76,7 +76,7 @@ impl Policy {
     }
 }
 
-impl Output for Policy {
+impl Output for SubscriptionFailurePolicyView {
     fn text(&self) -> String {
         let dead_letters = self.dead_letter_topic.as_ref().map(ToString::to_string);
         let mut text = format!(
@@ -107,7 +107,7 @@ impl Output for Policy {
     }
 
     fn notes(&self) -> Vec<String> {
-        let Policy { topic, subscription, is_there, .. } = self;
+        let SubscriptionFailurePolicyView { topic, subscription, is_there, .. } = self;
         let note = format!(
             "topic `{topic}` has no subscription `{subscription}` yet; the policy applies \
              once it is created; `danube ctl topics subscriptions {topic}` lists the existing \
@@ -118,7 +118,7 @@ impl Output for Policy {
 }
 
 /// The broker's response about a subscription's failure policy.
-pub(super) struct Explained {
+pub(super) struct PolicyLookup {
     /// The effective policy, or the one that was set in advance for a subscription that does not
     /// exist yet.
     pub(super) policy: Option<FailurePolicy>,
@@ -127,7 +127,7 @@ pub(super) struct Explained {
     pub(super) inherited: Option<FailurePolicy>,
     pub(super) sources: Vec<control::FieldSource>,
     /// Whether the subscription exists.
-    pub(super) is_there: bool,
+    pub(super) subscription_exists: bool,
 }
 
 /// Fetches a subscription's current failure policy. `context` is the prefix for error messages.
@@ -135,22 +135,22 @@ pub(super) async fn explain(
     topic: &TopicName,
     subscription: &SubscriptionName,
     session: &Session,
-    doing: &str,
-) -> Result<Explained, OpError> {
+    context: &str,
+) -> Result<PolicyLookup, OpError> {
     let mut control = session.control().await?;
     let request = control::ExplainFailurePolicyRequest {
         topic: topic.to_string(),
         subscription: subscription.to_string(),
     };
-    let answer = call(control.explain_failure_policy(request)).await;
-    let answer = answer.map_err(|status| channel::error(doing, &status))?;
+    let response = call(control.explain_failure_policy(request)).await;
+    let response = response.map_err(|status| channel::error(context, &status))?;
     let read = |wire: Option<control::FailurePolicy>| {
         wire.as_ref().map(convert::control_failure_policy).transpose()
     };
-    Ok(Explained {
-        policy: read(answer.policy)?,
-        inherited: read(answer.inherited)?,
-        sources: answer.sources,
-        is_there: answer.is_there,
+    Ok(PolicyLookup {
+        policy: read(response.policy)?,
+        inherited: read(response.inherited)?,
+        sources: response.sources,
+        subscription_exists: response.is_there,
     })
 }

@@ -28,7 +28,7 @@ pub struct ForceMove {
 
 /// The result of forcing topics off a dead broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Forced {
+pub struct ForceMoved {
     /// The dead broker that owned the topics.
     broker_id: u64,
     topics: u32,
@@ -37,7 +37,7 @@ pub struct Forced {
 }
 
 impl Operation for ForceMove {
-    type Output = Forced;
+    type Output = ForceMoved;
     const SPEC: Spec = Spec {
         path: ("topics", "force-move"),
         access: access::of("/danube.control.v1.Control/ForceMove"),
@@ -49,22 +49,22 @@ impl Operation for ForceMove {
         self.accept_loss.then(|| "messages that only that broker's disk has will be missing".into())
     }
 
-    async fn run(self, session: &Session) -> Result<Forced, OpError> {
+    async fn run(self, session: &Session) -> Result<ForceMoved, OpError> {
         if !self.accept_loss {
             return Err(OpError::usage(
                 "nothing was moved: a forced move may lose acknowledged messages",
             )
             .help("bring the broker back if you can; otherwise pass --accept-loss"));
         }
-        let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|it| it.to_string());
+        let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|name| name.to_string());
         let request = session.request(ForceMoveRequest { topic, broker_id: self.broker_id });
-        let told = call(session.control().await?.force_move(request)).await;
-        let told = told.map_err(|status| channel::error("nothing was moved", &status))?;
-        Ok(Forced { broker_id: told.broker_id, topics: told.topics, pending: told.pending })
+        let response = call(session.control().await?.force_move(request)).await;
+        let response = response.map_err(|status| channel::error("nothing was moved", &status))?;
+        Ok(ForceMoved { broker_id: response.broker_id, topics: response.topics, pending: response.pending })
     }
 }
 
-impl Output for Forced {
+impl Output for ForceMoved {
     fn text(&self) -> String {
         let moved = format!("{} topics continue without broker {}", self.topics, self.broker_id);
         match self.pending {

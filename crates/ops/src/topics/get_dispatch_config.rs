@@ -44,11 +44,11 @@ impl Operation for GetDispatchConfig {
             topic: topic.to_string(),
             subscription: subscription.to_string(),
         };
-        let doing = format!("dispatch config of `{subscription}` on `{topic}` cannot be read");
-        let answer = call(topics.get_subscription_dispatch_config(request)).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let config = answer.dispatch_config.ok_or_else(|| {
-            OpError::refused(format!("{doing}: the broker's response does not contain one"))
+        let context = format!("dispatch config of `{subscription}` on `{topic}` cannot be read");
+        let response = call(topics.get_subscription_dispatch_config(request)).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        let config = response.dispatch_config.ok_or_else(|| {
+            OpError::refused(format!("{context}: the broker's response does not contain one"))
         })?;
         let max_unacked_messages = config.max_unacked_messages;
         Ok(DispatchConfig { topic, subscription, max_unacked_messages })

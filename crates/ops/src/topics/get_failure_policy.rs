@@ -1,6 +1,6 @@
 //! `topics get-failure-policy`: shows a subscription's failure policy.
 
-use super::failure_policy::{Policy, explain};
+use super::failure_policy::{SubscriptionFailurePolicyView, explain};
 use crate::args::SubscriptionArg;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -20,14 +20,14 @@ pub struct GetFailurePolicy {
 /// A subscription's failure policy; null if the topic does not track delivery failures.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Found {
-    policy: Option<Policy>,
+pub struct OptionalFailurePolicy {
+    policy: Option<SubscriptionFailurePolicyView>,
     #[serde(skip)]
     asked: (TopicName, SubscriptionName),
 }
 
 impl Operation for GetFailurePolicy {
-    type Output = Found;
+    type Output = OptionalFailurePolicy;
     const SPEC: Spec = Spec {
         path: ("topics", "get-failure-policy"),
         access: access::of("/danube_admin.TopicAdmin/GetSubscriptionFailurePolicy"),
@@ -35,24 +35,24 @@ impl Operation for GetFailurePolicy {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<Found, OpError> {
+    async fn run(self, session: &Session) -> Result<OptionalFailurePolicy, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let doing = format!("failure policy of `{subscription}` on `{topic}` cannot be read");
-        let found = explain(&topic, &subscription, session, &doing).await?;
+        let context = format!("failure policy of `{subscription}` on `{topic}` cannot be read");
+        let found = explain(&topic, &subscription, session, &context).await?;
         if found.policy.is_none() && found.inherited.is_some() {
             return Err(OpError::refused(format!(
                 "topic `{topic}` has no subscription `{subscription}` and no policy was set for one"
             ))
             .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
-        let of = |policy| Policy::of(&topic, &subscription, policy, found.is_there);
+        let of = |policy| SubscriptionFailurePolicyView::new(&topic, &subscription, policy, found.subscription_exists);
         let policy = found.policy.map(of);
-        let policy = policy.map(|policy| policy.from(found.sources));
-        Ok(Found { policy, asked: (topic, subscription) })
+        let policy = policy.map(|policy| policy.with_sources(found.sources));
+        Ok(OptionalFailurePolicy { policy, asked: (topic, subscription) })
     }
 }
 
-impl Output for Found {
+impl Output for OptionalFailurePolicy {
     fn text(&self) -> String {
         let (topic, subscription) = &self.asked;
         self.policy.as_ref().map_or_else(

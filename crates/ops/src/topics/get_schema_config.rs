@@ -21,7 +21,7 @@ pub struct GetSchemaConfig {
 
 /// How a topic handles a message that does not match its schema.
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
-pub(super) enum Policy {
+pub(super) enum ValidationPolicyArg {
     /// Accept the message without validation
     #[default]
     None,
@@ -31,20 +31,20 @@ pub(super) enum Policy {
     Enforce,
 }
 
-impl Policy {
+impl ValidationPolicyArg {
     /// Returns the policy's name in the gRPC API.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
-            Policy::None => "none",
-            Policy::Warn => "warn",
-            Policy::Enforce => "enforce",
+            ValidationPolicyArg::None => "none",
+            ValidationPolicyArg::Warn => "warn",
+            ValidationPolicyArg::Enforce => "enforce",
         }
     }
 }
 
 /// A topic's schema subject and validation settings.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Config {
+pub struct TopicSchemaSettings {
     topic: String,
     schema_subject: String,
     /// The subject's schema ID; 0 if the subject is not registered.
@@ -54,7 +54,7 @@ pub struct Config {
 }
 
 impl Operation for GetSchemaConfig {
-    type Output = Config;
+    type Output = TopicSchemaSettings;
     const SPEC: Spec = Spec {
         path: ("topics", "get-schema-config"),
         access: access::of("/danube_schema.SchemaRegistry/GetTopicSchemaConfig"),
@@ -62,19 +62,19 @@ impl Operation for GetSchemaConfig {
         example: "/default/orders",
     };
 
-    async fn run(self, session: &Session) -> Result<Config, OpError> {
-        current(&self.topic.name()?, session).await
+    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
+        fetch_schema_settings(&self.topic.name()?, session).await
     }
 }
 
 /// Fetches a topic's current schema settings.
-pub(super) async fn current(topic: &TopicName, session: &Session) -> Result<Config, OpError> {
+pub(super) async fn fetch_schema_settings(topic: &TopicName, session: &Session) -> Result<TopicSchemaSettings, OpError> {
     let mut schemas = session.schemas().await?;
     let request = GetTopicSchemaConfigRequest { topic_name: topic.to_string() };
     let found = call(schemas.get_topic_schema_config(request)).await.map_err(|status| {
         channel::error(&format!("schema of topic `{topic}` cannot be read"), &status)
     })?;
-    Ok(Config {
+    Ok(TopicSchemaSettings {
         topic: topic.to_string(),
         schema_subject: found.schema_subject,
         schema_id: found.schema_id,
@@ -83,7 +83,7 @@ pub(super) async fn current(topic: &TopicName, session: &Session) -> Result<Conf
     })
 }
 
-impl Output for Config {
+impl Output for TopicSchemaSettings {
     fn text(&self) -> String {
         format!(
             "Topic: {}\nSchema Subject: {}\nSchema ID: {}\nValidation Policy: {}\n\

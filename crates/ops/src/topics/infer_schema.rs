@@ -50,11 +50,11 @@ impl Operation for InferSchema {
         let request =
             InferTopicSchemaRequest { topic: topic.to_string(), sample_size: self.sample_size };
         let mut topics = session.topics().await?;
-        let answer = call(topics.infer_topic_schema(request)).await.map_err(|status| {
+        let response = call(topics.infer_topic_schema(request)).await.map_err(|status| {
             channel::error(&format!("no schema of topic `{topic}` can be inferred"), &status)
         })?;
-        if answer.valid_json_count == 0 {
-            let sampled = answer.sampled_count;
+        if response.valid_json_count == 0 {
+            let sampled = response.sampled_count;
             return Err(OpError::refused(format!(
                 "no schema of topic `{topic}` can be inferred: none of its latest {sampled} messages \
                  is JSON"
@@ -63,9 +63,9 @@ impl Operation for InferSchema {
         }
         Ok(Inferred {
             topic: topic.to_string(),
-            json_schema: serde_json::from_str(&answer.json_schema).unwrap_or_default(),
-            sampled_count: answer.sampled_count,
-            valid_json_count: answer.valid_json_count,
+            json_schema: serde_json::from_str(&response.json_schema).unwrap_or_default(),
+            sampled_count: response.sampled_count,
+            valid_json_count: response.valid_json_count,
         })
     }
 }
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_printed_is_the_schema_alone() {
+    fn the_text_output_is_only_the_schema() {
         let inferred = Inferred {
             topic: "/default/t".into(),
             json_schema: serde_json::json!({"type": "object"}),

@@ -25,10 +25,10 @@ pub struct List {
 /// Topics and topic partitions, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Topics(Vec<Topic>);
+pub struct Topics(Vec<TopicSummary>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Topic {
+struct TopicSummary {
     topic: String,
     broker_id: String,
     delivery: String,
@@ -55,21 +55,21 @@ impl Operation for List {
         let namespace = namespace.map(|name| name.to_string()).unwrap_or_default();
         let broker_id = self.broker.map(|id| id.to_string()).unwrap_or_default();
         let mut control = session.control().await?;
-        let mut topics: Vec<Topic> = Vec::new();
+        let mut topics: Vec<TopicSummary> = Vec::new();
         loop {
             let after = topics.last().map(|last| last.topic.clone()).unwrap_or_default();
             let (namespace, broker_id) = (namespace.clone(), broker_id.clone());
             let request = ListTopicsRequest { namespace, after, broker_id };
             let page = call(control.list_topics(request)).await;
             let page = page.map_err(|status| channel::error("topics cannot be listed", &status))?;
-            topics.extend(page.topics.into_iter().map(|known| Topic {
-                topic: known.name,
-                broker_id: known.broker_id,
-                delivery: known.delivery,
-                intent: known.intent,
-                backlog: known.backlog,
-                consumers: known.consumers,
-                in_per_s: known.in_per_s,
+            topics.extend(page.topics.into_iter().map(|listed| TopicSummary {
+                topic: listed.name,
+                broker_id: listed.broker_id,
+                delivery: listed.delivery,
+                intent: listed.intent,
+                backlog: listed.backlog,
+                consumers: listed.consumers,
+                in_per_s: listed.in_per_s,
             }));
             if !page.has_more {
                 return Ok(Topics(topics));

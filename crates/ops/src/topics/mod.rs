@@ -40,7 +40,7 @@ pub use delete::Delete;
 pub use describe::Describe;
 pub use discard::Discard;
 pub use explain::Explain;
-pub(crate) use explain::{Setting, table};
+pub(crate) use explain::{Setting, settings_table};
 pub use force_move::ForceMove;
 pub use get_dispatch_config::GetDispatchConfig;
 pub use get_failure_policy::GetFailurePolicy;
@@ -68,7 +68,7 @@ use danube_core::TopicName;
 use danube_wire::proto::control::{DescribeTopicRequest, DescribeTopicResponse};
 
 /// Fetches a topic's full description from the broker.
-async fn description(
+async fn describe_topic(
     topic: &TopicName,
     session: &Session,
 ) -> Result<DescribeTopicResponse, OpError> {

@@ -7,7 +7,7 @@ use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{self, Table, one_line};
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
 use danube_core::{Offset, Position, SubscriptionName, TopicName, WallMs};
@@ -41,7 +41,7 @@ pub struct Peek {
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     count: u32,
     /// JSON representation of Avro values [default: natural]
-    #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
+    #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
 }
 
@@ -49,13 +49,13 @@ pub struct Peek {
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Messages {
-    messages: Vec<Message>,
+    messages: Vec<MessageView>,
     #[serde(skip)]
     cut: bool,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Message {
+struct MessageView {
     topic: String,
     offset: u64,
     routing_key: Option<String>,
@@ -97,15 +97,15 @@ impl Operation for Peek {
             limit: self.count,
         };
         let mut control = session.control().await?;
-        let mut answer = call(control.peek_messages(request)).await.map_err(|status| {
+        let mut response = call(control.peek_messages(request)).await.map_err(|status| {
             channel::error(&format!("cannot peek at topic `{topic}`"), &status)
         })?;
         let form = avro_json(self.avro_json.as_deref())?;
         if form != AvroJson::Natural {
-            decode_again(&mut answer.messages, form, &topic, session).await?;
+            decode_again(&mut response.messages, form, &topic, session).await?;
         }
-        let messages = answer.messages.into_iter().map(Message::from).collect();
-        Ok(Messages { messages, cut: answer.cut })
+        let messages = response.messages.into_iter().map(MessageView::from).collect();
+        Ok(Messages { messages, cut: response.cut })
     }
 }
 
@@ -125,8 +125,8 @@ async fn decode_again(
     if versions.is_empty() {
         return Ok(());
     }
-    let doing = format!("schemas of topic `{topic}` cannot be fetched");
-    let port = ClientPort::of(&super::description(topic, session).await?, session, &doing).await?;
+    let context = format!("schemas of topic `{topic}` cannot be fetched");
+    let port = ClientPort::connect(&super::describe_topic(topic, session).await?, session, &context).await?;
     for (id, version) in versions {
         let codec = port.codec(Which::SchemaId(id), version).await?;
         for message in
@@ -138,8 +138,8 @@ async fn decode_again(
     Ok(())
 }
 
-impl From<PeekedMessage> for Message {
-    fn from(wire: PeekedMessage) -> Message {
+impl From<PeekedMessage> for MessageView {
+    fn from(wire: PeekedMessage) -> MessageView {
         let decoded = wire
             .decoded
             .zip(wire.schema_type)
@@ -148,7 +148,7 @@ impl From<PeekedMessage> for Message {
             let (text, encoding) = view::payload(&wire.payload);
             (Value::String(text), encoding.to_owned())
         });
-        Message {
+        MessageView {
             topic: wire.topic,
             offset: wire.offset,
             routing_key: wire.key.clone(),
@@ -181,12 +181,12 @@ impl Output for Messages {
                 message.size.to_string(),
                 match message.attributes.is_empty() {
                     true => "-".to_owned(),
-                    false => short(&pairs.collect::<Vec<_>>().join(",")),
+                    false => table_cell(&pairs.collect::<Vec<_>>().join(",")),
                 },
                 message.encoding.clone(),
                 match &message.payload {
-                    Value::String(text) => short(text),
-                    decoded => short(&decoded.to_string()),
+                    Value::String(text) => table_cell(text),
+                    decoded => table_cell(&decoded.to_string()),
                 },
             ]);
         }
@@ -205,7 +205,7 @@ impl Output for Messages {
 }
 
 /// Escapes text to one line and truncates it for a table cell.
-fn short(text: &str) -> String {
+fn table_cell(text: &str) -> String {
     let line = one_line(text);
     match line.char_indices().nth(CELL_LEN_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
     use expect_test::expect;
 
-    fn message(offset: u64, payload: &[u8]) -> Message {
+    fn message(offset: u64, payload: &[u8]) -> MessageView {
         PeekedMessage {
             topic: "/default/t".into(),
             offset,

@@ -4,12 +4,12 @@
 //! sends the message.
 
 use super::codec::{ClientPort, avro_json};
-use crate::args::{Pair, TopicArg, pairs};
+use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_core::task::attribute::DELIVER_AT;
@@ -37,7 +37,7 @@ pub struct Publish {
     key: Option<String>,
     /// Message attribute; repeatable
     #[arg(short, long, value_name = "KEY=VALUE")]
-    attribute: Vec<Pair>,
+    attribute: Vec<KeyValueArg>,
     /// Delay delivery by at least this long, such as 500ms, 30s or 12h
     #[arg(long, value_name = "DURATION")]
     delay: Option<String>,
@@ -49,7 +49,7 @@ pub struct Publish {
     #[arg(long, value_name = "N", requires = "schema_subject")]
     schema_version: Option<u32>,
     /// JSON representation of Avro values [default: natural]
-    #[arg(long, value_name = "FORM", value_parser = words::avro_json())]
+    #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
 }
 
@@ -77,12 +77,12 @@ impl Operation for Publish {
         let topic = self.topic.name()?;
         let mut attributes = pairs(&self.attribute)?;
         let delay_ms = self.delay.as_deref().map(duration_ms).transpose()?;
-        let doing = format!("message to `{topic}` cannot be published");
-        let described = super::description(&topic, session).await?;
+        let context = format!("message to `{topic}` cannot be published");
+        let described = super::describe_topic(&topic, session).await?;
         let names: Vec<String> =
-            described.partitions.iter().map(|known| known.name.clone()).collect();
-        let partition = choose(&topic, &names, self.key.as_deref())?;
-        let port = ClientPort::of(&described, session, &doing).await?;
+            described.partitions.iter().map(|partition| partition.name.clone()).collect();
+        let partition = choose_partition(&topic, &names, self.key.as_deref())?;
+        let port = ClientPort::connect(&described, session, &context).await?;
         // A topic that enforces its schema rejects messages without a schema ID.
         let enforces = described.validation_policy.as_deref() == Some("enforce");
         let codec = match self.schema_subject.or(described.schema_subject.filter(|_| enforces)) {
@@ -105,7 +105,7 @@ impl Operation for Publish {
             ..ProducerRequest::default()
         };
         let producer = call(producers.create_producer(create)).await;
-        let producer = producer.map_err(|status| channel::error(&doing, &status))?;
+        let producer = producer.map_err(|status| channel::error(&context, &status))?;
         let bytes = payload.len() as u64;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let due = delay_ms.map(|ms| now.as_millis() + u128::from(ms));
@@ -128,7 +128,7 @@ impl Operation for Publish {
             ..StreamMessage::default()
         };
         let sent = call(producers.send_message(session.request(message))).await;
-        sent.map_err(|status| channel::error(&doing, &status))?;
+        sent.map_err(|status| channel::error(&context, &status))?;
         let survives = match described.delivery.as_str() {
             "Reliable" => danube_core::WalSyncMode::parse(&described.wal_sync_mode)
                 .map_or("", danube_core::WalSyncMode::survives),
@@ -139,7 +139,7 @@ impl Operation for Publish {
 }
 
 /// Picks the partition by hashing `key`, or the first partition if there is no key.
-fn choose(topic: &TopicName, names: &[String], key: Option<&str>) -> Result<TopicName, OpError> {
+fn choose_partition(topic: &TopicName, names: &[String], key: Option<&str>) -> Result<TopicName, OpError> {
     let hash = key.map_or(0, |key| {
         danube_core::ids::fnv1a_64(danube_core::ids::FNV_OFFSET_BASIS, key.as_bytes())
     });

@@ -28,11 +28,11 @@ pub struct Purge {
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Purged {
     dry_run: bool,
-    partitions: Vec<Partition>,
+    partitions: Vec<PartitionPurge>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct PartitionPurge {
     topic: String,
     /// The first readable offset before the purge.
     old_start: u64,
@@ -57,8 +57,8 @@ impl Operation for Purge {
             None | Some(Position::Latest) => {
                 format!("all messages of topic `{topic}` will be deleted")
             }
-            Some(place) => {
-                format!("the messages of topic `{topic}` before {place} will be deleted")
+            Some(position) => {
+                format!("the messages of topic `{topic}` before {position} will be deleted")
             }
         })
     }
@@ -71,10 +71,10 @@ impl Operation for Purge {
             dry_run: self.dry_run,
         };
         let mut control = session.control().await?;
-        let doing = format!("topic `{topic}` cannot be purged");
-        let answer = call(control.purge_topic(request)).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let partitions = answer.partitions.into_iter().map(|wire| Partition {
+        let context = format!("topic `{topic}` cannot be purged");
+        let response = call(control.purge_topic(request)).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        let partitions = response.partitions.into_iter().map(|wire| PartitionPurge {
             topic: wire.topic,
             old_start: wire.old_start,
             new_start: wire.new_start,
@@ -83,7 +83,7 @@ impl Operation for Purge {
         let purged = Purged { dry_run: self.dry_run, partitions: partitions.collect() };
         match purged.failed().first() {
             Some(first) if purged.failed().len() == purged.partitions.len() => {
-                Err(OpError::refused(format!("{doing}: {first}")))
+                Err(OpError::refused(format!("{context}: {first}")))
             }
             _ => Ok(purged),
         }
@@ -101,7 +101,7 @@ impl Output for Purged {
         let did = if self.dry_run { "would remove" } else { "removed" };
         let done = self.partitions.iter().filter(|partition| partition.error.is_none());
         let lines =
-            done.map(|Partition { topic, old_start, new_start, .. }| match new_start - old_start {
+            done.map(|PartitionPurge { topic, old_start, new_start, .. }| match new_start - old_start {
                 0 => format!("{did} nothing of {topic}"),
                 _ => format!("{did} offsets {old_start} to {} of {topic}", new_start - 1),
             });
@@ -122,8 +122,8 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_was_not_removed_is_said() {
-        let partition = |(index, new_start, error): (u64, u64, Option<&str>)| Partition {
+    fn partitions_that_failed_are_reported() {
+        let partition = |(index, new_start, error): (u64, u64, Option<&str>)| PartitionPurge {
             topic: format!("/default/t-part-{index}"),
             old_start: 7,
             new_start,

@@ -5,7 +5,7 @@
 //! interrupted replay resumes when it is run again. A replay stops at the offset where the
 //! dead-letter topic ended when it began, so messages that fail again are not replayed in a loop.
 
-use crate::args::{Pair, TopicArg, pairs, topic_name};
+use crate::args::{KeyValueArg, TopicArg, pairs, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -30,7 +30,7 @@ const STEPS_PER_SECOND: u32 = 10;
 /// Maximum consecutive retries of one batch. With `RETRY_BACKOFF`, the total is longer than a
 /// broker restart.
 const RETRIES_MAX: u32 = 30;
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Republish a topic's dead letters to the topic where they failed; an interrupted replay resumes
 /// when it is run again
@@ -49,7 +49,7 @@ pub struct ReplayDlq {
     subscription: Option<String>,
     /// Replay only messages with this attribute, as KEY=VALUE; if repeated, all must match
     #[arg(long, value_name = "KEY=VALUE")]
-    filter: Vec<Pair>,
+    filter: Vec<KeyValueArg>,
     /// Maximum number of messages to replay
     #[arg(long, visible_alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -75,7 +75,7 @@ pub struct ReplayDlq {
 
 /// The result of replaying dead letters.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-pub struct Replay {
+pub struct ReplayReport {
     topic: String,
     dry_run: bool,
     /// Number of dead letters that were republished, or would be in a dry run.
@@ -92,11 +92,11 @@ pub struct Replay {
     /// them.
     later: u64,
     /// The dead letters that failed to replay; in a dry run, also all that would be republished.
-    letters: Vec<Letter>,
+    letters: Vec<DeadLetterOutcome>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Letter {
+struct DeadLetterOutcome {
     offset: u64,
     /// The destination topic; empty if it is unknown.
     to: String,
@@ -111,7 +111,7 @@ struct Letter {
 }
 
 impl Operation for ReplayDlq {
-    type Output = Replay;
+    type Output = ReplayReport;
     const SPEC: Spec = Spec {
         path: ("topics", "replay-dlq"),
         access: access::of("/danube.control.v1.Control/ReplayDeadLetters"),
@@ -127,28 +127,28 @@ impl Operation for ReplayDlq {
         })
     }
 
-    async fn run(self, session: &Session) -> Result<Replay, OpError> {
+    async fn run(self, session: &Session) -> Result<ReplayReport, OpError> {
         let topic = self.topic.name()?;
         let mut request = self.request(&topic)?;
         let mut control = session.control().await?;
         let mut replay =
-            Replay { topic: topic.to_string(), dry_run: self.dry_run, ..Replay::default() };
-        let began = Instant::now();
+            ReplayReport { topic: topic.to_string(), dry_run: self.dry_run, ..ReplayReport::default() };
+        let started = Instant::now();
         loop {
             let done = replay.replayed;
             let left = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(done));
             request.limit = batch_len(self.rate, left);
-            let answer = match batch(&mut control, &request).await {
-                Ok(answer) => answer,
+            let response = match send_batch(&mut control, &request).await {
+                Ok(response) => response,
                 Err(status) => {
-                    return replay.broken_off(&channel::error(
+                    return replay.interrupted(&channel::error(
                         &format!("dead letters of `{topic}` cannot be replayed"),
                         &status,
                     ));
                 }
             };
-            let (next, end) = (answer.next, answer.end);
-            replay.take(answer);
+            let (next, end) = (response.next, response.end);
+            replay.add_batch(response);
             if next >= end {
                 return replay.complete();
             }
@@ -159,7 +159,7 @@ impl Operation for ReplayDlq {
             (request.from, request.end) = (Some(next), Some(end));
             if let Some(rate) = self.rate {
                 let due = Duration::from_secs_f64(replay.replayed as f64 / f64::from(rate));
-                tokio::time::sleep_until(began + due).await;
+                tokio::time::sleep_until(started + due).await;
             }
         }
     }
@@ -168,11 +168,11 @@ impl Operation for ReplayDlq {
 impl ReplayDlq {
     fn request(&self, topic: &TopicName) -> Result<ReplayDeadLettersRequest, OpError> {
         let to = self.to.as_deref().map(TopicName::parse).transpose()?;
-        let letters = self.dlq_topic.as_deref().map(topic_name).transpose()?;
+        let dlq = self.dlq_topic.as_deref().map(topic_name).transpose()?;
         let subscription = self.subscription.as_deref().map(SubscriptionName::parse).transpose()?;
         Ok(ReplayDeadLettersRequest {
             name: topic.to_string(),
-            dead_letter_topic: letters.map(|letters| letters.to_string()),
+            dead_letter_topic: dlq.map(|dlq| dlq.to_string()),
             from: self.start_offset,
             to: to.map(|to| to.to_string()),
             subscription: subscription.map(|name| name.to_string()),
@@ -193,7 +193,7 @@ fn batch_len(rate: Option<u32>, left: u64) -> u32 {
 }
 
 /// Sends one replay request. Retries while the broker is unavailable or another replay is running.
-async fn batch(
+async fn send_batch(
     control: &mut ControlClient,
     request: &ReplayDeadLettersRequest,
 ) -> Result<ReplayDeadLettersResponse, Status> {
@@ -202,9 +202,9 @@ async fn batch(
         match call(control.replay_dead_letters(request.clone())).await {
             Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
                 failures += 1;
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
-            answered => return answered,
+            result => return result,
         }
     }
 }
@@ -214,17 +214,17 @@ async fn batch(
 async fn close(control: &mut ControlClient, request: ReplayDeadLettersRequest) {
     let request = ReplayDeadLettersRequest { close: !request.dry_run, ..request };
     if request.close {
-        let _ = batch(control, &request).await;
+        let _ = send_batch(control, &request).await;
     }
 }
 
-impl Replay {
-    fn take(&mut self, answer: ReplayDeadLettersResponse) {
-        self.replayed_before += answer.replayed_before;
-        self.not_matching += answer.not_matching;
-        self.resumed |= answer.resumed;
-        self.later = answer.later;
-        for letter in answer.letters.into_iter().map(Letter::from) {
+impl ReplayReport {
+    fn add_batch(&mut self, response: ReplayDeadLettersResponse) {
+        self.replayed_before += response.replayed_before;
+        self.not_matching += response.not_matching;
+        self.resumed |= response.resumed;
+        self.later = response.later;
+        for letter in response.letters.into_iter().map(DeadLetterOutcome::from) {
             match letter.error {
                 None => self.replayed += 1,
                 Some(_) => self.failed += 1,
@@ -237,7 +237,7 @@ impl Replay {
 
     /// Finishes a replay that reached its end. Returns an error if there were failures and nothing
     /// was replayed.
-    fn complete(self) -> Result<Replay, OpError> {
+    fn complete(self) -> Result<ReplayReport, OpError> {
         match self.partial() {
             Some(why) if self.replayed == 0 && !self.dry_run => Err(OpError::refused(why)),
             _ => Ok(self),
@@ -246,7 +246,7 @@ impl Replay {
 
     /// Returns the error for an interrupted replay, including how many messages were already
     /// republished.
-    fn broken_off(self, error: &OpError) -> Result<Replay, OpError> {
+    fn interrupted(self, error: &OpError) -> Result<ReplayReport, OpError> {
         if self.replayed == 0 || self.dry_run {
             return Err(error.clone());
         }
@@ -257,9 +257,9 @@ impl Replay {
     }
 }
 
-impl From<ReplayedLetter> for Letter {
-    fn from(wire: ReplayedLetter) -> Letter {
-        Letter {
+impl From<ReplayedLetter> for DeadLetterOutcome {
+    fn from(wire: ReplayedLetter) -> DeadLetterOutcome {
+        DeadLetterOutcome {
             offset: wire.offset,
             to: wire.to,
             key: wire.key,
@@ -271,7 +271,7 @@ impl From<ReplayedLetter> for Letter {
     }
 }
 
-impl Output for Replay {
+impl Output for ReplayReport {
     fn text(&self) -> String {
         let mut lines = Vec::new();
         if self.dry_run && !self.letters.is_empty() {
@@ -309,7 +309,7 @@ impl Output for Replay {
     }
 }
 
-fn table(letters: &[Letter]) -> Table {
+fn table(letters: &[DeadLetterOutcome]) -> Table {
     let mut table = Table::new(&["OFFSET", "TO", "KEY", "SUBSCRIPTION", "REPLAY", "REASON"]);
     let or_none = |text: &Option<String>| text.as_deref().map_or_else(|| "-".to_owned(), one_line);
     for letter in letters {
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
     use expect_test::expect;
 
-    fn answer(errors: &[Option<&str>]) -> ReplayDeadLettersResponse {
+    fn response(errors: &[Option<&str>]) -> ReplayDeadLettersResponse {
         let letters = (0..).zip(errors).map(|(offset, error)| ReplayedLetter {
             offset,
             to: "/default/jobs".into(),
@@ -347,14 +347,14 @@ mod tests {
         }
     }
 
-    fn replay(dry_run: bool, errors: &[Option<&str>]) -> Replay {
-        let mut replay = Replay { topic: "/n/t-dlq".into(), dry_run, ..Replay::default() };
-        replay.take(answer(errors));
+    fn replay(dry_run: bool, errors: &[Option<&str>]) -> ReplayReport {
+        let mut replay = ReplayReport { topic: "/n/t-dlq".into(), dry_run, ..ReplayReport::default() };
+        replay.add_batch(response(errors));
         replay
     }
 
     #[test]
-    fn a_dry_run_lists_what_a_run_only_counts() {
+    fn a_dry_run_lists_messages_and_a_real_run_counts_them() {
         expect![[r#"
             OFFSET  TO             KEY  SUBSCRIPTION  REPLAY  REASON
             0       /default/jobs  -    -             1       broken
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn some_failures_are_partial_and_nothing_but_failures_an_error() {
+    fn a_replay_fails_only_if_every_message_fails() {
         let some = replay(false, &[None, Some("no such topic")]).complete().expect("some");
         assert_eq!(
             some.partial().as_deref(),
@@ -388,7 +388,7 @@ mod tests {
         {
             assert_eq!(batch_len(rate, left), len, "{rate:?} {left}");
         }
-        assert_eq!("a=b=c".parse(), Ok(Pair { key: "a".into(), value: "b=c".into() }));
-        assert!("a".parse::<Pair>().is_err() && "=b".parse::<Pair>().is_err());
+        assert_eq!("a=b=c".parse(), Ok(KeyValueArg { key: "a".into(), value: "b=c".into() }));
+        assert!("a".parse::<KeyValueArg>().is_err() && "=b".parse::<KeyValueArg>().is_err());
     }
 }

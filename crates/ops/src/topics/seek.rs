@@ -18,7 +18,7 @@ pub struct Seek {
     #[command(flatten)]
     subscription: SubscriptionArg,
     #[command(flatten)]
-    target: Target,
+    target: SeekTargetArg,
     /// Show the new offsets without moving the cursor
     #[arg(long)]
     dry_run: bool,
@@ -30,7 +30,7 @@ pub struct Seek {
 /// The position to seek to, given in one of three ways.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Target {
+struct SeekTargetArg {
     /// Position to move to: earliest, latest, offset:N or time:RFC3339
     #[arg(long, value_name = "POSITION")]
     to: Option<Position>,
@@ -43,7 +43,7 @@ struct Target {
     to_timestamp_ns: Option<u64>,
 }
 
-impl Target {
+impl SeekTargetArg {
     fn position(&self) -> Result<Position, OpError> {
         match (self.to, self.to_offset, self.to_timestamp_ns) {
             (Some(position), None, None) => Ok(position),
@@ -57,14 +57,14 @@ impl Target {
 
 /// The old and new cursor of a subscription in each partition.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Sought {
+pub struct SeekReport {
     subscription: String,
     dry_run: bool,
-    partitions: Vec<Partition>,
+    partitions: Vec<PartitionSeek>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct PartitionSeek {
     topic: String,
     old_offset: u64,
     new_offset: u64,
@@ -73,7 +73,7 @@ struct Partition {
 }
 
 impl Operation for Seek {
-    type Output = Sought;
+    type Output = SeekReport;
     const SPEC: Spec = Spec {
         path: ("topics", "seek"),
         access: access::of("/danube.control.v1.Control/SeekSubscription"),
@@ -90,7 +90,7 @@ impl Operation for Seek {
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Sought, OpError> {
+    async fn run(self, session: &Session) -> Result<SeekReport, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let position = self.target.position()?;
         let request = SeekSubscriptionRequest {
@@ -101,37 +101,37 @@ impl Operation for Seek {
             clamp: self.clamp,
         };
         let mut control = session.control().await?;
-        let doing = format!("subscription `{subscription}` of topic `{topic}` cannot seek");
-        let answer = call(control.seek_subscription(request))
+        let context = format!("subscription `{subscription}` of topic `{topic}` cannot seek");
+        let response = call(control.seek_subscription(request))
             .await
-            .map_err(|status| channel::error(&doing, &status))?;
-        let partitions = answer.partitions.into_iter().map(|wire| Partition {
+            .map_err(|status| channel::error(&context, &status))?;
+        let partitions = response.partitions.into_iter().map(|wire| PartitionSeek {
             topic: wire.topic,
             old_offset: wire.old_offset,
             new_offset: wire.new_offset,
             error: wire.error,
         });
-        let sought = Sought {
+        let report = SeekReport {
             subscription: subscription.to_string(),
             dry_run: self.dry_run,
             partitions: partitions.collect(),
         };
-        match sought.failed().first() {
-            Some(first) if sought.failed().len() == sought.partitions.len() => {
-                Err(OpError::refused(format!("{doing}: {first}")))
+        match report.failed().first() {
+            Some(first) if report.failed().len() == report.partitions.len() => {
+                Err(OpError::refused(format!("{context}: {first}")))
             }
-            _ => Ok(sought),
+            _ => Ok(report),
         }
     }
 }
 
-impl Sought {
+impl SeekReport {
     fn failed(&self) -> Vec<&str> {
         self.partitions.iter().filter_map(|partition| partition.error.as_deref()).collect()
     }
 }
 
-impl Output for Sought {
+impl Output for SeekReport {
     fn text(&self) -> String {
         let new = if self.dry_run { "WOULD BE" } else { "NEW OFFSET" };
         let mut table = Table::new(&["SUBSCRIPTION", "TOPIC", "OLD OFFSET", new]);
@@ -163,26 +163,26 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_time_in_nanoseconds_is_the_millisecond_that_does_not_come_before_it() {
+    fn nanoseconds_are_rounded_up_to_milliseconds() {
         for (ns, ms) in
             [(0, 0), (1, 1), (1_000_000, 1), (1_000_001, 2), (u64::MAX, 18_446_744_073_710)]
         {
-            let target = Target { to: None, to_offset: None, to_timestamp_ns: Some(ns) };
+            let target = SeekTargetArg { to: None, to_offset: None, to_timestamp_ns: Some(ns) };
             assert_eq!(target.position(), Ok(Position::Time(WallMs(ms))), "{ns}");
         }
-        let both = Target { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
+        let both = SeekTargetArg { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
         assert!(both.position().is_err());
     }
 
     #[test]
-    fn what_was_not_moved_is_said() {
-        let partition = |index: u64, error: Option<&str>| Partition {
+    fn partitions_that_failed_are_reported() {
+        let partition = |index: u64, error: Option<&str>| PartitionSeek {
             topic: format!("/default/t-part-{index}"),
             old_offset: 7,
             new_offset: 80 + index,
             error: error.map(str::to_owned),
         };
-        let mut sought = Sought {
+        let mut report = SeekReport {
             subscription: "workers".into(),
             dry_run: false,
             partitions: vec![partition(0, None), partition(1, Some("it is being unloaded"))],
@@ -191,13 +191,13 @@ mod tests {
             SUBSCRIPTION  TOPIC              OLD OFFSET  NEW OFFSET
             workers       /default/t-part-0  7           80
             workers       /default/t-part-1  7           not moved"#]]
-        .assert_eq(&sought.text());
-        let partial = sought.partial();
+        .assert_eq(&report.text());
+        let partial = report.partial();
         assert_eq!(
             partial.as_deref(),
             Some("1 of 2 partitions were not moved: it is being unloaded")
         );
-        sought.partitions.pop();
-        assert_eq!(sought.partial(), None);
+        report.partitions.pop();
+        assert_eq!(report.partial(), None);
     }
 }

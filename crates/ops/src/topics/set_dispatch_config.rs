@@ -42,9 +42,9 @@ impl Operation for SetDispatchConfig {
         };
         call(topics.set_subscription_dispatch_config(session.request(request))).await.map_err(
             |status| {
-                let doing =
+                let context =
                     format!("dispatch config of `{subscription}` on `{topic}` cannot be set");
-                channel::error(&doing, &status)
+                channel::error(&context, &status)
             },
         )?;
         Ok(DispatchConfig { topic, subscription, max_unacked_messages })

@@ -4,7 +4,7 @@
 //! to it. For a subscription that does not exist yet, it starts from the policy inherited from the
 //! topic.
 
-use super::failure_policy::{Policy, explain};
+use super::failure_policy::{SubscriptionFailurePolicyView, explain};
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -22,12 +22,12 @@ pub struct SetFailurePolicy {
     #[command(flatten)]
     subscription: SubscriptionArg,
     #[command(flatten)]
-    change: Change,
+    change: FailurePolicyChanges,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
+struct FailurePolicyChanges {
     /// Maximum number of redeliveries after the first delivery
     #[arg(long, value_name = "N")]
     max_redelivery_count: Option<u32>,
@@ -71,7 +71,7 @@ enum Poison {
 }
 
 impl Operation for SetFailurePolicy {
-    type Output = Policy;
+    type Output = SubscriptionFailurePolicyView;
     const SPEC: Spec = Spec {
         path: ("topics", "set-failure-policy"),
         access: access::of("/danube_admin.TopicAdmin/SetSubscriptionFailurePolicy"),
@@ -79,10 +79,10 @@ impl Operation for SetFailurePolicy {
         example: "/default/agent-jobs -s worker-pool --max-redelivery-count 8",
     };
 
-    async fn run(self, session: &Session) -> Result<Policy, OpError> {
+    async fn run(self, session: &Session) -> Result<SubscriptionFailurePolicyView, OpError> {
         let (topic, subscription) = self.subscription.names()?;
-        let doing = format!("failure policy of `{subscription}` on `{topic}` cannot be set");
-        let found = explain(&topic, &subscription, session, &doing).await?;
+        let context = format!("failure policy of `{subscription}` on `{topic}` cannot be set");
+        let found = explain(&topic, &subscription, session, &context).await?;
         let before = found.policy.or(found.inherited).unwrap_or_default();
         let policy = self.change.apply(before, &topic)?;
         let mut topics = session.topics().await?;
@@ -91,13 +91,13 @@ impl Operation for SetFailurePolicy {
             subscription: subscription.to_string(),
             failure_policy: Some(convert::to_admin_failure_policy(&policy)?),
         };
-        let answer = call(topics.set_subscription_failure_policy(session.request(request))).await;
-        answer.map_err(|status| channel::error(&doing, &status))?;
-        Ok(Policy::of(&topic, &subscription, policy, found.is_there))
+        let response = call(topics.set_subscription_failure_policy(session.request(request))).await;
+        response.map_err(|status| channel::error(&context, &status))?;
+        Ok(SubscriptionFailurePolicyView::new(&topic, &subscription, policy, found.subscription_exists))
     }
 }
 
-impl Change {
+impl FailurePolicyChanges {
     fn apply(self, mut policy: FailurePolicy, topic: &TopicName) -> Result<FailurePolicy, OpError> {
         fn put<T>(field: &mut T, given: Option<T>) {
             if let Some(given) = given {
@@ -136,8 +136,8 @@ mod tests {
     use danube_core::SubscriptionName;
     use expect_test::expect;
 
-    fn nothing() -> Change {
-        Change {
+    fn no_changes() -> FailurePolicyChanges {
+        FailurePolicyChanges {
             max_redelivery_count: None,
             ack_timeout_ms: None,
             base_redelivery_delay_ms: None,
@@ -149,13 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_given_stays_and_dead_letters_have_a_place_to_go() {
+    fn omitted_fields_are_kept_and_a_dead_letter_topic_is_derived() {
         let topic = TopicName::parse("/default/jobs-part-1").expect("well formed");
         let subscription = SubscriptionName::parse("workers").expect("well formed");
-        let change = Change {
+        let change = FailurePolicyChanges {
             max_redelivery_count: Some(8),
             poison_policy: Some(Poison::DeadLetter),
-            ..nothing()
+            ..no_changes()
         };
         let policy = change.apply(FailurePolicy::default(), &topic).expect("well formed");
         expect![[r#"
@@ -168,8 +168,8 @@ mod tests {
             Backoff Strategy: exponential
             Dead Letter Topic: /default/jobs-dlq
             Poison Policy: dead_letter"#]]
-        .assert_eq(&Policy::of(&topic, &subscription, policy.clone(), true).text());
-        let change = Change { dead_letter_topic: Some("no-slash".into()), ..nothing() };
+        .assert_eq(&SubscriptionFailurePolicyView::new(&topic, &subscription, policy.clone(), true).text());
+        let change = FailurePolicyChanges { dead_letter_topic: Some("no-slash".into()), ..no_changes() };
         assert!(change.apply(policy, &topic).is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! `topics set-validation-policy`: sets how a topic handles messages that do not match its schema.
 
-use super::get_schema_config::{Config, Policy};
+use super::get_schema_config::{TopicSchemaSettings, ValidationPolicyArg};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -16,14 +16,14 @@ pub struct SetValidationPolicy {
     topic: TopicArg,
     /// What to do with a message that does not match the schema
     #[arg(long, value_enum, value_name = "POLICY")]
-    policy: Policy,
+    policy: ValidationPolicyArg,
     /// Decode and validate payloads, instead of checking only the schema ID; turned off if omitted
     #[arg(long)]
     enable_payload_validation: bool,
 }
 
 impl Operation for SetValidationPolicy {
-    type Output = Config;
+    type Output = TopicSchemaSettings;
     const SPEC: Spec = Spec {
         path: ("topics", "set-validation-policy"),
         access: access::of("/danube_schema.SchemaRegistry/UpdateTopicValidationPolicy"),
@@ -31,17 +31,17 @@ impl Operation for SetValidationPolicy {
         example: "/default/orders --policy warn --enable-payload-validation",
     };
 
-    async fn run(self, session: &Session) -> Result<Config, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
         let topic = self.topic.name()?;
         let request = session.request(UpdateTopicValidationPolicyRequest {
             topic_name: topic.to_string(),
-            validation_policy: self.policy.word().to_owned(),
+            validation_policy: self.policy.as_str().to_owned(),
             enable_payload_validation: self.enable_payload_validation,
         });
         let mut schemas = session.schemas().await?;
         call(schemas.update_topic_validation_policy(request)).await.map_err(|status| {
             channel::error(&format!("validation policy of topic `{topic}` cannot be set"), &status)
         })?;
-        super::get_schema_config::current(&topic, session).await
+        super::get_schema_config::fetch_schema_settings(&topic, session).await
     }
 }

@@ -6,7 +6,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;
@@ -19,7 +19,7 @@ pub struct StorageMode {
     #[command(flatten)]
     topic: TopicArg,
     /// Storage mode: local means persistence level wal, cloud_tiered means wal_shipped
-    #[arg(long, value_name = "MODE", value_parser = words::storage_mode())]
+    #[arg(long, value_name = "MODE", value_parser = choices::storage_mode())]
     mode: String,
     /// Proceed even if this weakens the topic's current persistence guarantee
     #[arg(long)]
@@ -28,13 +28,13 @@ pub struct StorageMode {
 
 /// A topic's storage mode after the change.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Set {
+pub struct StorageModeSet {
     topic: String,
     storage_mode: String,
 }
 
 impl Operation for StorageMode {
-    type Output = Set;
+    type Output = StorageModeSet;
     const SPEC: Spec = Spec {
         path: ("topics", "storage-mode"),
         access: access::of("/danube_admin.TopicAdmin/UpdateTopicStorageMode"),
@@ -42,7 +42,7 @@ impl Operation for StorageMode {
         example: "/default/agent-jobs --mode cloud_tiered",
     };
 
-    async fn run(self, session: &Session) -> Result<Set, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageModeSet, OpError> {
         let topic = self.topic.name()?.to_string();
         let request = UpdateTopicStorageModeRequest {
             topic_name: topic.clone(),
@@ -55,11 +55,11 @@ impl Operation for StorageMode {
                 channel::error(&format!("storage mode of topic `{topic}` cannot be set"), &status)
             },
         )?;
-        Ok(Set { topic, storage_mode: self.mode })
+        Ok(StorageModeSet { topic, storage_mode: self.mode })
     }
 }
 
-impl Output for Set {
+impl Output for StorageModeSet {
     fn text(&self) -> String {
         format!("topic {} has storage mode {}", self.topic, self.storage_mode)
     }

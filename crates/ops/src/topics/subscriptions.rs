@@ -20,10 +20,10 @@ pub struct Subscriptions {
 /// Subscription names, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Names(Vec<String>);
+pub struct SubscriptionNames(Vec<String>);
 
 impl Operation for Subscriptions {
-    type Output = Names;
+    type Output = SubscriptionNames;
     const SPEC: Spec = Spec {
         path: ("topics", "subscriptions"),
         access: access::of("/danube_admin.TopicAdmin/ListSubscriptions"),
@@ -31,18 +31,18 @@ impl Operation for Subscriptions {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Names, OpError> {
+    async fn run(self, session: &Session) -> Result<SubscriptionNames, OpError> {
         let topic = self.topic.name()?;
         let mut topics = session.topics().await?;
         let request = TopicRequest { name: topic.to_string() };
-        let answer = call(topics.list_subscriptions(request)).await.map_err(|status| {
+        let response = call(topics.list_subscriptions(request)).await.map_err(|status| {
             channel::error(&format!("subscriptions of topic `{topic}` cannot be listed"), &status)
         })?;
-        Ok(Names(answer.subscriptions))
+        Ok(SubscriptionNames(response.subscriptions))
     }
 }
 
-impl Output for Names {
+impl Output for SubscriptionNames {
     fn text(&self) -> String {
         self.0.join("\n")
     }

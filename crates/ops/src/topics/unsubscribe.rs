@@ -52,9 +52,9 @@ impl Operation for Unsubscribe {
             subscription: subscription.to_string(),
         };
         call(topics.unsubscribe(session.request(request))).await.map_err(|status| {
-            let doing =
+            let context =
                 format!("subscription `{subscription}` of topic `{topic}` cannot be deleted");
-            channel::error(&doing, &status)
+            channel::error(&context, &status)
         })?;
         Ok(Unsubscribed { topic, subscription })
     }

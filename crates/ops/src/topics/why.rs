@@ -1,6 +1,6 @@
 //! `topics why`: explains why a subscription is stalled.
 
-use super::description;
+use super::describe_topic;
 use crate::args::{SubscriptionArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -26,10 +26,10 @@ pub struct Why {
 /// Why a subscription is stalled, for each topic partition.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Reasons(Vec<Reason>);
+pub struct StallReasons(Vec<StallReason>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Reason {
+struct StallReason {
     topic: String,
     /// Why the subscription is stalled; empty if it is making progress.
     why: String,
@@ -42,7 +42,7 @@ struct Reason {
 }
 
 impl Operation for Why {
-    type Output = Reasons;
+    type Output = StallReasons;
     const SPEC: Spec = Spec {
         path: ("topics", "why"),
         access: access::of("/danube.control.v1.Control/DescribeTopic"),
@@ -50,15 +50,15 @@ impl Operation for Why {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<Reasons, OpError> {
+    async fn run(self, session: &Session) -> Result<StallReasons, OpError> {
         let (pattern, name) = self.subscription.patterns()?;
-        let Some(topic) = pattern.only() else { return of_many(&pattern, &name, session).await };
+        let Some(topic) = pattern.as_literal() else { return reasons_for_pattern(&pattern, &name, session).await };
         let reasons = reasons(&topic, &name, session).await?;
         if reasons.is_empty() {
             return Err(OpError::refused(format!("topic `{topic}` has no subscription `{name}`"))
                 .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
-        Ok(Reasons(reasons))
+        Ok(StallReasons(reasons))
     }
 }
 
@@ -66,10 +66,10 @@ async fn reasons(
     topic: &TopicName,
     name: &SubscriptionName,
     session: &Session,
-) -> Result<Vec<Reason>, OpError> {
-    let answer = description(topic, session).await?;
-    let found = answer.subscriptions.into_iter().filter(|s| s.name == name.as_str());
-    let reason = |found: Subscription| Reason {
+) -> Result<Vec<StallReason>, OpError> {
+    let response = describe_topic(topic, session).await?;
+    let found = response.subscriptions.into_iter().filter(|s| s.name == name.as_str());
+    let reason = |found: Subscription| StallReason {
         topic: found.topic,
         why: found.why,
         backlog: found.backlog,
@@ -81,11 +81,11 @@ async fn reasons(
 
 /// Returns a summary row for all topics that match `pattern`, followed by the stall reasons of
 /// those with the largest backlog.
-async fn of_many(
+async fn reasons_for_pattern(
     pattern: &TopicPattern,
     name: &SubscriptionName,
     session: &Session,
-) -> Result<Reasons, OpError> {
+) -> Result<StallReasons, OpError> {
     let request = OverviewRequest {
         search: pattern.to_string(),
         sort: "backlog".to_owned(),
@@ -93,36 +93,36 @@ async fn of_many(
         ..OverviewRequest::default()
     };
     let mut control = session.control().await?;
-    let answer = call(control.overview(request)).await;
-    let answer = answer.map_err(|status| {
+    let response = call(control.overview(request)).await;
+    let response = response.map_err(|status| {
         channel::error(&format!("failed to read the topics that match `{pattern}`"), &status)
     })?;
-    let Some(fleet) = answer.fleet else {
+    let Some(totals) = response.fleet else {
         return Err(OpError::refused(format!("no topic matches `{pattern}`")));
     };
     let mut found = Vec::new();
-    let waits = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
-    for row in answer.rows.into_iter().filter(waits) {
+    let has_backlog = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
+    for row in response.rows.into_iter().filter(has_backlog) {
         found.extend(reasons(&topic_name(&row.name)?, name, session).await?);
     }
-    let Figures { backlog, in_flight, consumers, .. } = fleet.figures.unwrap_or_default();
+    let Figures { backlog, in_flight, consumers, .. } = totals.figures.unwrap_or_default();
     let why = match found.len() {
-        0 => format!("no backlog for `{name}` in any of {} topics", fleet.topics),
+        0 => format!("no backlog for `{name}` in any of {} topics", totals.topics),
         shown => {
             format!(
                 "{backlog} messages wait in {} topics, over all subscriptions; these {shown} \
                  have the largest backlog",
-                fleet.topics
+                totals.topics
             )
         }
     };
-    found.insert(0, Reason { topic: pattern.to_string(), why, backlog, in_flight, consumers });
-    Ok(Reasons(found))
+    found.insert(0, StallReason { topic: pattern.to_string(), why, backlog, in_flight, consumers });
+    Ok(StallReasons(found))
 }
 
-impl Output for Reasons {
+impl Output for StallReasons {
     fn text(&self) -> String {
-        let line = |reason: &Reason| {
+        let line = |reason: &StallReason| {
             let why = if reason.why.is_empty() { "not stalled" } else { &reason.why };
             format!("{}: {why}", reason.topic)
         };

@@ -13,9 +13,9 @@
 //! this module. The `warn` policy never rejects a message.
 
 use super::Schemas;
-use crate::compiled::Compiled;
+use crate::compiled::SchemaCache;
 use arc_swap::{ArcSwapOption, Guard};
-use danube_broker_telemetry::metrics::{MisfitKind, TopicMetrics};
+use danube_broker_telemetry::metrics::{SchemaViolationKind, TopicMetrics};
 use danube_catalog::{self as catalog, Catalog, Subject};
 use danube_core::{Fault, SchemaId, SubjectName, Tick, TopicName, ValidationPolicy};
 use danube_schema::{PayloadLimits, Schema};
@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// Minimum interval between two log warnings about invalid messages on one topic.
-const TELL_INTERVAL_MS: u64 = 10_000;
+const WARN_INTERVAL_MS: u64 = 10_000;
 /// Resource limits for validating one payload.
 const PAYLOAD_LIMITS: PayloadLimits = PayloadLimits {
     work_max: 20_000_000,
@@ -34,7 +34,7 @@ const PAYLOAD_LIMITS: PayloadLimits = PayloadLimits {
 
 /// The payload of a message with the schema id and version that it declares.
 #[derive(Debug, Clone, Copy)]
-pub struct Tagged<'a> {
+pub struct TaggedPayload<'a> {
     pub schema_id: Option<u64>,
     pub schema_version: Option<u32>,
     pub payload: &'a [u8],
@@ -42,50 +42,50 @@ pub struct Tagged<'a> {
 
 /// The schema validator of one loaded topic. Its rules can be replaced while messages are being
 /// validated.
-pub struct TopicGate {
+pub struct TopicValidator {
     topic: TopicName,
     /// `None` if the topic does not validate messages.
-    rules: ArcSwapOption<Rules>,
+    rules: ArcSwapOption<ValidationRules>,
     metrics: Arc<TopicMetrics>,
     /// Time of the last logged warning in milliseconds, plus one; 0 if none was logged.
-    told_at: AtomicU64,
-    untold: AtomicU64,
+    warned_at: AtomicU64,
+    unreported: AtomicU64,
 }
 
 /// A topic's validator with a fixed snapshot of its rules, for validating a batch of messages.
-pub struct Passage<'a> {
-    gate: &'a TopicGate,
-    rules: Guard<Option<Arc<Rules>>>,
+pub struct ValidatorSnapshot<'a> {
+    gate: &'a TopicValidator,
+    rules: Guard<Option<Arc<ValidationRules>>>,
 }
 
-impl Passage<'_> {
+impl ValidatorSnapshot<'_> {
     /// Validates one message against the snapshot's rules.
     ///
     /// # Errors
     /// As [`TopicValidator::check`].
-    pub fn check(&self, schemas: &Schemas, message: Tagged<'_>) -> Result<(), Fault> {
+    pub fn check(&self, schemas: &Schemas, message: TaggedPayload<'_>) -> Result<(), Fault> {
         let Some(rules) = self.rules.as_deref() else { return Ok(()) };
-        self.gate.metrics.checked(rules.policy);
-        match rules.look(schemas, message) {
+        self.gate.metrics.schema_validated(rules.policy);
+        match rules.validate(schemas, message) {
             Ok(()) => Ok(()),
-            Err(misfit) => self.gate.misfits(schemas, rules, &misfit),
+            Err(misfit) => self.gate.handle_failure(schemas, rules, &misfit),
         }
     }
 }
 
 /// The schema validation settings of a topic.
-struct Rules {
+struct ValidationRules {
     policy: ValidationPolicy,
     /// Whether payloads are validated in addition to the schema id and version.
     payload: bool,
     subject: String,
     /// `None` if the topic's schema subject is not registered.
-    gate: Option<Arc<SubjectGate>>,
+    gate: Option<Arc<SubjectValidator>>,
 }
 
 /// The versions and parsed schemas of a subject, shared by the validators of all topics that use
 /// it.
-pub(crate) struct SubjectGate {
+pub(crate) struct SubjectValidator {
     id: SchemaId,
     name: SubjectName,
     revision: u64,
@@ -100,7 +100,7 @@ struct Version {
 }
 
 /// The reason why a message fails schema validation.
-enum Misfit {
+enum ValidationFailure {
     /// The topic's subject is not registered.
     NoSubject,
     NoId,
@@ -111,16 +111,16 @@ enum Misfit {
     Schema(Fault),
 }
 
-impl TopicGate {
+impl TopicValidator {
     /// Creates the validator of `topic`. It accepts every message until
     /// [`set`](TopicValidator::set) is called.
-    pub fn new(topic: &TopicName, metrics: &Arc<TopicMetrics>) -> TopicGate {
-        TopicGate {
+    pub fn new(topic: &TopicName, metrics: &Arc<TopicMetrics>) -> TopicValidator {
+        TopicValidator {
             topic: topic.clone(),
             rules: ArcSwapOption::empty(),
             metrics: Arc::clone(metrics),
-            told_at: AtomicU64::new(0),
-            untold: AtomicU64::new(0),
+            warned_at: AtomicU64::new(0),
+            unreported: AtomicU64::new(0),
         }
     }
 
@@ -128,7 +128,7 @@ impl TopicGate {
     pub fn set(&self, schemas: &Schemas, catalog: &Catalog, topic: &catalog::Topic) {
         let policy = topic.schema.validation_policy;
         let rules = match &topic.schema_subject {
-            Some(subject) if policy != ValidationPolicy::None => Some(Arc::new(Rules {
+            Some(subject) if policy != ValidationPolicy::None => Some(Arc::new(ValidationRules {
                 policy,
                 payload: topic.schema.enable_payload_validation,
                 subject: subject.clone(),
@@ -143,24 +143,24 @@ impl TopicGate {
     ///
     /// # Errors
     /// `Invalid` if the message fails validation under the `enforce` policy.
-    pub fn check(&self, schemas: &Schemas, message: Tagged<'_>) -> Result<(), Fault> {
-        self.as_it_is().check(schemas, message)
+    pub fn check(&self, schemas: &Schemas, message: TaggedPayload<'_>) -> Result<(), Fault> {
+        self.snapshot().check(schemas, message)
     }
 
     /// Takes a snapshot of the current rules, to validate a batch of messages consistently.
-    pub fn as_it_is(&self) -> Passage<'_> {
-        Passage { gate: self, rules: self.rules.load() }
+    pub fn snapshot(&self) -> ValidatorSnapshot<'_> {
+        ValidatorSnapshot { gate: self, rules: self.rules.load() }
     }
 
     /// Counts an invalid message, then rejects it under `enforce` or logs a rate-limited warning
     /// under `warn`.
     #[cold]
-    fn misfits(&self, schemas: &Schemas, rules: &Rules, misfit: &Misfit) -> Result<(), Fault> {
-        self.metrics.misfit(misfit.kind());
+    fn handle_failure(&self, schemas: &Schemas, rules: &ValidationRules, misfit: &ValidationFailure) -> Result<(), Fault> {
+        self.metrics.schema_violation(misfit.kind());
         if rules.policy == ValidationPolicy::Enforce {
             return Err(misfit.fault(schemas, &self.topic, rules));
         }
-        if let Some(count) = self.tell(schemas.clock.now()) {
+        if let Some(count) = self.count_for_warning(schemas.clock.now()) {
             let fault = misfit.fault(schemas, &self.topic, rules);
             tracing::warn!(topic = %self.topic, policy = %rules.policy, count, "{fault}; accepted anyway");
         }
@@ -169,67 +169,67 @@ impl TopicGate {
 
     /// Counts an invalid message. If a warning is due, returns the number of invalid messages since
     /// the last one.
-    fn tell(&self, now: Tick) -> Option<u64> {
-        self.untold.fetch_add(1, Ordering::Relaxed);
-        let before = self.told_at.load(Ordering::Relaxed);
-        if before != 0 && now.0 < (before - 1).saturating_add(TELL_INTERVAL_MS) {
+    fn count_for_warning(&self, now: Tick) -> Option<u64> {
+        self.unreported.fetch_add(1, Ordering::Relaxed);
+        let before = self.warned_at.load(Ordering::Relaxed);
+        if before != 0 && now.0 < (before - 1).saturating_add(WARN_INTERVAL_MS) {
             return None;
         }
         let mine = now.0.saturating_add(1);
-        self.told_at
+        self.warned_at
             .compare_exchange(before, mine, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
-            .then(|| self.untold.swap(0, Ordering::Relaxed))
+            .then(|| self.unreported.swap(0, Ordering::Relaxed))
     }
 }
 
-impl Rules {
-    fn look(&self, schemas: &Schemas, message: Tagged<'_>) -> Result<(), Misfit> {
-        let gate = self.gate.as_deref().ok_or(Misfit::NoSubject)?;
-        let id = message.schema_id.ok_or(Misfit::NoId)?;
+impl ValidationRules {
+    fn validate(&self, schemas: &Schemas, message: TaggedPayload<'_>) -> Result<(), ValidationFailure> {
+        let gate = self.gate.as_deref().ok_or(ValidationFailure::NoSubject)?;
+        let id = message.schema_id.ok_or(ValidationFailure::NoId)?;
         if id != gate.id.0 {
-            return Err(Misfit::OtherId(id));
+            return Err(ValidationFailure::OtherId(id));
         }
         let version = match message.schema_version {
             Some(number) => gate
                 .versions
                 .binary_search_by_key(&number, |version| version.number)
                 .map(|at| &gate.versions[at])
-                .map_err(|_| Misfit::NoVersion(number))?,
+                .map_err(|_| ValidationFailure::NoVersion(number))?,
             // The version is optional in the protocol and defaults to the latest.
-            None => gate.versions.last().ok_or(Misfit::NoSubject)?,
+            None => gate.versions.last().ok_or(ValidationFailure::NoSubject)?,
         };
         if !self.payload {
             return Ok(());
         }
         let schema = version.schema.get_or_init(|| gate.parse(schemas, version.number));
-        let schema = schema.as_ref().map_err(|fault| Misfit::Schema(fault.clone()))?;
+        let schema = schema.as_ref().map_err(|fault| ValidationFailure::Schema(fault.clone()))?;
         schema.validate(message.payload, &PAYLOAD_LIMITS).map_err(|faults| {
             let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
-            Misfit::Payload(format!("version {}: {}", version.number, faults.join("; ")))
+            ValidationFailure::Payload(format!("version {}: {}", version.number, faults.join("; ")))
         })
     }
 }
 
-impl SubjectGate {
+impl SubjectValidator {
     /// Builds a subject's validator, reusing the parsed schemas of `before`, its validator at an
     /// earlier revision.
     pub(crate) fn new(
         name: SubjectName,
         subject: &Subject,
-        before: Option<&SubjectGate>,
-    ) -> SubjectGate {
-        let known = |number: u32| {
+        before: Option<&SubjectValidator>,
+    ) -> SubjectValidator {
+        let parsed = |number: u32| {
             let before = before?;
             let at =
                 before.versions.binary_search_by_key(&number, |version| version.number).ok()?;
             before.versions[at].schema.get().cloned()
         };
         let version = |number: u32| {
-            let schema = known(number).map_or_else(OnceLock::new, OnceLock::from);
+            let schema = parsed(number).map_or_else(OnceLock::new, OnceLock::from);
             Version { number, schema }
         };
-        SubjectGate {
+        SubjectValidator {
             id: subject.id,
             name,
             revision: subject.revision,
@@ -243,7 +243,7 @@ impl SubjectGate {
 
     fn parse(&self, schemas: &Schemas, version: u32) -> Result<Arc<Schema>, Fault> {
         let view = schemas.catalog.view();
-        let compiled: &Compiled = &schemas.compiled;
+        let compiled: &SchemaCache = &schemas.compiled;
         let (name, subject) = view.subject_by_id(self.id).ok_or_else(|| {
             Fault::not_found(format!("schema subject `{}` was deleted meanwhile", self.name))
         })?;
@@ -251,37 +251,37 @@ impl SubjectGate {
     }
 }
 
-impl Misfit {
+impl ValidationFailure {
     /// Returns the metric label for this validation failure.
-    fn kind(&self) -> MisfitKind {
+    fn kind(&self) -> SchemaViolationKind {
         match self {
-            Misfit::NoId => MisfitKind::MissingSchemaId,
-            Misfit::OtherId(_) => MisfitKind::SubjectMismatch,
-            Misfit::NoVersion(_) => MisfitKind::UnknownVersion,
-            Misfit::Payload(_) => MisfitKind::PayloadInvalid,
-            Misfit::NoSubject => MisfitKind::UnknownSubject,
-            Misfit::Schema(_) => MisfitKind::SchemaUnusable,
+            ValidationFailure::NoId => SchemaViolationKind::MissingSchemaId,
+            ValidationFailure::OtherId(_) => SchemaViolationKind::SubjectMismatch,
+            ValidationFailure::NoVersion(_) => SchemaViolationKind::UnknownVersion,
+            ValidationFailure::Payload(_) => SchemaViolationKind::PayloadInvalid,
+            ValidationFailure::NoSubject => SchemaViolationKind::UnknownSubject,
+            ValidationFailure::Schema(_) => SchemaViolationKind::SchemaUnusable,
         }
     }
 
-    fn fault(&self, schemas: &Schemas, topic: &TopicName, rules: &Rules) -> Fault {
+    fn fault(&self, schemas: &Schemas, topic: &TopicName, rules: &ValidationRules) -> Fault {
         let subject = &rules.subject;
         let why = match self {
-            Misfit::NoSubject => {
+            ValidationFailure::NoSubject => {
                 format!("its schema subject `{subject}` is not registered; register it first")
             }
-            Misfit::NoId => format!(
+            ValidationFailure::NoId => format!(
                 "the message has no schema_id and the topic wants schema subject `{subject}`; \
                  create the producer with a schema reference to it"
             ),
             // The id may be that of another tenant's subject.
-            Misfit::OtherId(id) if schemas.access.security().tokens.is_some() => {
+            ValidationFailure::OtherId(id) if schemas.access.security().tokens.is_some() => {
                 format!(
                     "the message has schema_id {id}, but the topic requires schema subject \
                      `{subject}`"
                 )
             }
-            Misfit::OtherId(id) => {
+            ValidationFailure::OtherId(id) => {
                 let view = schemas.catalog.view();
                 match view.subject_by_id(SchemaId(*id)) {
                     Some((other, _)) => format!(
@@ -294,12 +294,12 @@ impl Misfit {
                     ),
                 }
             }
-            Misfit::NoVersion(version) => format!(
+            ValidationFailure::NoVersion(version) => format!(
                 "schema subject `{subject}` has no version {version}; was it deleted? Create the \
                  producer again to get the latest"
             ),
-            Misfit::Payload(why) => format!("it does not fit schema subject `{subject}`, {why}"),
-            Misfit::Schema(fault) => {
+            ValidationFailure::Payload(why) => format!("it does not fit schema subject `{subject}`, {why}"),
+            ValidationFailure::Schema(fault) => {
                 return Fault::new(fault.kind, format!("message for topic `{topic}`: {fault}"));
             }
         };
@@ -314,20 +314,20 @@ mod tests {
     use danube_broker_telemetry::metrics::MetricsOptions;
 
     #[test]
-    fn the_log_is_told_once_in_a_while_and_how_often_it_was() {
+    fn warnings_are_rate_limited_and_report_a_count() {
         let (told_at, untold) = (AtomicU64::new(0), AtomicU64::new(0));
-        let gate = TopicGate {
+        let gate = TopicValidator {
             topic: TopicName::parse("/default/t").expect("well formed"),
             rules: ArcSwapOption::empty(),
             metrics: Metrics::new(&MetricsOptions::default())
                 .topic(&TopicName::parse("/default/t").expect("well formed")),
-            told_at,
-            untold,
+            warned_at: told_at,
+            unreported: untold,
         };
-        assert_eq!(gate.tell(Tick(0)), Some(1));
-        assert_eq!(gate.tell(Tick(1)), None);
-        assert_eq!(gate.tell(Tick(TELL_INTERVAL_MS - 1)), None);
-        assert_eq!(gate.tell(Tick(TELL_INTERVAL_MS)), Some(3));
-        assert_eq!(gate.tell(Tick(TELL_INTERVAL_MS + 1)), None);
+        assert_eq!(gate.count_for_warning(Tick(0)), Some(1));
+        assert_eq!(gate.count_for_warning(Tick(1)), None);
+        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS - 1)), None);
+        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS)), Some(3));
+        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS + 1)), None);
     }
 }

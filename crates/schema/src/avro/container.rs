@@ -3,10 +3,10 @@
 //! Data is checked against the embedded schema, which must resolve to the registered schema so that
 //! readers of the subject can decode it.
 
-use super::datum::Walk;
+use super::datum::DatumCursor;
 use super::{AvroSchema, resolve};
 use crate::error::PayloadFault;
-use crate::limits::{DEFINITION_LEN_MAX, Origin, PayloadLimits};
+use crate::limits::{DEFINITION_LEN_MAX, DefinitionOrigin, PayloadLimits};
 use crate::references::NoReferences;
 use crate::verdict::{Direction, Findings, Verdict};
 
@@ -18,11 +18,11 @@ pub(super) fn validate(
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
     let inside = |why: String| PayloadFault::new("", format!("Avro container file: {why}"));
-    let mut walk = Walk::new(registered, &payload[MAGIC.len()..], limits);
+    let mut walk = DatumCursor::new(registered, &payload[MAGIC.len()..], limits);
     let header = Header::read(&mut walk)?;
     let writer = match header.schema {
         Some(text) if text.len() <= DEFINITION_LEN_MAX => {
-            AvroSchema::parse(text, &NoReferences, Origin::New)
+            AvroSchema::parse(text, &NoReferences, DefinitionOrigin::New)
                 .map_err(|error| inside(error.to_string()))?
         }
         Some(_) => return Err(inside("its schema is too long".into())),
@@ -65,7 +65,7 @@ pub(super) fn validate(
             }
         };
         unpacked_left = unpacked_left.saturating_sub(data.len());
-        work_left = block(&writer, count, data, &PayloadLimits { work_max: work_left, ..*limits })?;
+        work_left = validate_block(&writer, count, data, &PayloadLimits { work_max: work_left, ..*limits })?;
         if walk.take(16)? != sync {
             return Err(inside("a block does not end with the file's sync marker".into()));
         }
@@ -74,7 +74,7 @@ pub(super) fn validate(
 }
 
 /// Validates the `count` datums of one block and returns the work budget left for later blocks.
-fn block(
+fn validate_block(
     writer: &AvroSchema,
     count: i64,
     data: &[u8],
@@ -84,7 +84,7 @@ fn block(
         u64::try_from(count).ok().filter(|count| *count <= limits.work_max).ok_or_else(|| {
             PayloadFault::new("", format!("Avro container file: a block says it has {count} data"))
         })?;
-    let mut inner = Walk::new(writer, data, limits);
+    let mut inner = DatumCursor::new(writer, data, limits);
     for _ in 0..count {
         inner.root()?;
     }
@@ -103,7 +103,7 @@ struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    fn read(walk: &mut Walk<'a>) -> Result<Header<'a>, PayloadFault> {
+    fn read(walk: &mut DatumCursor<'a>) -> Result<Header<'a>, PayloadFault> {
         let mut header = Header { schema: None, codec: b"" };
         loop {
             let mut count = walk.long()?;

@@ -1,6 +1,6 @@
 //! Validates one Avro binary datum without building a value from it.
 
-use super::{AvroSchema, Kind, TypeId};
+use super::{AvroSchema, AvroKind, TypeId};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 
@@ -10,7 +10,7 @@ pub(super) fn validate(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
-    let mut walk = Walk::new(schema, payload, limits);
+    let mut walk = DatumCursor::new(schema, payload, limits);
     walk.root()?;
     match walk.rest.len() {
         0 => Ok(()),
@@ -19,27 +19,27 @@ pub(super) fn validate(
 }
 
 /// A read position in an Avro payload, with the remaining work and depth budgets.
-pub(super) struct Walk<'a> {
+pub(super) struct DatumCursor<'a> {
     schema: &'a AvroSchema,
     pub(super) rest: &'a [u8],
     pub(super) work_left: u64,
     depth_left: u32,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> DatumCursor<'a> {
     pub(super) fn new(
         schema: &'a AvroSchema,
         payload: &'a [u8],
         limits: &PayloadLimits,
-    ) -> Walk<'a> {
-        Walk { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max }
+    ) -> DatumCursor<'a> {
+        DatumCursor { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max }
     }
 
     /// Validates one datum of the schema's root type.
     pub(super) fn root(&mut self) -> Result<(), PayloadFault> {
         self.datum(self.schema.root).map_err(|fault| {
             match &self.schema.type_of(self.schema.root).kind {
-                Kind::Record { name, .. } => fault.under(name.simple()),
+                AvroKind::Record { name, .. } => fault.with_path_prefix(name.simple()),
                 _ => fault,
             }
         })
@@ -48,21 +48,21 @@ impl<'a> Walk<'a> {
     fn datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.spend()?;
         match &self.schema.type_of(of).kind {
-            Kind::Null => Ok(()),
-            Kind::Boolean => self.boolean().map(drop),
-            Kind::Int => self.int().map(drop),
-            Kind::Long => self.long().map(drop),
-            Kind::Float => self.take(4).map(drop),
-            Kind::Double => self.take(8).map(drop),
-            Kind::Bytes => self.bytes().map(drop),
-            Kind::String => {
+            AvroKind::Null => Ok(()),
+            AvroKind::Boolean => self.boolean().map(drop),
+            AvroKind::Int => self.int().map(drop),
+            AvroKind::Long => self.long().map(drop),
+            AvroKind::Float => self.take(4).map(drop),
+            AvroKind::Double => self.take(8).map(drop),
+            AvroKind::Bytes => self.bytes().map(drop),
+            AvroKind::String => {
                 let text = self.bytes()?;
                 std::str::from_utf8(text)
                     .map(drop)
                     .map_err(|_| PayloadFault::new("", "string is not UTF-8"))
             }
-            Kind::Fixed { size, .. } => self.take(*size).map(drop),
-            Kind::Enum { symbols, .. } => {
+            AvroKind::Fixed { size, .. } => self.take(*size).map(drop),
+            AvroKind::Enum { symbols, .. } => {
                 let at = self.int()?;
                 match usize::try_from(at) {
                     Ok(at) if at < symbols.len() => Ok(()),
@@ -72,36 +72,36 @@ impl<'a> Walk<'a> {
                     )),
                 }
             }
-            Kind::Union(branches) => {
+            AvroKind::Union(branches) => {
                 let at = self.long()?;
                 match usize::try_from(at).ok().and_then(|at| branches.get(at)) {
-                    Some(branch) => self.deeper(*branch),
+                    Some(branch) => self.nested_datum(*branch),
                     None => Err(PayloadFault::new(
                         "",
                         format!("union index `{at}` is not below {}", branches.len()),
                     )),
                 }
             }
-            Kind::Array(items) => {
-                self.blocks(|walk| walk.deeper(*items).map_err(|fault| fault.under("[]")))
+            AvroKind::Array(items) => {
+                self.blocks(|walk| walk.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]")))
             }
-            Kind::Map(values) => self.blocks(|walk| {
+            AvroKind::Map(values) => self.blocks(|walk| {
                 let key = walk.bytes()?;
                 if std::str::from_utf8(key).is_err() {
                     return Err(PayloadFault::new("{}", "map key is not UTF-8"));
                 }
-                walk.deeper(*values).map_err(|fault| fault.under("{}"))
+                walk.nested_datum(*values).map_err(|fault| fault.with_path_prefix("{}"))
             }),
-            Kind::Record { fields, .. } => {
+            AvroKind::Record { fields, .. } => {
                 for field in fields {
-                    self.deeper(field.of).map_err(|fault| fault.under(&field.name).under("."))?;
+                    self.nested_datum(field.of).map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
                 }
                 Ok(())
             }
         }
     }
 
-    fn deeper(&mut self, of: TypeId) -> Result<(), PayloadFault> {
+    fn nested_datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.enter()?;
         let done = self.datum(of);
         self.leave();
@@ -142,7 +142,7 @@ impl<'a> Walk<'a> {
     /// number of items that occupy no bytes.
     fn blocks(
         &mut self,
-        mut item: impl FnMut(&mut Walk<'a>) -> Result<(), PayloadFault>,
+        mut item: impl FnMut(&mut DatumCursor<'a>) -> Result<(), PayloadFault>,
     ) -> Result<(), PayloadFault> {
         loop {
             let count = self.long()?;

@@ -6,8 +6,8 @@
 //!
 //! Invariant: the size of the output is at most proportional to the payload length.
 
-use super::datum::Walk;
-use super::{AvroJson, AvroSchema, Kind, TypeId, container};
+use super::datum::DatumCursor;
+use super::{AvroJson, AvroSchema, AvroKind, TypeId, container};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
@@ -26,7 +26,7 @@ pub(super) fn decode(
 ) -> Result<Value, PayloadFault> {
     let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64);
     let limits = PayloadLimits { work_max: limits.work_max.min(paid), ..*limits };
-    let mut reader = Reader { walk: Walk::new(schema, payload, &limits), schema, form };
+    let mut reader = DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form };
     let value = reader.datum(schema.root)?;
     match reader.walk.rest.len() {
         0 => Ok(value),
@@ -37,97 +37,97 @@ pub(super) fn decode(
     }
 }
 
-struct Reader<'a> {
-    walk: Walk<'a>,
+struct DatumDecoder<'a> {
+    walk: DatumCursor<'a>,
     schema: &'a AvroSchema,
     form: AvroJson,
 }
 
-impl Reader<'_> {
+impl DatumDecoder<'_> {
     fn datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
         self.walk.spend()?;
         let schema = self.schema;
         let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
-        let number = |number: i64| match logical.and_then(|logical| logical.show_number(number)) {
+        let number = |number: i64| match logical.and_then(|logical| logical.format_number(number)) {
             Some(text) => Value::String(text),
             None => number.into(),
         };
         let binary = |reader: &mut Self, bytes: &[u8]| match logical
-            .and_then(|logical| logical.show_bytes(bytes))
+            .and_then(|logical| logical.format_bytes(bytes))
         {
-            Some(text) => reader.pay_for(&text).map(|()| Value::String(text)),
-            None => Ok(latin(bytes)),
+            Some(text) => reader.charge_text(&text).map(|()| Value::String(text)),
+            None => Ok(latin1_string(bytes)),
         };
         Ok(match &schema.type_of(of).kind {
-            Kind::Null => Value::Null,
-            Kind::Boolean => Value::Bool(self.walk.boolean()?),
-            Kind::Int => number(self.walk.int()?.into()),
-            Kind::Long => number(self.walk.long()?),
-            Kind::Float => {
+            AvroKind::Null => Value::Null,
+            AvroKind::Boolean => Value::Bool(self.walk.boolean()?),
+            AvroKind::Int => number(self.walk.int()?.into()),
+            AvroKind::Long => number(self.walk.long()?),
+            AvroKind::Float => {
                 let bytes = self.walk.take(4)?.try_into().expect("four were taken");
                 let number = f32::from_le_bytes(bytes);
                 // By way of text, so that 0.1 does not become 0.10000000149011612.
                 let shortest = number.to_string().parse().unwrap_or_else(|_| f64::from(number));
                 float(shortest)
             }
-            Kind::Double => {
+            AvroKind::Double => {
                 let bytes = self.walk.take(8)?.try_into().expect("eight were taken");
                 float(f64::from_le_bytes(bytes))
             }
-            Kind::Bytes => self.walk.bytes().and_then(|bytes| binary(self, bytes))?,
-            Kind::String => text(self.walk.bytes()?)?.into(),
-            Kind::Fixed { size, .. } => {
+            AvroKind::Bytes => self.walk.bytes().and_then(|bytes| binary(self, bytes))?,
+            AvroKind::String => text(self.walk.bytes()?)?.into(),
+            AvroKind::Fixed { size, .. } => {
                 self.walk.take(*size).and_then(|bytes| binary(self, bytes))?
             }
-            Kind::Enum { symbols, .. } => {
+            AvroKind::Enum { symbols, .. } => {
                 let at = self.walk.int()?;
                 let symbol = usize::try_from(at).ok().and_then(|at| symbols.get(at));
                 let symbol = symbol.ok_or_else(|| {
                     let why = format!("enum index `{at}` is not below {}", symbols.len());
                     PayloadFault::new("", why)
                 })?;
-                self.pay_for(symbol)?;
+                self.charge_text(symbol)?;
                 symbol.as_str().into()
             }
-            Kind::Union(branches) => {
+            AvroKind::Union(branches) => {
                 let at = self.walk.long()?;
                 let branch = usize::try_from(at).ok().and_then(|at| branches.get(at));
                 let branch = branch.ok_or_else(|| {
                     let why = format!("union index `{at}` is not below {}", branches.len());
                     PayloadFault::new("", why)
                 })?;
-                let value = self.deeper(*branch)?;
+                let value = self.nested_datum(*branch)?;
                 if self.form == AvroJson::Spec && !value.is_null() {
                     let name = schema.branch_name(*branch);
-                    self.pay_for(name)?;
+                    self.charge_text(name)?;
                     Value::Object(Map::from_iter([(name.to_owned(), value)]))
                 } else {
                     value
                 }
             }
-            Kind::Array(items) => {
+            AvroKind::Array(items) => {
                 let mut listed = Vec::new();
                 self.blocks(|reader| {
-                    listed.push(reader.deeper(*items).map_err(|fault| fault.under("[]"))?);
+                    listed.push(reader.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]"))?);
                     Ok(())
                 })?;
                 Value::Array(listed)
             }
-            Kind::Map(values) => {
+            AvroKind::Map(values) => {
                 let mut entries = Map::new();
                 self.blocks(|reader| {
                     let key = text(reader.walk.bytes()?)?.to_owned();
-                    entries.insert(key, reader.deeper(*values).map_err(|fault| fault.under("{}"))?);
+                    entries.insert(key, reader.nested_datum(*values).map_err(|fault| fault.with_path_prefix("{}"))?);
                     Ok(())
                 })?;
                 Value::Object(entries)
             }
-            Kind::Record { fields, .. } => {
+            AvroKind::Record { fields, .. } => {
                 let mut entries = Map::new();
                 for field in fields {
-                    let value = self.deeper(field.of);
-                    let value = value.map_err(|fault| fault.under(&field.name).under("."))?;
-                    self.pay_for(&field.name)?;
+                    let value = self.nested_datum(field.of);
+                    let value = value.map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
+                    self.charge_text(&field.name)?;
                     entries.insert(field.name.clone(), value);
                 }
                 Value::Object(entries)
@@ -137,11 +137,11 @@ impl Reader<'_> {
 
     /// Charges the work budget for output text that does not come from the payload, such as field
     /// names.
-    fn pay_for(&mut self, text: &str) -> Result<(), PayloadFault> {
+    fn charge_text(&mut self, text: &str) -> Result<(), PayloadFault> {
         (0..text.len() / TEXT_LEN_PER_VALUE).try_for_each(|_| self.walk.spend())
     }
 
-    fn deeper(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
+    fn nested_datum(&mut self, of: TypeId) -> Result<Value, PayloadFault> {
         self.walk.enter()?;
         let value = self.datum(of);
         self.walk.leave();
@@ -173,7 +173,7 @@ fn text(bytes: &[u8]) -> Result<&str, PayloadFault> {
     std::str::from_utf8(bytes).map_err(|_| PayloadFault::new("", "string is not UTF-8"))
 }
 
-fn latin(bytes: &[u8]) -> Value {
+fn latin1_string(bytes: &[u8]) -> Value {
     bytes.iter().copied().map(char::from).collect::<String>().into()
 }
 

@@ -3,7 +3,7 @@
 //! A union's default may match any branch (Avro 1.12; up to 1.11 it had to match the first). Trying
 //! the branches of nested unions multiplies, so the steps are counted.
 
-use super::{AvroSchema, Kind, TypeId};
+use super::{AvroSchema, AvroKind, TypeId};
 use crate::error::excerpt;
 use crate::json::text::whole_numbers;
 use serde_json::Value;
@@ -11,23 +11,23 @@ use serde_json::Value;
 /// Maximum number of steps for checking all field defaults of one definition.
 const STEPS_MAX: u64 = 2_000_000;
 
-pub(super) struct Defaults<'a> {
+pub(super) struct DefaultChecker<'a> {
     schema: &'a AvroSchema,
     steps_left: u64,
 }
 
 /// The innermost part of a default that does not match its type, and the field names that lead to
 /// it, innermost first.
-struct Mismatch<'a> {
+struct DefaultMismatch<'a> {
     of: TypeId,
     value: &'a Value,
     missing_field: Option<&'a str>,
     fields: Vec<&'a str>,
 }
 
-impl<'a> Defaults<'a> {
-    pub(super) fn new(schema: &'a AvroSchema) -> Defaults<'a> {
-        Defaults { schema, steps_left: STEPS_MAX }
+impl<'a> DefaultChecker<'a> {
+    pub(super) fn new(schema: &'a AvroSchema) -> DefaultChecker<'a> {
+        DefaultChecker { schema, steps_left: STEPS_MAX }
     }
 
     /// Checks that `value` is a valid default for the type `of`. The error text omits the field
@@ -40,8 +40,8 @@ impl<'a> Defaults<'a> {
         let label = self.schema.label(mismatch.of);
         let why = match (&self.schema.type_of(mismatch.of).kind, mismatch.missing_field) {
             (_, Some(field)) => format!("lacks field `{field}` of {label}, which has no default"),
-            (Kind::Enum { .. }, _) => format!("is not a symbol of {label}"),
-            (Kind::Union(_), _) => {
+            (AvroKind::Enum { .. }, _) => format!("is not a symbol of {label}"),
+            (AvroKind::Union(_), _) => {
                 format!("fits no branch of the union {label}; give a value of one of the branches")
             }
             _ => format!("is not a value of type {label}"),
@@ -51,45 +51,45 @@ impl<'a> Defaults<'a> {
         Err(format!("{within}default `{}` {why}", excerpt(&mismatch.value.to_string())))
     }
 
-    fn fits(&mut self, of: TypeId, value: &'a Value) -> Result<(), Mismatch<'a>> {
-        let mismatch = |missing_field| Mismatch { of, value, missing_field, fields: Vec::new() };
+    fn fits(&mut self, of: TypeId, value: &'a Value) -> Result<(), DefaultMismatch<'a>> {
+        let mismatch = |missing_field| DefaultMismatch { of, value, missing_field, fields: Vec::new() };
         let kind = &self.schema.type_of(of).kind;
         let steps = match kind {
-            Kind::Union(branches) => branches.len(),
-            Kind::Record { fields, .. } => fields.len(),
-            Kind::Enum { symbols, .. } => symbols.len() / 16,
+            AvroKind::Union(branches) => branches.len(),
+            AvroKind::Record { fields, .. } => fields.len(),
+            AvroKind::Enum { symbols, .. } => symbols.len() / 16,
             _ => value.as_str().map_or(0, str::len) / 16,
         };
         self.steps_left = self.steps_left.saturating_sub(1 + steps as u64);
         let fits = match (kind, value) {
             _ if self.steps_left == 0 => false,
-            (Kind::Null, Value::Null)
-            | (Kind::Boolean, Value::Bool(_))
-            | (Kind::Float | Kind::Double, Value::Number(_))
-            | (Kind::String, Value::String(_)) => true,
-            (Kind::Int, Value::Number(_)) => {
+            (AvroKind::Null, Value::Null)
+            | (AvroKind::Boolean, Value::Bool(_))
+            | (AvroKind::Float | AvroKind::Double, Value::Number(_))
+            | (AvroKind::String, Value::String(_)) => true,
+            (AvroKind::Int, Value::Number(_)) => {
                 whole_numbers(value).as_i64().is_some_and(|number| i32::try_from(number).is_ok())
             }
-            (Kind::Long, Value::Number(_)) => whole_numbers(value).is_i64(),
+            (AvroKind::Long, Value::Number(_)) => whole_numbers(value).is_i64(),
             // Avro's Java library writes non-finite floats as strings, and readers accept them.
-            (Kind::Float | Kind::Double, Value::String(text)) => {
+            (AvroKind::Float | AvroKind::Double, Value::String(text)) => {
                 matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity" | "INF" | "-INF")
             }
-            (Kind::Bytes, Value::String(text)) => is_bytes(text),
-            (Kind::Fixed { size, .. }, Value::String(text)) => {
+            (AvroKind::Bytes, Value::String(text)) => is_bytes(text),
+            (AvroKind::Fixed { size, .. }, Value::String(text)) => {
                 is_bytes(text) && text.chars().count() == *size
             }
-            (Kind::Enum { symbols, .. }, Value::String(symbol)) => symbols.contains(symbol),
-            (Kind::Array(items), Value::Array(listed)) => {
+            (AvroKind::Enum { symbols, .. }, Value::String(symbol)) => symbols.contains(symbol),
+            (AvroKind::Array(items), Value::Array(listed)) => {
                 return listed.iter().try_for_each(|item| self.fits(*items, item));
             }
-            (Kind::Map(values), Value::Object(entries)) => {
+            (AvroKind::Map(values), Value::Object(entries)) => {
                 return entries.values().try_for_each(|item| self.fits(*values, item));
             }
-            (Kind::Union(branches), _) => {
+            (AvroKind::Union(branches), _) => {
                 branches.iter().any(|branch| self.fits(*branch, value).is_ok())
             }
-            (Kind::Record { fields, .. }, Value::Object(entries)) => {
+            (AvroKind::Record { fields, .. }, Value::Object(entries)) => {
                 return fields.iter().try_for_each(|field| match entries.get(&field.name) {
                     Some(inner) => self.fits(field.of, inner).map_err(|mut inner| {
                         inner.fields.push(&field.name);

@@ -9,7 +9,7 @@
 //! double.
 
 use super::logical::parse_uuid;
-use super::{AvroJson, AvroSchema, Kind, Logical, TypeId};
+use super::{AvroJson, AvroSchema, AvroKind, LogicalType, TypeId};
 use crate::error::{PayloadFault, excerpt};
 use crate::json::text::whole_numbers;
 use crate::limits::PayloadLimits;
@@ -22,7 +22,7 @@ pub(super) fn encode(
     limits: &PayloadLimits,
 ) -> Result<Vec<u8>, PayloadFault> {
     let write = |converts| {
-        let mut writer = Writer {
+        let mut writer = DatumEncoder {
             schema,
             form,
             converts,
@@ -37,7 +37,7 @@ pub(super) fn encode(
     write(false).or_else(|_| write(true))
 }
 
-struct Writer<'a> {
+struct DatumEncoder<'a> {
     schema: &'a AvroSchema,
     form: AvroJson,
     /// Whether lossless conversions are allowed, such as `1.0` to a long or a date string to an
@@ -53,10 +53,10 @@ struct Writer<'a> {
     depth_left: u32,
 }
 
-type Written = Result<(), PayloadFault>;
+type EncodeResult = Result<(), PayloadFault>;
 
-impl Writer<'_> {
-    fn datum(&mut self, of: TypeId, value: &Value) -> Written {
+impl DatumEncoder<'_> {
+    fn datum(&mut self, of: TypeId, value: &Value) -> EncodeResult {
         let work_left = self.work_left.checked_sub(1).filter(|_| self.out.len() <= self.len_max);
         self.work_left = work_left.ok_or_else(|| {
             PayloadFault::new("", "takes more work to encode than the limit allows")
@@ -65,57 +65,57 @@ impl Writer<'_> {
         let logical = schema.type_of(of).logical.filter(|_| self.form == AvroJson::Natural);
         let wrong = || match logical {
             _ if is_probing => PayloadFault::new("", ""),
-            Some(logical) => refuse(value, &format!("is not {logical}")),
-            None => refuse(value, &format!("is not a value of type {}", schema.label(of))),
+            Some(logical) => invalid_value(value, &format!("is not {logical}")),
+            None => invalid_value(value, &format!("is not a value of type {}", schema.label(of))),
         };
         match &schema.type_of(of).kind {
-            Kind::Null => value.is_null().then_some(()).ok_or_else(wrong)?,
-            Kind::Boolean => self.out.push(u8::from(value.as_bool().ok_or_else(wrong)?)),
-            Kind::Int => {
+            AvroKind::Null => value.is_null().then_some(()).ok_or_else(wrong)?,
+            AvroKind::Boolean => self.out.push(u8::from(value.as_bool().ok_or_else(wrong)?)),
+            AvroKind::Int => {
                 let number =
                     self.integer(value, logical).filter(|number| i32::try_from(*number).is_ok());
                 self.long(number.ok_or_else(wrong)?);
             }
-            Kind::Long => self.long(self.integer(value, logical).ok_or_else(wrong)?),
-            Kind::Float => {
+            AvroKind::Long => self.long(self.integer(value, logical).ok_or_else(wrong)?),
+            AvroKind::Float => {
                 let number = float(value).ok_or_else(wrong)?;
                 #[expect(clippy::cast_possible_truncation, reason = "a float has the nearest")]
                 self.out.extend((number as f32).to_le_bytes());
             }
-            Kind::Double => self.out.extend(float(value).ok_or_else(wrong)?.to_le_bytes()),
-            Kind::Bytes => {
+            AvroKind::Double => self.out.extend(float(value).ok_or_else(wrong)?.to_le_bytes()),
+            AvroKind::Bytes => {
                 let bytes = self.binary(value, logical, None)?.ok_or_else(wrong)?;
                 self.bytes(&bytes);
             }
-            Kind::String => {
+            AvroKind::String => {
                 let text =
                     value.as_str().filter(|text| logical.is_none() || parse_uuid(text).is_some());
                 self.bytes(text.ok_or_else(wrong)?.as_bytes());
             }
-            Kind::Fixed { size, .. } => {
+            AvroKind::Fixed { size, .. } => {
                 let bytes = self.binary(value, logical, Some(*size))?;
                 self.out.extend(bytes.ok_or_else(wrong)?);
             }
-            Kind::Enum { symbols, .. } => {
+            AvroKind::Enum { symbols, .. } => {
                 let symbol = value.as_str().ok_or_else(wrong)?;
                 let at = symbols.iter().position(|known| known == symbol).ok_or_else(wrong)?;
                 self.len(at);
             }
-            Kind::Union(branches) => {
+            AvroKind::Union(branches) => {
                 self.is_probing = true;
                 let taken = self.union(branches, value);
                 self.is_probing = is_probing;
                 taken
                     .ok_or_else(|| self.fault_of_optional(branches, value).unwrap_or_else(wrong))?;
             }
-            Kind::Array(items) => self.array(*items, value.as_array().ok_or_else(wrong)?)?,
-            Kind::Map(values) => self.map(*values, value.as_object().ok_or_else(wrong)?)?,
-            Kind::Record { .. } => self.record(of, value.as_object().ok_or_else(wrong)?)?,
+            AvroKind::Array(items) => self.array(*items, value.as_array().ok_or_else(wrong)?)?,
+            AvroKind::Map(values) => self.map(*values, value.as_object().ok_or_else(wrong)?)?,
+            AvroKind::Record { .. } => self.record(of, value.as_object().ok_or_else(wrong)?)?,
         }
         Ok(())
     }
 
-    fn integer(&self, value: &Value, logical: Option<Logical>) -> Option<i64> {
+    fn integer(&self, value: &Value, logical: Option<LogicalType>) -> Option<i64> {
         match value {
             _ if value.is_i64() || !self.converts => value.as_i64(),
             Value::String(text) => logical?.parse_number(text),
@@ -129,17 +129,17 @@ impl Writer<'_> {
     fn binary(
         &self,
         value: &Value,
-        logical: Option<Logical>,
+        logical: Option<LogicalType>,
         size: Option<usize>,
     ) -> Result<Option<Vec<u8>>, PayloadFault> {
         let text = value.as_str();
-        let raw = text.and_then(latin).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
+        let raw = text.and_then(latin1_bytes).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
         let Some(logical) = logical else { return Ok(raw) };
         // Text that would pass as raw bytes is read in its natural form from the start.
         if raw.is_none() && !self.converts {
             return Ok(None);
         }
-        let natural = logical.parse_bytes(value, size).map_err(|why| refuse(value, &why))?;
+        let natural = logical.parse_bytes(value, size).map_err(|why| invalid_value(value, &why))?;
         Ok(natural.or(raw.filter(|bytes| logical.is_underlying(text.unwrap_or_default(), bytes))))
     }
 
@@ -147,14 +147,14 @@ impl Writer<'_> {
     fn fault_of_optional(&mut self, branches: &[TypeId], value: &Value) -> Option<PayloadFault> {
         let schema = self.schema;
         let mut others =
-            branches.iter().filter(|of| !matches!(schema.type_of(**of).kind, Kind::Null));
+            branches.iter().filter(|of| !matches!(schema.type_of(**of).kind, AvroKind::Null));
         match (others.next(), others.next()) {
-            (Some(only), None) if !self.is_probing => self.deeper(*only, value).err(),
+            (Some(only), None) if !self.is_probing => self.nested_datum(*only, value).err(),
             _ => None,
         }
     }
 
-    fn deeper(&mut self, of: TypeId, value: &Value) -> Written {
+    fn nested_datum(&mut self, of: TypeId, value: &Value) -> EncodeResult {
         let deeper = self.depth_left.checked_sub(1);
         self.depth_left = deeper
             .ok_or_else(|| PayloadFault::new("", "is nested deeper than the limit allows"))?;
@@ -167,7 +167,7 @@ impl Writer<'_> {
     /// it. Returns `None` if no branch does.
     fn union(&mut self, branches: &[TypeId], value: &Value) -> Option<()> {
         let schema = self.schema;
-        if let Some((name, inner)) = value.as_object().and_then(only) {
+        if let Some((name, inner)) = value.as_object().and_then(single_entry) {
             let named = |branch: &&TypeId| schema.branch_name(**branch) == name;
             let at = branches.iter().position(|branch| named(&branch));
             if let Some(at) = at
@@ -193,51 +193,51 @@ impl Writer<'_> {
     fn branch(&mut self, at: usize, of: TypeId, value: &Value) -> bool {
         let before = self.out.len();
         self.len(at);
-        let taken = self.deeper(of, value).is_ok();
+        let taken = self.nested_datum(of, value).is_ok();
         if !taken {
             self.out.truncate(before);
         }
         taken
     }
 
-    fn array(&mut self, items: TypeId, listed: &[Value]) -> Written {
+    fn array(&mut self, items: TypeId, listed: &[Value]) -> EncodeResult {
         if !listed.is_empty() {
             self.len(listed.len());
             for (at, item) in listed.iter().enumerate() {
-                self.deeper(items, item).map_err(|fault| fault.under(&format!("[{at}]")))?;
+                self.nested_datum(items, item).map_err(|fault| fault.with_path_prefix(&format!("[{at}]")))?;
             }
         }
         self.out.push(0);
         Ok(())
     }
 
-    fn map(&mut self, values: TypeId, entries: &Map<String, Value>) -> Written {
+    fn map(&mut self, values: TypeId, entries: &Map<String, Value>) -> EncodeResult {
         if !entries.is_empty() {
             self.len(entries.len());
             for (key, value) in entries {
                 self.bytes(key.as_bytes());
-                self.deeper(values, value).map_err(|fault| fault.under(&format!("{{{key}}}")))?;
+                self.nested_datum(values, value).map_err(|fault| fault.with_path_prefix(&format!("{{{key}}}")))?;
             }
         }
         self.out.push(0);
         Ok(())
     }
 
-    fn record(&mut self, of: TypeId, entries: &Map<String, Value>) -> Written {
-        let Kind::Record { name, fields } = &self.schema.type_of(of).kind else { return Ok(()) };
-        let under = |field: &str, fault: PayloadFault| fault.under(field).under(".");
-        let strange = entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
-        if let Some(strange) = strange {
+    fn record(&mut self, of: TypeId, entries: &Map<String, Value>) -> EncodeResult {
+        let AvroKind::Record { name, fields } = &self.schema.type_of(of).kind else { return Ok(()) };
+        let under = |field: &str, fault: PayloadFault| fault.with_path_prefix(field).with_path_prefix(".");
+        let unknown_field = entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
+        if let Some(strange) = unknown_field {
             let why = format!("record {} has no field `{}`", name.full, excerpt(strange));
             return Err(PayloadFault::new("", why));
         }
         for field in fields {
             let written = match (entries.get(&field.name), &field.default) {
-                (Some(value), _) => self.deeper(field.of, value),
+                (Some(value), _) => self.nested_datum(field.of, value),
                 (None, Some(default)) => {
                     // A default is written in the schema as its underlying type.
                     let form = std::mem::replace(&mut self.form, AvroJson::Underlying);
-                    let written = self.deeper(field.of, default);
+                    let written = self.nested_datum(field.of, default);
                     self.form = form;
                     written
                 }
@@ -272,7 +272,7 @@ pub(super) fn write_long(out: &mut Vec<u8>, number: i64) {
     out.push(rest.to_le_bytes()[0]);
 }
 
-fn refuse(value: &Value, why: &str) -> PayloadFault {
+fn invalid_value(value: &Value, why: &str) -> PayloadFault {
     PayloadFault::new("", format!("`{}` {why}", excerpt(&value.to_string())))
 }
 
@@ -280,18 +280,18 @@ impl AvroSchema {
     /// Returns the name of a union branch in the Avro specification's JSON encoding.
     pub(super) fn branch_name(&self, of: TypeId) -> &str {
         match &self.type_of(of).kind {
-            Kind::Null => "null",
-            Kind::Boolean => "boolean",
-            Kind::Int => "int",
-            Kind::Long => "long",
-            Kind::Float => "float",
-            Kind::Double => "double",
-            Kind::Bytes => "bytes",
-            Kind::String => "string",
-            Kind::Array(_) => "array",
-            Kind::Map(_) => "map",
-            Kind::Union(_) => "union",
-            Kind::Record { name, .. } | Kind::Enum { name, .. } | Kind::Fixed { name, .. } => {
+            AvroKind::Null => "null",
+            AvroKind::Boolean => "boolean",
+            AvroKind::Int => "int",
+            AvroKind::Long => "long",
+            AvroKind::Float => "float",
+            AvroKind::Double => "double",
+            AvroKind::Bytes => "bytes",
+            AvroKind::String => "string",
+            AvroKind::Array(_) => "array",
+            AvroKind::Map(_) => "map",
+            AvroKind::Union(_) => "union",
+            AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
                 &name.full
             }
         }
@@ -299,7 +299,7 @@ impl AvroSchema {
 }
 
 /// Returns the entry of a JSON object that has exactly one.
-fn only(entries: &Map<String, Value>) -> Option<(&str, &Value)> {
+fn single_entry(entries: &Map<String, Value>) -> Option<(&str, &Value)> {
     let mut each = entries.iter();
     let first = each.next()?;
     each.next().is_none().then_some((first.0.as_str(), first.1))
@@ -317,6 +317,6 @@ fn float(value: &Value) -> Option<f64> {
 }
 
 /// Converts each character to one byte (Latin-1). Returns `None` if a character is above U+00FF.
-fn latin(text: &str) -> Option<Vec<u8>> {
+fn latin1_bytes(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|char| u8::try_from(u32::from(char)).ok()).collect()
 }

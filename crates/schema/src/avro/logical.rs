@@ -8,11 +8,11 @@ pub(super) mod decimal;
 mod duration;
 mod time;
 
-use super::{Decimal, Kind};
+use super::{Decimal, AvroKind};
 use serde_json::Value;
 use std::fmt;
 use std::str::FromStr;
-use time::Unit;
+use time::TimeUnit;
 
 /// How an Avro value is written as JSON.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,37 +43,37 @@ impl FromStr for AvroJson {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Logical {
+pub(super) enum LogicalType {
     Decimal(Decimal),
     /// A decimal that carries its scale with each value.
     BigDecimal,
     Uuid,
     Date,
-    Time(Unit),
-    Timestamp(Unit),
-    LocalTimestamp(Unit),
+    Time(TimeUnit),
+    Timestamp(TimeUnit),
+    LocalTimestamp(TimeUnit),
     Duration,
 }
 
-impl Logical {
+impl LogicalType {
     /// Returns the logical type called `name`, if it may annotate `kind`.
-    pub(super) fn of(name: &str, kind: &Kind, decimal: Option<Decimal>) -> Option<Logical> {
+    pub(super) fn of(name: &str, kind: &AvroKind, decimal: Option<Decimal>) -> Option<LogicalType> {
         Some(match (name, kind) {
-            ("decimal", Kind::Bytes | Kind::Fixed { size: 1..=decimal::LEN_MAX, .. }) => {
-                Logical::Decimal(decimal.filter(|decimal| decimal.scale <= decimal::DIGITS_MAX)?)
+            ("decimal", AvroKind::Bytes | AvroKind::Fixed { size: 1..=decimal::LEN_MAX, .. }) => {
+                LogicalType::Decimal(decimal.filter(|decimal| decimal.scale <= decimal::DIGITS_MAX)?)
             }
-            ("big-decimal", Kind::Bytes) => Logical::BigDecimal,
-            ("uuid", Kind::String | Kind::Fixed { size: 16, .. }) => Logical::Uuid,
-            ("date", Kind::Int) => Logical::Date,
-            ("time-millis", Kind::Int) => Logical::Time(Unit::Millis),
-            ("time-micros", Kind::Long) => Logical::Time(Unit::Micros),
-            ("timestamp-millis", Kind::Long) => Logical::Timestamp(Unit::Millis),
-            ("timestamp-micros", Kind::Long) => Logical::Timestamp(Unit::Micros),
-            ("timestamp-nanos", Kind::Long) => Logical::Timestamp(Unit::Nanos),
-            ("local-timestamp-millis", Kind::Long) => Logical::LocalTimestamp(Unit::Millis),
-            ("local-timestamp-micros", Kind::Long) => Logical::LocalTimestamp(Unit::Micros),
-            ("local-timestamp-nanos", Kind::Long) => Logical::LocalTimestamp(Unit::Nanos),
-            ("duration", Kind::Fixed { size: 12, .. }) => Logical::Duration,
+            ("big-decimal", AvroKind::Bytes) => LogicalType::BigDecimal,
+            ("uuid", AvroKind::String | AvroKind::Fixed { size: 16, .. }) => LogicalType::Uuid,
+            ("date", AvroKind::Int) => LogicalType::Date,
+            ("time-millis", AvroKind::Int) => LogicalType::Time(TimeUnit::Millis),
+            ("time-micros", AvroKind::Long) => LogicalType::Time(TimeUnit::Micros),
+            ("timestamp-millis", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Millis),
+            ("timestamp-micros", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Micros),
+            ("timestamp-nanos", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Nanos),
+            ("local-timestamp-millis", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Millis),
+            ("local-timestamp-micros", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Micros),
+            ("local-timestamp-nanos", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Nanos),
+            ("duration", AvroKind::Fixed { size: 12, .. }) => LogicalType::Duration,
             _ => return None,
         })
     }
@@ -82,20 +82,20 @@ impl Logical {
     pub(super) fn parse_number(self, text: &str) -> Option<i64> {
         let text = text.trim();
         match self {
-            Logical::Date => time::parse_date(text),
-            Logical::Time(unit) => time::parse_time(text, unit),
-            Logical::Timestamp(unit) => time::parse_timestamp(text, unit),
-            Logical::LocalTimestamp(unit) => time::parse_local_timestamp(text, unit),
+            LogicalType::Date => time::parse_date(text),
+            LogicalType::Time(unit) => time::parse_time(text, unit),
+            LogicalType::Timestamp(unit) => time::parse_timestamp(text, unit),
+            LogicalType::LocalTimestamp(unit) => time::parse_local_timestamp(text, unit),
             _ => None,
         }
     }
 
-    pub(super) fn show_number(self, number: i64) -> Option<String> {
+    pub(super) fn format_number(self, number: i64) -> Option<String> {
         match self {
-            Logical::Date => time::show_date(number),
-            Logical::Time(unit) => time::show_time(number, unit),
-            Logical::Timestamp(unit) => time::show_datetime(number, unit).map(|text| text + "Z"),
-            Logical::LocalTimestamp(unit) => time::show_datetime(number, unit),
+            LogicalType::Date => time::show_date(number),
+            LogicalType::Time(unit) => time::show_time(number, unit),
+            LogicalType::Timestamp(unit) => time::show_datetime(number, unit).map(|text| text + "Z"),
+            LogicalType::LocalTimestamp(unit) => time::show_datetime(number, unit),
             _ => None,
         }
     }
@@ -109,23 +109,23 @@ impl Logical {
     ) -> Result<Option<Vec<u8>>, String> {
         let text = value.as_str().map(str::trim);
         match self {
-            Logical::Decimal(of) => decimal::encode(value, of, size),
-            Logical::BigDecimal => decimal::encode_big(value),
-            Logical::Uuid => Ok(text.and_then(parse_uuid).map(|uuid| uuid.to_be_bytes().into())),
-            Logical::Duration => Ok(text.and_then(duration::parse)),
+            LogicalType::Decimal(of) => decimal::encode(value, of, size),
+            LogicalType::BigDecimal => decimal::encode_big(value),
+            LogicalType::Uuid => Ok(text.and_then(parse_uuid).map(|uuid| uuid.to_be_bytes().into())),
+            LogicalType::Duration => Ok(text.and_then(duration::parse)),
             _ => Ok(None),
         }
     }
 
-    pub(super) fn show_bytes(self, bytes: &[u8]) -> Option<String> {
+    pub(super) fn format_bytes(self, bytes: &[u8]) -> Option<String> {
         match self {
-            Logical::Decimal(of) => decimal::show(bytes, i64::try_from(of.scale).ok()?),
-            Logical::BigDecimal => decimal::show_big(bytes),
-            Logical::Uuid => {
+            LogicalType::Decimal(of) => decimal::show(bytes, i64::try_from(of.scale).ok()?),
+            LogicalType::BigDecimal => decimal::show_big(bytes),
+            LogicalType::Uuid => {
                 let hex = format!("{:032x}", u128::from_be_bytes(bytes.try_into().ok()?));
                 Some([&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))
             }
-            Logical::Duration => duration::show(bytes),
+            LogicalType::Duration => duration::show(bytes),
             _ => None,
         }
     }
@@ -136,30 +136,30 @@ impl Logical {
         let is_binary = text.chars().any(|char| char.is_control() && !char.is_whitespace())
             || !text.is_ascii() && !text.contains(|char: char| char.is_ascii_digit());
         match self {
-            Logical::Decimal(of) => is_binary && decimal::fits(bytes, of),
-            Logical::BigDecimal => decimal::show_big(bytes).is_some(),
+            LogicalType::Decimal(of) => is_binary && decimal::fits(bytes, of),
+            LogicalType::BigDecimal => decimal::show_big(bytes).is_some(),
             // Any sixteen bytes are a UUID, and no other spelling of one has that length.
-            Logical::Uuid => true,
+            LogicalType::Uuid => true,
             _ => is_binary,
         }
     }
 }
 
-impl fmt::Display for Logical {
+impl fmt::Display for LogicalType {
     /// Writes what the type is, with an example.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Logical::Decimal(_) | Logical::BigDecimal => r#"a decimal such as "12.50""#,
-            Logical::Uuid => r#"a UUID such as "123e4567-e89b-12d3-a456-426614174000""#,
-            Logical::Date => r#"a date such as "2026-03-01""#,
-            Logical::Time(_) => r#"a time such as "12:30:00""#,
-            Logical::Timestamp(_) => {
+            LogicalType::Decimal(_) | LogicalType::BigDecimal => r#"a decimal such as "12.50""#,
+            LogicalType::Uuid => r#"a UUID such as "123e4567-e89b-12d3-a456-426614174000""#,
+            LogicalType::Date => r#"a date such as "2026-03-01""#,
+            LogicalType::Time(_) => r#"a time such as "12:30:00""#,
+            LogicalType::Timestamp(_) => {
                 r#"a timestamp with an offset, such as "2026-03-01T12:30:00Z""#
             }
-            Logical::LocalTimestamp(_) => {
+            LogicalType::LocalTimestamp(_) => {
                 r#"a timestamp without an offset, such as "2026-03-01T12:30:00""#
             }
-            Logical::Duration => r#"an ISO 8601 duration such as "P1M2DT3.5S""#,
+            LogicalType::Duration => r#"an ISO 8601 duration such as "P1M2DT3.5S""#,
         })
     }
 }

@@ -16,10 +16,10 @@ mod resolve;
 pub use logical::AvroJson;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::{Origin, PayloadLimits};
+use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
-use logical::Logical;
+use logical::LogicalType;
 
 /// Index into [`AvroSchema::types`].
 pub(crate) type TypeId = usize;
@@ -27,23 +27,23 @@ pub(crate) type TypeId = usize;
 /// A parsed Avro schema. All types are in one table and refer to each other by index, which allows
 /// recursion.
 pub(crate) struct AvroSchema {
-    types: Vec<Type>,
+    types: Vec<AvroType>,
     root: TypeId,
     canonical: String,
 }
 
 /// An Avro type together with its logical type annotation.
 #[derive(Debug, Clone)]
-struct Type {
-    kind: Kind,
+struct AvroType {
+    kind: AvroKind,
     /// Declared decimal precision and scale, compared during schema resolution.
     decimal: Option<Decimal>,
     /// The logical type, if its values have a readable JSON form such as a date string.
-    logical: Option<Logical>,
+    logical: Option<LogicalType>,
 }
 
 #[derive(Debug, Clone)]
-enum Kind {
+enum AvroKind {
     Null,
     Boolean,
     Int,
@@ -55,19 +55,19 @@ enum Kind {
     Array(TypeId),
     Map(TypeId),
     Union(Vec<TypeId>),
-    Record { name: Name, fields: Vec<Field> },
-    Enum { name: Name, symbols: Vec<String>, default: Option<String> },
-    Fixed { name: Name, size: usize },
+    Record { name: AvroName, fields: Vec<AvroField> },
+    Enum { name: AvroName, symbols: Vec<String>, default: Option<String> },
+    Fixed { name: AvroName, size: usize },
 }
 
 /// The name and aliases of a named Avro type, all qualified with their namespace.
 #[derive(Debug, Clone)]
-struct Name {
+struct AvroName {
     full: String,
     aliases: Vec<String>,
 }
 
-impl Name {
+impl AvroName {
     fn simple(&self) -> &str {
         simple(&self.full)
     }
@@ -78,7 +78,7 @@ fn simple(full: &str) -> &str {
 }
 
 #[derive(Debug, Clone)]
-struct Field {
+struct AvroField {
     name: String,
     aliases: Vec<String>,
     of: TypeId,
@@ -95,7 +95,7 @@ impl AvroSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
-        origin: Origin,
+        origin: DefinitionOrigin,
     ) -> Result<AvroSchema, SchemaError> {
         parse::parse(definition, references, origin)
     }
@@ -106,7 +106,7 @@ impl AvroSchema {
     }
 
     /// Checks that `self`, as the reader schema, can read everything that `writer` can write.
-    pub(crate) fn read(&self, writer: &AvroSchema, findings: &mut Findings<'_>) {
+    pub(crate) fn check_can_read(&self, writer: &AvroSchema, findings: &mut Findings<'_>) {
         resolve::resolve(self, writer, findings);
     }
 
@@ -149,7 +149,7 @@ impl AvroSchema {
         self.types.iter().any(|of| of.logical.is_some())
     }
 
-    fn type_of(&self, id: TypeId) -> &Type {
+    fn type_of(&self, id: TypeId) -> &AvroType {
         &self.types[id]
     }
 
@@ -157,20 +157,20 @@ impl AvroSchema {
     fn label(&self, id: TypeId) -> String {
         let of = self.type_of(id);
         match &of.kind {
-            Kind::Null => "null".into(),
-            Kind::Boolean => "boolean".into(),
-            Kind::Int => "int".into(),
-            Kind::Long => "long".into(),
-            Kind::Float => "float".into(),
-            Kind::Double => "double".into(),
-            Kind::Bytes => match of.decimal {
+            AvroKind::Null => "null".into(),
+            AvroKind::Boolean => "boolean".into(),
+            AvroKind::Int => "int".into(),
+            AvroKind::Long => "long".into(),
+            AvroKind::Float => "float".into(),
+            AvroKind::Double => "double".into(),
+            AvroKind::Bytes => match of.decimal {
                 Some(decimal) => format!("bytes decimal({}, {})", decimal.precision, decimal.scale),
                 None => "bytes".into(),
             },
-            Kind::String => "string".into(),
-            Kind::Array(items) => format!("array<{}>", self.short_label(*items)),
-            Kind::Map(values) => format!("map<{}>", self.short_label(*values)),
-            Kind::Union(branches) => {
+            AvroKind::String => "string".into(),
+            AvroKind::Array(items) => format!("array<{}>", self.short_label(*items)),
+            AvroKind::Map(values) => format!("map<{}>", self.short_label(*values)),
+            AvroKind::Union(branches) => {
                 let mut labels: Vec<String> =
                     branches.iter().take(8).map(|branch| self.short_label(*branch)).collect();
                 if branches.len() > 8 {
@@ -178,9 +178,9 @@ impl AvroSchema {
                 }
                 format!("[{}]", labels.join(", "))
             }
-            Kind::Record { name, .. } => format!("record {}", name.full),
-            Kind::Enum { name, .. } => format!("enum {}", name.full),
-            Kind::Fixed { name, size } => match of.decimal {
+            AvroKind::Record { name, .. } => format!("record {}", name.full),
+            AvroKind::Enum { name, .. } => format!("enum {}", name.full),
+            AvroKind::Fixed { name, size } => match of.decimal {
                 Some(decimal) => format!(
                     "fixed {}({size}) decimal({}, {})",
                     name.full, decimal.precision, decimal.scale
@@ -193,9 +193,9 @@ impl AvroSchema {
     /// Returns a type's description without the element types of arrays, maps and unions.
     fn short_label(&self, id: TypeId) -> String {
         match &self.type_of(id).kind {
-            Kind::Array(_) => "array".into(),
-            Kind::Map(_) => "map".into(),
-            Kind::Union(_) => "union".into(),
+            AvroKind::Array(_) => "array".into(),
+            AvroKind::Map(_) => "map".into(),
+            AvroKind::Union(_) => "union".into(),
             _ => self.label(id),
         }
     }

@@ -4,11 +4,11 @@
 //! Invariant: a parsed schema has no unresolved name, no union directly inside a union and no
 //! invalid default.
 
-use super::{AvroSchema, Decimal, Field, Kind, Logical, Name, Type, TypeId, default};
+use super::{AvroSchema, Decimal, AvroField, AvroKind, LogicalType, AvroName, AvroType, TypeId, default};
 use crate::error::SchemaError;
 use crate::json::text;
 use crate::limits::{
-    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, Origin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, DefinitionOrigin, REFERENCES_LEN_MAX, REFERENCES_MAX,
 };
 use crate::references::References;
 use danube_core::schema::SchemaType;
@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn parse(
     definition: &[u8],
     references: &dyn References,
-    origin: Origin,
+    origin: DefinitionOrigin,
 ) -> Result<AvroSchema, SchemaError> {
     let value = read_text(definition)?;
-    let mut parser = Parser {
+    let mut parser = AvroParser {
         references,
         origin,
         names_len: 0,
@@ -32,11 +32,11 @@ pub(super) fn parse(
         pulled: 0,
         pulled_len: 0,
     };
-    let (root, canonical) = parser.any(&value, "", "")?;
+    let (root, canonical) = parser.parse_type(&value, "", "")?;
     let schema = AvroSchema { types: parser.types, root, canonical: text::sorted(&canonical) };
     // The defaults of a stored definition were checked when it was registered.
-    if origin == Origin::New {
-        let mut defaults = default::Defaults::new(&schema);
+    if origin == DefinitionOrigin::New {
+        let mut defaults = default::DefaultChecker::new(&schema);
         for (path, of, value) in &parser.defaults {
             defaults.check(*of, value).map_err(|why| invalid(path, why))?;
         }
@@ -59,26 +59,26 @@ fn invalid(path: &str, why: impl Into<String>) -> SchemaError {
     SchemaError::invalid(SchemaType::Avro, path, why)
 }
 
-fn primitive(word: &str) -> Option<Kind> {
+fn primitive(word: &str) -> Option<AvroKind> {
     Some(match word {
-        "null" => Kind::Null,
-        "boolean" => Kind::Boolean,
-        "int" => Kind::Int,
-        "long" => Kind::Long,
-        "float" => Kind::Float,
-        "double" => Kind::Double,
-        "bytes" => Kind::Bytes,
-        "string" => Kind::String,
+        "null" => AvroKind::Null,
+        "boolean" => AvroKind::Boolean,
+        "int" => AvroKind::Int,
+        "long" => AvroKind::Long,
+        "float" => AvroKind::Float,
+        "double" => AvroKind::Double,
+        "bytes" => AvroKind::Bytes,
+        "string" => AvroKind::String,
         _ => return None,
     })
 }
 
-struct Parser<'a> {
+struct AvroParser<'a> {
     references: &'a dyn References,
-    origin: Origin,
+    origin: DefinitionOrigin,
     /// Total bytes of namespaces and field paths copied so far; limited to bound memory use.
     names_len: usize,
-    types: Vec<Type>,
+    types: Vec<AvroType>,
     named: BTreeMap<String, TypeId>,
     /// Field defaults to check once all types are parsed, as (field path, type, value).
     defaults: Vec<(String, TypeId, Value)>,
@@ -88,10 +88,10 @@ struct Parser<'a> {
 }
 
 /// Result of parsing one Avro type: its ID and its canonical form.
-type Parsed = Result<(TypeId, Value), SchemaError>;
+type ParsedType = Result<(TypeId, Value), SchemaError>;
 
-impl Parser<'_> {
-    fn any(&mut self, value: &Value, namespace: &str, path: &str) -> Parsed {
+impl AvroParser<'_> {
+    fn parse_type(&mut self, value: &Value, namespace: &str, path: &str) -> ParsedType {
         self.count_names(namespace.len() + path.len())?;
         self.depth += 1;
         if self.depth > DEFINITION_NESTING_MAX {
@@ -131,11 +131,11 @@ impl Parser<'_> {
         let of = &mut self.types[id];
         of.decimal = decimal(object, path)?;
         let name = object.get("logicalType").and_then(Value::as_str);
-        of.logical = name.and_then(|name| Logical::of(name, &of.kind, of.decimal));
+        of.logical = name.and_then(|name| LogicalType::of(name, &of.kind, of.decimal));
         Ok(())
     }
 
-    fn push(&mut self, kind: Kind) -> Result<TypeId, SchemaError> {
+    fn push(&mut self, kind: AvroKind) -> Result<TypeId, SchemaError> {
         if self.types.len() >= NODES_MAX {
             return Err(SchemaError::TooLarge {
                 kind: SchemaType::Avro,
@@ -144,11 +144,11 @@ impl Parser<'_> {
                 max: NODES_MAX,
             });
         }
-        self.types.push(Type { kind, decimal: None, logical: None });
+        self.types.push(AvroType { kind, decimal: None, logical: None });
         Ok(self.types.len() - 1)
     }
 
-    fn by_name(&mut self, name: &str, namespace: &str, path: &str) -> Parsed {
+    fn by_name(&mut self, name: &str, namespace: &str, path: &str) -> ParsedType {
         if let Some(kind) = primitive(name) {
             return Ok((self.push(kind)?, json!(name)));
         }
@@ -159,10 +159,10 @@ impl Parser<'_> {
                 return Ok((*id, json!(candidate)));
             }
         }
-        self.registered(&full, name, path)
+        self.resolve_from_registry(&full, name, path)
     }
 
-    fn registered(&mut self, full: &str, name: &str, path: &str) -> Parsed {
+    fn resolve_from_registry(&mut self, full: &str, name: &str, path: &str) -> ParsedType {
         let found = [full, name].into_iter().find_map(|wanted| {
             let bytes = self.references.definition(wanted)?;
             Some((wanted.to_owned(), bytes))
@@ -185,7 +185,7 @@ impl Parser<'_> {
             }
         }
         let value = read_text(&bytes)?;
-        let (id, canonical) = self.any(&value, "", &wanted)?;
+        let (id, canonical) = self.parse_type(&value, "", &wanted)?;
         match self.named.get(&wanted) {
             // The referenced definition may define other types besides the requested one.
             Some(named) if *named == id => Ok((id, canonical)),
@@ -199,21 +199,21 @@ impl Parser<'_> {
         }
     }
 
-    fn union(&mut self, branches: &[Value], namespace: &str, path: &str) -> Parsed {
+    fn union(&mut self, branches: &[Value], namespace: &str, path: &str) -> ParsedType {
         let mut ids = Vec::with_capacity(branches.len());
         let mut forms = Vec::with_capacity(branches.len());
         let mut seen = BTreeSet::new();
         for branch in branches {
-            let (id, form) = self.any(branch, namespace, path)?;
+            let (id, form) = self.parse_type(branch, namespace, path)?;
             let key = match &self.types[id].kind {
-                Kind::Union(_) => {
+                AvroKind::Union(_) => {
                     return Err(invalid(path, "a union holds a union; write one list of branches"));
                 }
-                Kind::Record { name, .. } | Kind::Enum { name, .. } | Kind::Fixed { name, .. } => {
+                AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
                     name.full.clone()
                 }
-                Kind::Array(_) => "array".to_owned(),
-                Kind::Map(_) => "map".to_owned(),
+                AvroKind::Array(_) => "array".to_owned(),
+                AvroKind::Map(_) => "map".to_owned(),
                 kind => format!("{kind:?}").to_ascii_lowercase(),
             };
             if !seen.insert(key.clone()) {
@@ -227,14 +227,14 @@ impl Parser<'_> {
             ids.push(id);
             forms.push(form);
         }
-        Ok((self.push(Kind::Union(ids))?, Value::Array(forms)))
+        Ok((self.push(AvroKind::Union(ids))?, Value::Array(forms)))
     }
 
-    fn object(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> Parsed {
+    fn object(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> ParsedType {
         let of = object.get("type").ok_or_else(|| invalid(path, "`type` is missing"))?;
         let Value::String(word) = of else {
             // {"type": {...}} and {"type": [...]} are the inner type.
-            return self.any(of, namespace, path);
+            return self.parse_type(of, namespace, path);
         };
         match word.as_str() {
             "record" | "error" => self.record(object, namespace, path),
@@ -263,11 +263,11 @@ impl Parser<'_> {
         key: &str,
         namespace: &str,
         path: &str,
-    ) -> Parsed {
+    ) -> ParsedType {
         let inner = object.get(key).ok_or_else(|| invalid(path, format!("`{key}` is missing")))?;
         let mark = if key == "items" { "[]" } else { "{}" };
-        let (of, form) = self.any(inner, namespace, &format!("{path}{mark}"))?;
-        let kind = if key == "items" { Kind::Array(of) } else { Kind::Map(of) };
+        let (of, form) = self.parse_type(inner, namespace, &format!("{path}{mark}"))?;
+        let kind = if key == "items" { AvroKind::Array(of) } else { AvroKind::Map(of) };
         let mut canonical = properties(object, &[key, "default"]);
         canonical.insert(key.to_owned(), form);
         Ok((self.push(kind)?, Value::Object(canonical)))
@@ -280,7 +280,7 @@ impl Parser<'_> {
         object: &Map<String, Value>,
         namespace: &str,
         path: &str,
-    ) -> Result<(TypeId, Name, String), SchemaError> {
+    ) -> Result<(TypeId, AvroName, String), SchemaError> {
         let name = object
             .get("name")
             .and_then(Value::as_str)
@@ -306,18 +306,18 @@ impl Parser<'_> {
             aliases.push(alias);
         }
         // Insert an empty record as a placeholder, so that the type can refer to itself.
-        let unfinished = Name { full: full.clone(), aliases: Vec::new() };
-        let id = self.push(Kind::Record { name: unfinished, fields: Vec::new() })?;
+        let unfinished = AvroName { full: full.clone(), aliases: Vec::new() };
+        let id = self.push(AvroKind::Record { name: unfinished, fields: Vec::new() })?;
         if self.named.insert(full.clone(), id).is_some() {
             return Err(invalid(
                 path,
                 format!("`{full}` is defined twice; refer to it by its name the second time"),
             ));
         }
-        Ok((id, Name { full, aliases }, space))
+        Ok((id, AvroName { full, aliases }, space))
     }
 
-    fn record(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> Parsed {
+    fn record(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> ParsedType {
         let (id, name, space) = self.declare(object, namespace, path)?;
         let Some(Value::Array(listed)) = object.get("fields") else {
             return Err(invalid(path, format!("record `{}` has no list of `fields`", name.full)));
@@ -340,7 +340,7 @@ impl Parser<'_> {
         let mut canonical = named_properties(object, &name, &["fields"]);
         canonical.insert("fields".into(), Value::Array(forms));
         canonical.insert("type".into(), json!("record"));
-        self.types[id].kind = Kind::Record { name, fields };
+        self.types[id].kind = AvroKind::Record { name, fields };
         Ok((id, Value::Object(canonical)))
     }
 
@@ -350,7 +350,7 @@ impl Parser<'_> {
         namespace: &str,
         record: &str,
         at: usize,
-    ) -> Result<(Field, Value), SchemaError> {
+    ) -> Result<(AvroField, Value), SchemaError> {
         let name = object
             .get("name")
             .and_then(Value::as_str)
@@ -363,17 +363,17 @@ impl Parser<'_> {
             check_name(alias, &path, false)?;
         }
         let of = object.get("type").ok_or_else(|| invalid(&path, "`type` is missing"))?;
-        let (of, form) = self.any(of, namespace, &path)?;
+        let (of, form) = self.parse_type(of, namespace, &path)?;
         let default = object.get("default").cloned();
         if let Some(value) = &default {
             self.defaults.push((path, of, value.clone()));
         }
         let mut canonical = properties(object, &["type"]);
         canonical.insert("type".into(), form);
-        Ok((Field { name, aliases, of, default }, Value::Object(canonical)))
+        Ok((AvroField { name, aliases, of, default }, Value::Object(canonical)))
     }
 
-    fn enumeration(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> Parsed {
+    fn enumeration(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> ParsedType {
         let (id, name, _) = self.declare(object, namespace, path)?;
         let here = if path.is_empty() { name.simple().to_owned() } else { path.to_owned() };
         if !object.contains_key("symbols") {
@@ -398,11 +398,11 @@ impl Parser<'_> {
             }
         };
         let canonical = named_properties(object, &name, &[]);
-        self.types[id].kind = Kind::Enum { name, symbols, default };
+        self.types[id].kind = AvroKind::Enum { name, symbols, default };
         Ok((id, Value::Object(canonical)))
     }
 
-    fn fixed(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> Parsed {
+    fn fixed(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> ParsedType {
         let (id, name, _) = self.declare(object, namespace, path)?;
         let size = object.get("size").and_then(whole).and_then(|size| usize::try_from(size).ok());
         let Some(size) = size.filter(|size| *size <= i32::MAX as usize) else {
@@ -412,7 +412,7 @@ impl Parser<'_> {
             ));
         };
         let canonical = named_properties(object, &name, &[]);
-        self.types[id].kind = Kind::Fixed { name, size };
+        self.types[id].kind = AvroKind::Fixed { name, size };
         self.annotate(id, object, path)?;
         Ok((id, Value::Object(canonical)))
     }
@@ -495,7 +495,7 @@ fn properties(object: &Map<String, Value>, without: &[&str]) -> Map<String, Valu
 
 fn named_properties(
     object: &Map<String, Value>,
-    name: &Name,
+    name: &AvroName,
     without: &[&str],
 ) -> Map<String, Value> {
     let mut kept = properties(object, without);

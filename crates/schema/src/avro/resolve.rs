@@ -4,7 +4,7 @@
 //! Each pair of types is visited once. A pair reached again through recursion is assumed to match,
 //! because the first visit finds any mismatch.
 
-use super::{AvroSchema, Field, Kind, Name, TypeId, simple};
+use super::{AvroSchema, AvroField, AvroKind, AvroName, TypeId, simple};
 use crate::verdict::Findings;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,15 @@ const STEPS_MAX: usize = 2_000_000;
 const DEPTH_MAX: usize = 200;
 
 pub(super) fn resolve(reader: &AvroSchema, writer: &AvroSchema, findings: &mut Findings<'_>) {
-    let mut walk = Walk { reader, writer, findings, seen: BTreeSet::new(), steps: 0, depth: 0 };
+    let mut walk = Resolver { reader, writer, findings, seen: BTreeSet::new(), steps: 0, depth: 0 };
     walk.pair(reader.root, writer.root, "");
     if walk.steps > STEPS_MAX {
         let why = "the schemas are too large or nest too deeply to compare";
-        findings.reader_writer("the top", "undecided", "", "", why, None);
+        findings.report_reader_writer("the top", "undecided", "", "", why, None);
     }
 }
 
-struct Walk<'a, 'f> {
+struct Resolver<'a, 'f> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
     findings: &'a mut Findings<'f>,
@@ -33,13 +33,13 @@ struct Walk<'a, 'f> {
 
 /// How closely a writer type matches a reader type by kind and name, from worst to best.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Fit {
+enum MatchQuality {
     Promoted,
     SameSimpleName,
     Exact,
 }
 
-impl<'a> Walk<'a, '_> {
+impl<'a> Resolver<'a, '_> {
     /// Charges `steps` to the comparison's budget and returns whether it is still within the limit.
     fn spend(&mut self, steps: usize, path: &str) -> bool {
         self.steps = self.steps.saturating_add(steps + path.len() / 256);
@@ -60,24 +60,24 @@ impl<'a> Walk<'a, '_> {
     fn new_pair(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let (readers, writers) = (self.reader, self.writer);
         match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind) {
-            (_, Kind::Union(branches)) => {
+            (_, AvroKind::Union(branches)) => {
                 for branch in branches {
                     if !self.spend(1, path) {
                         return;
                     }
                     let path = format!("{path}<{}>", writers.short_label(*branch));
-                    if let Kind::Union(_) = readers.type_of(reader_id).kind {
+                    if let AvroKind::Union(_) = readers.type_of(reader_id).kind {
                         self.union_of_reader(reader_id, *branch, &path);
                     } else if fit(readers, reader_id, writers, *branch).is_some() {
-                        self.inside(reader_id, *branch, &path);
+                        self.compare_members(reader_id, *branch, &path);
                     } else {
                         self.no_match(reader_id, *branch, &path);
                     }
                 }
             }
-            (Kind::Union(_), _) => self.union_of_reader(reader_id, writer_id, path),
+            (AvroKind::Union(_), _) => self.union_of_reader(reader_id, writer_id, path),
             _ if fit(readers, reader_id, writers, writer_id).is_some() => {
-                self.inside(reader_id, writer_id, path);
+                self.compare_members(reader_id, writer_id, path);
             }
             _ => self.no_match(reader_id, writer_id, path),
         }
@@ -86,9 +86,9 @@ impl<'a> Walk<'a, '_> {
     /// Selects the reader's union branch that best matches the writer type by kind and name, then
     /// compares the two.
     fn union_of_reader(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
-        let Kind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
+        let AvroKind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
         let aliases = |of: &TypeId| match &self.reader.type_of(*of).kind {
-            Kind::Record { name, .. } | Kind::Enum { name, .. } | Kind::Fixed { name, .. } => {
+            AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
                 name.aliases.len()
             }
             _ => 0,
@@ -96,7 +96,7 @@ impl<'a> Walk<'a, '_> {
         if !self.spend(branches.len() + branches.iter().map(aliases).sum::<usize>(), path) {
             return;
         }
-        let mut best: Option<(Fit, TypeId)> = None;
+        let mut best: Option<(MatchQuality, TypeId)> = None;
         for branch in branches {
             if let Some(found) = fit(self.reader, *branch, self.writer, writer_id)
                 && best.as_ref().is_none_or(|(fit, _)| found > *fit)
@@ -107,10 +107,10 @@ impl<'a> Walk<'a, '_> {
         match best {
             Some((_, branch)) => {
                 if self.seen.insert((branch, writer_id)) {
-                    self.inside(branch, writer_id, path);
+                    self.compare_members(branch, writer_id, path);
                 }
             }
-            None => self.findings.reader_writer(
+            None => self.findings.report_reader_writer(
                 path,
                 "union_branch_missing",
                 self.reader.label(reader_id),
@@ -125,21 +125,21 @@ impl<'a> Walk<'a, '_> {
     }
 
     /// Compares the fields, items or symbols of two types that already match by kind and name.
-    fn inside(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
+    fn compare_members(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let (readers, writers) = (self.reader, self.writer);
         let (reader, writer) = (readers.type_of(reader_id), writers.type_of(writer_id));
-        let members = |kind: &Kind| match kind {
-            Kind::Record { fields, .. } => fields.iter().map(|field| 1 + field.aliases.len()).sum(),
-            Kind::Enum { symbols, .. } => symbols.len(),
+        let members = |kind: &AvroKind| match kind {
+            AvroKind::Record { fields, .. } => fields.iter().map(|field| 1 + field.aliases.len()).sum(),
+            AvroKind::Enum { symbols, .. } => symbols.len(),
             _ => 0,
         };
         if !self.spend(members(&reader.kind) + members(&writer.kind), path) {
             return;
         }
-        if let (Some(ours), Some(theirs)) = (reader.decimal, writer.decimal)
-            && ours != theirs
+        if let (Some(reader_side), Some(writer_side)) = (reader.decimal, writer.decimal)
+            && reader_side != writer_side
         {
-            self.findings.reader_writer(
+            self.findings.report_reader_writer(
                 path,
                 "decimal_changed",
                 readers.label(reader_id),
@@ -149,25 +149,25 @@ impl<'a> Walk<'a, '_> {
             );
         }
         match (&reader.kind, &writer.kind) {
-            (Kind::Array(ours), Kind::Array(theirs)) => {
-                self.pair(*ours, *theirs, &format!("{path}[]"));
+            (AvroKind::Array(reader_side), AvroKind::Array(writer_side)) => {
+                self.pair(*reader_side, *writer_side, &format!("{path}[]"));
             }
-            (Kind::Map(ours), Kind::Map(theirs)) => {
-                self.pair(*ours, *theirs, &format!("{path}{{}}"));
+            (AvroKind::Map(reader_side), AvroKind::Map(writer_side)) => {
+                self.pair(*reader_side, *writer_side, &format!("{path}{{}}"));
             }
-            (Kind::Enum { symbols: ours, default, .. }, Kind::Enum { symbols: theirs, .. }) => {
-                let known: BTreeSet<&String> = ours.iter().collect();
-                let missing: Vec<&str> = theirs
+            (AvroKind::Enum { symbols: reader_side, default, .. }, AvroKind::Enum { symbols: writer_side, .. }) => {
+                let known: BTreeSet<&String> = reader_side.iter().collect();
+                let missing: Vec<&str> = writer_side
                     .iter()
                     .filter(|symbol| !known.contains(symbol))
                     .map(String::as_str)
                     .collect();
                 if !missing.is_empty() && default.is_none() {
-                    self.findings.reader_writer(
+                    self.findings.report_reader_writer(
                         path,
                         "enum_symbols_missing",
-                        format!("{} {:?}", readers.label(reader_id), ours),
-                        format!("{} {:?}", writers.label(writer_id), theirs),
+                        format!("{} {:?}", readers.label(reader_id), reader_side),
+                        format!("{} {:?}", writers.label(writer_id), writer_side),
                         format!(
                             "the reader's enum lacks {missing:?} and has no default; add the symbols, or a \
                              default to the enum itself"
@@ -176,18 +176,18 @@ impl<'a> Walk<'a, '_> {
                     );
                 }
             }
-            (Kind::Record { name, fields: ours }, Kind::Record { fields: theirs, .. }) => {
-                self.fields(name, ours, theirs, path);
+            (AvroKind::Record { name, fields: reader_side }, AvroKind::Record { fields: writer_side, .. }) => {
+                self.fields(name, reader_side, writer_side, path);
             }
             _ => {}
         }
     }
 
-    fn fields(&mut self, name: &Name, ours: &[Field], theirs: &[Field], path: &str) {
+    fn fields(&mut self, name: &AvroName, reader_side: &[AvroField], writer_side: &[AvroField], path: &str) {
         let here = if path.is_empty() { name.simple() } else { path };
-        let by_name: BTreeMap<&String, &Field> =
-            theirs.iter().map(|field| (&field.name, field)).collect();
-        for field in ours {
+        let by_name: BTreeMap<&String, &AvroField> =
+            writer_side.iter().map(|field| (&field.name, field)).collect();
+        for field in reader_side {
             if !self.spend(0, here) {
                 return;
             }
@@ -199,7 +199,7 @@ impl<'a> Walk<'a, '_> {
                 None if field.default.is_some() => {}
                 None => {
                     let label = self.reader.label(field.of);
-                    self.findings.reader_writer(
+                    self.findings.report_reader_writer(
                         &path,
                         "field_without_default",
                         format!("{label}, no default"),
@@ -220,14 +220,14 @@ impl<'a> Walk<'a, '_> {
         let (readers, writers) = (self.reader, self.writer);
         let (rule, why) = match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind)
         {
-            (Kind::Fixed { size: ours, .. }, Kind::Fixed { size: theirs, .. })
-                if ours != theirs =>
+            (AvroKind::Fixed { size: reader_side, .. }, AvroKind::Fixed { size: writer_side, .. })
+                if reader_side != writer_side =>
             {
                 ("fixed_size_changed", "a fixed keeps its size; add a new type instead")
             }
-            (Kind::Record { .. }, Kind::Record { .. })
-            | (Kind::Enum { .. }, Kind::Enum { .. })
-            | (Kind::Fixed { .. }, Kind::Fixed { .. }) => (
+            (AvroKind::Record { .. }, AvroKind::Record { .. })
+            | (AvroKind::Enum { .. }, AvroKind::Enum { .. })
+            | (AvroKind::Fixed { .. }, AvroKind::Fixed { .. }) => (
                 "name_changed",
                 "the names differ and the reader's type has no alias of the writer's name; add the \
                  alias",
@@ -235,37 +235,37 @@ impl<'a> Walk<'a, '_> {
             _ => ("type_changed", "a reader of the one type cannot read the other"),
         };
         let path = if path.is_empty() { "the top" } else { path };
-        let (ours, theirs) = (readers.label(reader_id), writers.label(writer_id));
-        self.findings.reader_writer(path, rule, ours, theirs, why, None);
+        let (reader_side, writer_side) = (readers.label(reader_id), writers.label(writer_id));
+        self.findings.report_reader_writer(path, rule, reader_side, writer_side, why, None);
     }
 }
 
 /// Returns how the writer type matches the reader type by kind and name, ignoring unions and nested
 /// types.
-fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeId) -> Option<Fit> {
+fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeId) -> Option<MatchQuality> {
     let (reader, writer) = (&readers.type_of(reader).kind, &writers.type_of(writer).kind);
     match (reader, writer) {
-        (Kind::Null, Kind::Null)
-        | (Kind::Boolean, Kind::Boolean)
-        | (Kind::Int, Kind::Int)
-        | (Kind::Long, Kind::Long)
-        | (Kind::Float, Kind::Float)
-        | (Kind::Double, Kind::Double)
-        | (Kind::Bytes, Kind::Bytes)
-        | (Kind::String, Kind::String)
-        | (Kind::Array(_), Kind::Array(_))
-        | (Kind::Map(_), Kind::Map(_)) => Some(Fit::Exact),
-        (Kind::Long, Kind::Int)
-        | (Kind::Float, Kind::Int | Kind::Long)
-        | (Kind::Double, Kind::Int | Kind::Long | Kind::Float)
-        | (Kind::String, Kind::Bytes)
-        | (Kind::Bytes, Kind::String) => Some(Fit::Promoted),
-        (Kind::Record { name: ours, .. }, Kind::Record { name: theirs, .. })
-        | (Kind::Enum { name: ours, .. }, Kind::Enum { name: theirs, .. }) => {
-            same_name(ours, theirs)
+        (AvroKind::Null, AvroKind::Null)
+        | (AvroKind::Boolean, AvroKind::Boolean)
+        | (AvroKind::Int, AvroKind::Int)
+        | (AvroKind::Long, AvroKind::Long)
+        | (AvroKind::Float, AvroKind::Float)
+        | (AvroKind::Double, AvroKind::Double)
+        | (AvroKind::Bytes, AvroKind::Bytes)
+        | (AvroKind::String, AvroKind::String)
+        | (AvroKind::Array(_), AvroKind::Array(_))
+        | (AvroKind::Map(_), AvroKind::Map(_)) => Some(MatchQuality::Exact),
+        (AvroKind::Long, AvroKind::Int)
+        | (AvroKind::Float, AvroKind::Int | AvroKind::Long)
+        | (AvroKind::Double, AvroKind::Int | AvroKind::Long | AvroKind::Float)
+        | (AvroKind::String, AvroKind::Bytes)
+        | (AvroKind::Bytes, AvroKind::String) => Some(MatchQuality::Promoted),
+        (AvroKind::Record { name: reader_side, .. }, AvroKind::Record { name: writer_side, .. })
+        | (AvroKind::Enum { name: reader_side, .. }, AvroKind::Enum { name: writer_side, .. }) => {
+            same_name(reader_side, writer_side)
         }
-        (Kind::Fixed { name: ours, size }, Kind::Fixed { name: theirs, size: written }) => {
-            same_name(ours, theirs).filter(|_| size == written)
+        (AvroKind::Fixed { name: reader_side, size }, AvroKind::Fixed { name: writer_side, size: written }) => {
+            same_name(reader_side, writer_side).filter(|_| size == written)
         }
         _ => None,
     }
@@ -273,10 +273,10 @@ fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeI
 
 /// Matches two type names by full name, by unqualified name (Avro 1.12), or through an alias of the
 /// reader type.
-fn same_name(reader: &Name, writer: &Name) -> Option<Fit> {
+fn same_name(reader: &AvroName, writer: &AvroName) -> Option<MatchQuality> {
     if reader.full == writer.full || reader.aliases.contains(&writer.full) {
-        return Some(Fit::Exact);
+        return Some(MatchQuality::Exact);
     }
     let simple_alias = reader.aliases.iter().any(|alias| simple(alias) == writer.simple());
-    (reader.simple() == writer.simple() || simple_alias).then_some(Fit::SameSimpleName)
+    (reader.simple() == writer.simple() || simple_alias).then_some(MatchQuality::SameSimpleName)
 }

@@ -2,7 +2,7 @@
 //! documentation keywords. Annotations that a reader may act on (`default`, `format`, `readOnly`)
 //! are kept.
 
-use super::documents::Documents;
+use super::documents::SchemaDocuments;
 use super::text::{sorted, whole_numbers};
 use serde_json::{Map, Value};
 
@@ -16,7 +16,7 @@ pub(super) const NAME_MAPS: [&str; 6] =
 /// Keywords whose value is data, even where it looks like a schema.
 pub(super) const DATA: [&str; 4] = ["enum", "const", "default", "examples"];
 
-pub(crate) fn canonical(root: &Value, documents: &Documents) -> String {
+pub(crate) fn canonical(root: &Value, documents: &SchemaDocuments) -> String {
     let mut form = sorted(&strip(root));
     for (uri, value) in documents.external() {
         form.push_str(&format!("\n{uri}\n{}", sorted(&strip(&value))));

@@ -7,18 +7,18 @@
 mod unevaluated;
 
 use super::cycles::{Components, Edges, location_key};
-use super::documents::{Documents, Draft, Place, escape};
-use super::node::{Form, Node, NodeBody, Props, TypeSet, all, any, node, not, truth};
-use super::pattern::Patterns;
+use super::documents::{SchemaDocuments, Draft, SchemaLocation, escape};
+use super::node::{Form, Node, NodeBody, PropertySchemas, TypeSet, all, any, node, not, truth};
+use super::pattern::PatternCache;
 use super::ratio::Ratio;
 use super::text::whole_numbers;
 use crate::error::SchemaError;
-use crate::limits::{NODES_MAX, Origin};
+use crate::limits::{NODES_MAX, DefinitionOrigin};
 use danube_core::schema::SchemaType;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) struct Compiled {
+pub(crate) struct CompiledSchema {
     pub(crate) root: Node,
     pub(crate) targets: BTreeMap<u128, Node>,
 }
@@ -29,14 +29,14 @@ const DEPTH_MAX: usize = 200;
 /// Compiles `documents` into constraint nodes. `salt` is a hash of the whole definition; it
 /// identifies constraints whose meaning depends on the rest of the definition.
 pub(crate) fn compile(
-    documents: &Documents,
+    documents: &SchemaDocuments,
     salt: u128,
-    origin: Origin,
-    patterns: &mut Patterns,
-) -> Result<Compiled, SchemaError> {
-    match compile_by(Rules::Current, documents, salt, origin, patterns) {
-        Err(_) if origin == Origin::Stored => {
-            compile_by(Rules::FirstRelease, documents, salt, origin, patterns)
+    origin: DefinitionOrigin,
+    patterns: &mut PatternCache,
+) -> Result<CompiledSchema, SchemaError> {
+    match compile_by(KeywordRules::Current, documents, salt, origin, patterns) {
+        Err(_) if origin == DefinitionOrigin::Stored => {
+            compile_by(KeywordRules::FirstRelease, documents, salt, origin, patterns)
         }
         compiled => compiled,
     }
@@ -44,7 +44,7 @@ pub(crate) fn compile(
 
 /// The set of rules that decides which JSON Schema keywords are compiled.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Rules {
+enum KeywordRules {
     Current,
     /// Rules of the first release: every document uses the root document's draft, and
     /// `dependencies` is ignored after draft-07. A stored definition may have errors in the
@@ -53,12 +53,12 @@ enum Rules {
 }
 
 fn compile_by(
-    rules: Rules,
-    documents: &Documents,
+    rules: KeywordRules,
+    documents: &SchemaDocuments,
     salt: u128,
-    origin: Origin,
-    patterns: &mut Patterns,
-) -> Result<Compiled, SchemaError> {
+    origin: DefinitionOrigin,
+    patterns: &mut PatternCache,
+) -> Result<CompiledSchema, SchemaError> {
     let mut compiler = Compiler {
         documents,
         rules,
@@ -82,25 +82,25 @@ fn compile_by(
     let top = documents.root();
     let root = compiler.reference(&top, &top)?;
     if compiler.recursive.is_empty() {
-        return Ok(Compiled { root, targets: BTreeMap::new() });
+        return Ok(CompiledSchema { root, targets: BTreeMap::new() });
     }
     // The first pass found the reference cycles. The second compiles their content, and the third
     // keys them by that content.
     let edges = std::mem::take(&mut compiler.edges);
     let components = Components::find(&top, &edges);
-    compiler.again(components.location_keys())?;
-    compiler.again(components.content_keys(&compiler.done))?;
+    compiler.recompile(components.location_keys())?;
+    compiler.recompile(components.content_keys(&compiler.done))?;
     let Compiler { done, keys, .. } = compiler;
     let targets: BTreeMap<u128, Node> =
-        keys.iter().map(|(place, key)| (*key, done[place].clone())).collect();
+        keys.iter().map(|(location, key)| (*key, done[location].clone())).collect();
     let mut colours = BTreeMap::new();
-    if targets.values().any(|target| ends_in_itself(target, &targets, &mut colours)) {
-        return Err(invalid(&top, NO_END));
+    if targets.values().any(|target| has_in_place_cycle(target, &targets, &mut colours)) {
+        return Err(invalid(&top, INFINITE_RECURSION));
     }
-    Ok(Compiled { root: done[&top].clone(), targets })
+    Ok(CompiledSchema { root: done[&top].clone(), targets })
 }
 
-const NO_END: &str = "a reference leads back to itself without going into the value, so no validation \
+const INFINITE_RECURSION: &str = "a reference leads back to itself without going into the value, so no validation \
                       would end";
 
 const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 only; give a number, or add \
@@ -112,7 +112,7 @@ const DRAFT_07_TUPLE: &str = "a list is allowed here up to draft 2019-09; use `p
 /// Returns whether `node` leads to a reference cycle that never descends into the value, so that
 /// validation would not terminate. In `colours`, `true` marks a node being visited and `false` a
 /// finished one.
-fn ends_in_itself(
+fn has_in_place_cycle(
     node: &Node,
     targets: &BTreeMap<u128, Node>,
     colours: &mut BTreeMap<*const NodeBody, bool>,
@@ -122,7 +122,7 @@ fn ends_in_itself(
         return *under_way;
     }
     colours.insert(at, true);
-    let mut visit = |inner: &Node| ends_in_itself(inner, targets, colours);
+    let mut visit = |inner: &Node| has_in_place_cycle(inner, targets, colours);
     let found = match &node.form {
         Form::All(parts) => parts.iter().any(|(_, part)| visit(part)),
         Form::Any(nodes) | Form::One(nodes) => nodes.iter().any(visit),
@@ -135,62 +135,62 @@ fn ends_in_itself(
 }
 
 struct Compiler<'a> {
-    documents: &'a Documents,
-    rules: Rules,
-    origin: Origin,
+    documents: &'a SchemaDocuments,
+    rules: KeywordRules,
+    origin: DefinitionOrigin,
     salt: u128,
     depth: usize,
-    patterns: &'a mut Patterns,
+    patterns: &'a mut PatternCache,
     /// Reference targets that are already compiled.
-    done: BTreeMap<Place, Node>,
+    done: BTreeMap<SchemaLocation, Node>,
     /// The keys of `done`, in the order in which the first pass finished them.
-    finished: Vec<Place>,
+    finished: Vec<SchemaLocation>,
     /// Reference targets being compiled, outermost first.
-    open: Vec<Place>,
+    open: Vec<SchemaLocation>,
     /// Index in `open` from which the targets apply to the current JSON value rather than to an
     /// enclosing one.
     in_place_from: usize,
     edges: Edges,
-    recursive: BTreeSet<Place>,
+    recursive: BTreeSet<SchemaLocation>,
     /// The key of every target that is part of a cycle; empty in the first pass.
-    keys: BTreeMap<Place, u128>,
+    keys: BTreeMap<SchemaLocation, u128>,
     /// The compiled branches of `anyOf`, `oneOf` and `if`, for `unevaluatedProperties`.
-    conditions: BTreeMap<Place, Node>,
+    conditions: BTreeMap<SchemaLocation, Node>,
     nodes: usize,
     /// Steps that all `unevaluatedProperties` have taken to find what their siblings evaluate.
     evaluation_steps: usize,
     /// Expanded size of each subschema, cached by `count_expansion`; `expanded` is the running
     /// total.
-    expansions: BTreeMap<Place, usize>,
+    expansions: BTreeMap<SchemaLocation, usize>,
     expanded: usize,
 }
 
-type Compiling = Result<Node, SchemaError>;
+type CompileResult = Result<Node, SchemaError>;
 
-fn invalid(place: &Place, why: impl Into<String>) -> SchemaError {
-    SchemaError::invalid(SchemaType::JsonSchema, format!("#{}", place.pointer), why)
+fn invalid(location: &SchemaLocation, why: impl Into<String>) -> SchemaError {
+    SchemaError::invalid(SchemaType::JsonSchema, format!("#{}", location.pointer), why)
 }
 
-fn step(place: &Place, key: &str) -> Place {
-    Place { document: place.document, pointer: format!("{}/{}", place.pointer, escape(key)) }
+fn child_location(location: &SchemaLocation, key: &str) -> SchemaLocation {
+    SchemaLocation { document: location.document, pointer: format!("{}/{}", location.pointer, escape(key)) }
 }
 
 impl Compiler<'_> {
     /// Recompiles every reference target, replacing references into a cycle with their key. Targets
     /// outside cycles are compiled before those that refer to them, so nothing recurses.
-    fn again(&mut self, keys: BTreeMap<Place, u128>) -> Result<(), SchemaError> {
+    fn recompile(&mut self, keys: BTreeMap<SchemaLocation, u128>) -> Result<(), SchemaError> {
         self.keys = keys;
         self.conditions.clear();
         (self.nodes, self.evaluation_steps) = (0, 0);
-        for place in self.finished.clone() {
-            let compiled = self.schema(&place)?;
-            self.done.insert(place, compiled);
+        for location in self.finished.clone() {
+            let compiled = self.schema(&location)?;
+            self.done.insert(location, compiled);
         }
         Ok(())
     }
 
     /// Returns the node for the target of a reference, compiling it on first use.
-    fn reference(&mut self, target: &Place, from: &Place) -> Compiling {
+    fn reference(&mut self, target: &SchemaLocation, from: &SchemaLocation) -> CompileResult {
         if let Some(key) = self.keys.get(target) {
             return Ok(node(Form::Ref(*key)));
         }
@@ -202,7 +202,7 @@ impl Compiler<'_> {
         }
         if let Some(at) = self.open.iter().position(|open| open == target) {
             if at >= self.in_place_from {
-                return Err(invalid(from, NO_END));
+                return Err(invalid(from, INFINITE_RECURSION));
             }
             self.recursive.insert(target.clone());
             return self.count(node(Form::Ref(location_key(target))));
@@ -217,14 +217,14 @@ impl Compiler<'_> {
         Ok(compiled)
     }
 
-    fn draft(&self, place: &Place) -> Draft {
+    fn draft(&self, location: &SchemaLocation) -> Draft {
         match self.rules {
-            Rules::Current => self.documents.draft_at(place),
-            Rules::FirstRelease => self.documents.draft(),
+            KeywordRules::Current => self.documents.draft_at(location),
+            KeywordRules::FirstRelease => self.documents.draft(),
         }
     }
 
-    fn count(&mut self, node: Node) -> Compiling {
+    fn count(&mut self, node: Node) -> CompileResult {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
             return Err(SchemaError::TooLarge {
@@ -239,15 +239,15 @@ impl Compiler<'_> {
 
     /// Compiles a subschema that applies to a child of the current value, such as a property or an
     /// item.
-    fn below(&mut self, place: &Place) -> Compiling {
+    fn child_schema(&mut self, location: &SchemaLocation) -> CompileResult {
         let outer = std::mem::replace(&mut self.in_place_from, self.open.len());
-        let compiled = self.schema(place);
+        let compiled = self.schema(location);
         self.in_place_from = outer;
         compiled
     }
 
     /// Compiles a subschema that applies to the current value.
-    fn schema(&mut self, place: &Place) -> Compiling {
+    fn schema(&mut self, location: &SchemaLocation) -> CompileResult {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(SchemaError::TooLarge {
@@ -257,40 +257,40 @@ impl Compiler<'_> {
                 max: DEPTH_MAX,
             });
         }
-        let compiled = self.keywords(place);
+        let compiled = self.keywords(location);
         self.depth -= 1;
         compiled
     }
 
-    fn keywords(&mut self, place: &Place) -> Compiling {
-        let object = match self.documents.value(place) {
+    fn keywords(&mut self, location: &SchemaLocation) -> CompileResult {
+        let object = match self.documents.value(location) {
             Some(Value::Bool(holds)) => return Ok(truth(*holds)),
             Some(Value::Object(object)) => object,
-            _ => return Err(invalid(place, "a schema is an object, `true` or `false`")),
+            _ => return Err(invalid(location, "a schema is an object, `true` or `false`")),
         };
         let mut parts = Vec::new();
         if let Some(target) = object.get("$ref") {
-            let compiled = self.follow(place, "$ref", target)?;
+            let compiled = self.follow(location, "$ref", target)?;
             parts.push(("/$ref".to_owned(), compiled));
-            if self.draft(place).is_old() {
+            if self.draft(location).is_draft7_or_earlier() {
                 return self.count(all(parts));
             }
         }
-        self.any_value(object, place, &mut parts)?;
-        self.numbers_and_strings(object, place, &mut parts)?;
-        self.arrays(object, place, &mut parts)?;
-        self.objects(object, place, &mut parts)?;
-        self.combinators(object, place, &mut parts)?;
-        self.unmodelled(object, place, &mut parts)?;
+        self.any_value(object, location, &mut parts)?;
+        self.numbers_and_strings(object, location, &mut parts)?;
+        self.arrays(object, location, &mut parts)?;
+        self.objects(object, location, &mut parts)?;
+        self.combinators(object, location, &mut parts)?;
+        self.context_dependent_keywords(object, location, &mut parts)?;
         self.count(all(parts))
     }
 
-    fn follow(&mut self, place: &Place, key: &str, reference: &Value) -> Compiling {
-        let here = step(place, key);
+    fn follow(&mut self, location: &SchemaLocation, key: &str, reference: &Value) -> CompileResult {
+        let here = child_location(location, key);
         let Some(text) = reference.as_str() else {
             return Err(invalid(&here, format!("`{key}` is not a string")));
         };
-        match self.documents.resolve(place, text) {
+        match self.documents.resolve(location, text) {
             Some(target) => self.reference(&target, &here),
             None if text.contains("json-schema.org/draft") => self.count(node(Form::Opaque {
                 keyword: format!("$ref {text}"),
@@ -319,7 +319,7 @@ impl Compiler<'_> {
     fn any_value(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
         if let Some(types) = object.get("type") {
@@ -331,19 +331,19 @@ impl Compiler<'_> {
             for word in words {
                 let one = word.as_str().and_then(TypeSet::parse);
                 set = set.or(one.ok_or_else(|| {
-                    invalid(&step(place, "type"), format!("`{word}` is not a type of JSON"))
+                    invalid(&child_location(location, "type"), format!("`{word}` is not a type of JSON"))
                 })?);
             }
             self.literal(parts, "type", Form::Types(set))?;
         }
         if let Some(values) = object.get("enum") {
             let Some(values) = values.as_array() else {
-                return Err(invalid(&step(place, "enum"), "`enum` is not a list"));
+                return Err(invalid(&child_location(location, "enum"), "`enum` is not a list"));
             };
             let values = values.iter().map(whole_numbers).collect();
             self.literal(parts, "enum", Form::Values(values))?;
         }
-        if let Some(value) = object.get("const").filter(|_| self.draft(place) > Draft::Draft4) {
+        if let Some(value) = object.get("const").filter(|_| self.draft(location) > Draft::Draft4) {
             self.literal(parts, "const", Form::Values(vec![whole_numbers(value)]))?;
         }
         Ok(())
@@ -352,13 +352,13 @@ impl Compiler<'_> {
     fn numbers_and_strings(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
         for key in ["minimum", "exclusiveMinimum", "maximum", "exclusiveMaximum", "multipleOf"] {
             let Some(value) = object.get(key) else { continue };
             let mut exclusive = key.starts_with("exclusive");
-            if self.draft(place) == Draft::Draft4 {
+            if self.draft(location) == Draft::Draft4 {
                 // In draft-04, `exclusiveMinimum` and `exclusiveMaximum` are booleans that modify
                 // the bound.
                 if exclusive {
@@ -367,10 +367,10 @@ impl Compiler<'_> {
                 let switch = if key == "minimum" { "exclusiveMinimum" } else { "exclusiveMaximum" };
                 exclusive = object.get(switch) == Some(&Value::Bool(true));
             } else if exclusive && value.is_boolean() {
-                return Err(invalid(&step(place, key), DRAFT_04_BOUND));
+                return Err(invalid(&child_location(location, key), DRAFT_04_BOUND));
             }
             if !value.is_number() {
-                return Err(invalid(&step(place, key), format!("`{value}` is not a number")));
+                return Err(invalid(&child_location(location, key), format!("`{value}` is not a number")));
             }
             let Some(at) = Ratio::of_value(value) else {
                 // Too many digits for exact arithmetic: only identical bounds can be compared.
@@ -381,18 +381,18 @@ impl Compiler<'_> {
                 "minimum" | "exclusiveMinimum" => Form::Min { at, exclusive },
                 "maximum" | "exclusiveMaximum" => Form::Max { at, exclusive },
                 _ if at.is_positive() => Form::MultipleOf(at),
-                _ => return Err(invalid(&step(place, key), "`multipleOf` is not above 0")),
+                _ => return Err(invalid(&child_location(location, key), "`multipleOf` is not above 0")),
             };
             self.literal(parts, key, form)?;
         }
-        if let Some(len) = size(object, "minLength", place)?.filter(|len| *len > 0) {
+        if let Some(len) = size(object, "minLength", location)?.filter(|len| *len > 0) {
             self.literal(parts, "minLength", Form::MinLength(len))?;
         }
-        if let Some(len) = size(object, "maxLength", place)? {
+        if let Some(len) = size(object, "maxLength", location)? {
             self.literal(parts, "maxLength", Form::MaxLength(len))?;
         }
         if let Some(text) = object.get("pattern").and_then(Value::as_str) {
-            let pattern = self.patterns.get(text, &step(place, "pattern").pointer)?;
+            let pattern = self.patterns.get(text, &child_location(location, "pattern").pointer)?;
             if !matches!(text, "" | "^" | ".*" | "^.*") {
                 self.literal(parts, "pattern", Form::Pattern(pattern))?;
             }
@@ -403,21 +403,21 @@ impl Compiler<'_> {
     fn arrays(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
-        if let Some(len) = size(object, "minItems", place)?.filter(|len| *len > 0) {
+        if let Some(len) = size(object, "minItems", location)?.filter(|len| *len > 0) {
             self.literal(parts, "minItems", Form::MinItems(len))?;
         }
-        if let Some(len) = size(object, "maxItems", place)? {
+        if let Some(len) = size(object, "maxItems", location)? {
             self.literal(parts, "maxItems", Form::MaxItems(len))?;
         }
         if object.get("uniqueItems") == Some(&Value::Bool(true)) {
             self.literal(parts, "uniqueItems", Form::Unique)?;
         }
         let listed_items =
-            self.draft(place).has_item_lists() && object.get("items").is_some_and(Value::is_array);
-        let (prefix_key, rest_key) = match (self.draft(place).has_item_lists(), listed_items) {
+            self.draft(location).has_item_lists() && object.get("items").is_some_and(Value::is_array);
+        let (prefix_key, rest_key) = match (self.draft(location).has_item_lists(), listed_items) {
             (false, _) => ("prefixItems", "items"),
             (true, true) => ("items", "additionalItems"),
             (true, false) => ("", "items"),
@@ -425,26 +425,26 @@ impl Compiler<'_> {
         let mut prefix = Vec::new();
         if let Some(Value::Array(listed)) = object.get(prefix_key) {
             for at in 0..listed.len() {
-                prefix.push(self.below(&step(&step(place, prefix_key), &at.to_string()))?);
+                prefix.push(self.child_schema(&child_location(&child_location(location, prefix_key), &at.to_string()))?);
             }
         }
         let rest = match object.get(rest_key) {
             Some(Value::Array(_)) if rest_key == "items" => {
-                return Err(invalid(&step(place, rest_key), DRAFT_07_TUPLE));
+                return Err(invalid(&child_location(location, rest_key), DRAFT_07_TUPLE));
             }
-            Some(_) => self.below(&step(place, rest_key))?,
+            Some(_) => self.child_schema(&child_location(location, rest_key))?,
             None => truth(true),
         };
         let says_nothing = |node: &Node| matches!(node.form, Form::True);
         if !(prefix.iter().all(says_nothing) && says_nothing(&rest)) {
             self.literal(parts, rest_key, Form::Items { prefix, rest })?;
         }
-        if object.contains_key("contains") && self.draft(place) > Draft::Draft4 {
-            let of = self.below(&step(place, "contains"))?;
+        if object.contains_key("contains") && self.draft(location) > Draft::Draft4 {
+            let of = self.child_schema(&child_location(location, "contains"))?;
             let (mut min, mut max) = (1, None);
-            if !self.draft(place).is_old() {
-                min = size(object, "minContains", place)?.unwrap_or(1);
-                max = size(object, "maxContains", place)?;
+            if !self.draft(location).is_draft7_or_earlier() {
+                min = size(object, "minContains", location)?.unwrap_or(1);
+                max = size(object, "maxContains", location)?;
             }
             if min > 0 || max.is_some() {
                 self.literal(parts, "contains", Form::Contains { of, min, max })?;
@@ -456,13 +456,13 @@ impl Compiler<'_> {
     fn objects(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
-        if let Some(len) = size(object, "minProperties", place)?.filter(|len| *len > 0) {
+        if let Some(len) = size(object, "minProperties", location)?.filter(|len| *len > 0) {
             self.literal(parts, "minProperties", Form::MinProps(len))?;
         }
-        if let Some(len) = size(object, "maxProperties", place)? {
+        if let Some(len) = size(object, "maxProperties", location)? {
             self.literal(parts, "maxProperties", Form::MaxProps(len))?;
         }
         if let Some(names) = object.get("required").and_then(Value::as_array) {
@@ -473,42 +473,42 @@ impl Compiler<'_> {
         let mut named = Vec::new();
         if let Some(Value::Object(properties)) = object.get("properties") {
             for name in properties.keys() {
-                named.push((name.clone(), self.below(&step(&step(place, "properties"), name))?));
+                named.push((name.clone(), self.child_schema(&child_location(&child_location(location, "properties"), name))?));
             }
         }
         let mut patterns = Vec::new();
         if let Some(Value::Object(properties)) = object.get("patternProperties") {
             for text in properties.keys() {
-                let here = step(&step(place, "patternProperties"), text);
+                let here = child_location(&child_location(location, "patternProperties"), text);
                 let pattern = self.patterns.get_for_names(text, &here.pointer)?;
-                patterns.push((pattern, self.below(&here)?));
+                patterns.push((pattern, self.child_schema(&here)?));
             }
         }
         let mut rest = truth(true);
         if object.contains_key("additionalProperties") {
-            rest = self.below(&step(place, "additionalProperties"))?;
+            rest = self.child_schema(&child_location(location, "additionalProperties"))?;
         }
         if !(named.is_empty() && patterns.is_empty() && matches!(rest.form, Form::True)) {
             named.sort_by(|(a, _), (b, _)| a.cmp(b));
-            self.literal(parts, "properties", Form::Props(Props { named, patterns, rest }))?;
+            self.literal(parts, "properties", Form::Props(PropertySchemas { named, patterns, rest }))?;
         }
-        if object.contains_key("propertyNames") && self.draft(place) > Draft::Draft4 {
-            let names = self.below(&step(place, "propertyNames"))?;
+        if object.contains_key("propertyNames") && self.draft(location) > Draft::Draft4 {
+            let names = self.child_schema(&child_location(location, "propertyNames"))?;
             self.literal(parts, "propertyNames", Form::Names(names))?;
         }
-        self.dependencies(object, place, parts)
+        self.dependencies(object, location, parts)
     }
 
     fn dependencies(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
         // The validator honours `dependencies` in every draft.
-        let keys: &[&str] = match self.draft(place).is_old() {
+        let keys: &[&str] = match self.draft(location).is_draft7_or_earlier() {
             true => &["dependencies"],
-            false if self.rules == Rules::FirstRelease => {
+            false if self.rules == KeywordRules::FirstRelease => {
                 &["dependentRequired", "dependentSchemas"]
             }
             false => &["dependencies", "dependentRequired", "dependentSchemas"],
@@ -516,7 +516,7 @@ impl Compiler<'_> {
         for key in keys {
             let Some(Value::Object(dependencies)) = object.get(*key) else { continue };
             for (name, then) in dependencies {
-                let here = step(&step(place, key), name);
+                let here = child_location(&child_location(location, key), name);
                 let then = match then {
                     Value::Array(names) => {
                         let names = names.iter().filter_map(Value::as_str);
@@ -537,16 +537,16 @@ impl Compiler<'_> {
     fn combinators(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
         for key in ["allOf", "anyOf", "oneOf"] {
             let Some(Value::Array(listed)) = object.get(key) else { continue };
             let mut nodes = Vec::with_capacity(listed.len());
             for at in 0..listed.len() {
-                let branch = step(&step(place, key), &at.to_string());
+                let branch = child_location(&child_location(location, key), &at.to_string());
                 let compiled = self.schema(&branch)?;
-                if key != "allOf" && !self.draft(place).is_old() {
+                if key != "allOf" && !self.draft(location).is_draft7_or_earlier() {
                     self.conditions.insert(branch, compiled.clone());
                 }
                 nodes.push(compiled);
@@ -566,20 +566,20 @@ impl Compiler<'_> {
             parts.push((format!("/{key}"), made));
         }
         if object.contains_key("not") {
-            let inner = self.schema(&step(place, "not"))?;
+            let inner = self.schema(&child_location(location, "not"))?;
             let made = self.count(not(inner))?;
             parts.push(("/not".to_owned(), made));
         }
-        if object.contains_key("if") && self.draft(place) >= Draft::Draft7 {
-            let condition = self.schema(&step(place, "if"))?;
-            self.conditions.insert(step(place, "if"), condition.clone());
+        if object.contains_key("if") && self.draft(location) >= Draft::Draft7 {
+            let condition = self.schema(&child_location(location, "if"))?;
+            self.conditions.insert(child_location(location, "if"), condition.clone());
             if object.contains_key("then") {
-                let then = self.schema(&step(place, "then"))?;
+                let then = self.schema(&child_location(location, "then"))?;
                 let made = self.count(any(vec![not(condition.clone()), then]))?;
                 parts.push(("/then".to_owned(), made));
             }
             if object.contains_key("else") {
-                let otherwise = self.schema(&step(place, "else"))?;
+                let otherwise = self.schema(&child_location(location, "else"))?;
                 let made = self.count(any(vec![condition, otherwise]))?;
                 parts.push(("/else".to_owned(), made));
             }
@@ -589,13 +589,13 @@ impl Compiler<'_> {
 
     /// Compiles the keywords whose meaning depends on sibling keywords (`unevaluated*`) or on the
     /// dynamic scope (`$dynamicRef`, `$recursiveRef`).
-    fn unmodelled(
+    fn context_dependent_keywords(
         &mut self,
         object: &Map<String, Value>,
-        place: &Place,
+        location: &SchemaLocation,
         parts: &mut Vec<(String, Node)>,
     ) -> Result<(), SchemaError> {
-        if self.draft(place).is_old() {
+        if self.draft(location).is_draft7_or_earlier() {
             return Ok(());
         }
         for (key, plain) in
@@ -604,8 +604,8 @@ impl Compiler<'_> {
             if !object.contains_key(key) {
                 continue;
             }
-            self.count_expansion(place)?;
-            let inner = self.below(&step(place, key))?;
+            self.count_expansion(location)?;
+            let inner = self.child_schema(&child_location(location, key))?;
             if matches!(inner.form, Form::True)
                 || object.get(plain).is_some_and(|all_others| !all_others.is_array())
             {
@@ -639,12 +639,12 @@ impl Compiler<'_> {
                 self.literal(
                     parts,
                     "properties",
-                    Form::Props(Props { named, patterns, rest: inner }),
+                    Form::Props(PropertySchemas { named, patterns, rest: inner }),
                 )?;
                 continue;
             }
             if key == "unevaluatedProperties" {
-                let form = self.unevaluated_properties(place, parts, inner)?;
+                let form = self.unevaluated_properties(location, parts, inner)?;
                 self.literal(parts, key, form)?;
                 continue;
             }
@@ -661,12 +661,12 @@ impl Compiler<'_> {
         for key in ["$dynamicRef", "$recursiveRef"] {
             let Some(reference) = object.get(key).and_then(Value::as_str) else { continue };
             let target = if key == "$dynamicRef" {
-                self.documents.resolve_dynamic(place, reference)
+                self.documents.resolve_dynamic(location, reference)
             } else {
-                self.documents.resolve_recursive(place)
+                self.documents.resolve_recursive(location)
             };
             let made = match target {
-                Some(target) => self.reference(&target, &step(place, key))?,
+                Some(target) => self.reference(&target, &child_location(location, key))?,
                 None => node(Form::Opaque {
                     keyword: format!("{key} {reference} in {:x}", self.salt),
                     inner: Vec::new(),
@@ -683,12 +683,12 @@ fn opaque(keyword: String) -> Form {
     Form::Opaque { keyword, inner: Vec::new(), children: false }
 }
 
-fn size(object: &Map<String, Value>, key: &str, place: &Place) -> Result<Option<u64>, SchemaError> {
+fn size(object: &Map<String, Value>, key: &str, location: &SchemaLocation) -> Result<Option<u64>, SchemaError> {
     let Some(value) = object.get(key) else { return Ok(None) };
     match whole_numbers(value).as_u64() {
         Some(size) => Ok(Some(size)),
         None => {
-            Err(invalid(&step(place, key), format!("`{value}` is not a whole number from 0 up")))
+            Err(invalid(&child_location(location, key), format!("`{value}` is not a whole number from 0 up")))
         }
     }
 }

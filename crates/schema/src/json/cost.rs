@@ -13,14 +13,14 @@ use std::sync::Arc;
 /// Returns the number of schema nodes with all references expanded. Returns `None` if the schema is
 /// recursive or has a backtracking pattern, whose cost is known only by running it.
 pub(crate) fn weight(root: &Node) -> Option<u64> {
-    fn of(node: &Node, known: &mut BTreeMap<*const NodeBody, Option<u64>>) -> Option<u64> {
+    fn of(node: &Node, cache: &mut BTreeMap<*const NodeBody, Option<u64>>) -> Option<u64> {
         let at = Arc::as_ptr(node);
-        if let Some(weight) = known.get(&at) {
+        if let Some(weight) = cache.get(&at) {
             return *weight;
         }
         let mut sum = Some(1_u64);
         let mut add = |inner: &Node| {
-            sum = sum.and_then(|sum| sum.checked_add(of(inner, known)?));
+            sum = sum.and_then(|sum| sum.checked_add(of(inner, cache)?));
         };
         match &node.form {
             Form::All(parts) => parts.iter().for_each(|(_, part)| add(part)),
@@ -47,7 +47,7 @@ pub(crate) fn weight(root: &Node) -> Option<u64> {
             Form::Values(values) => sum = sum.and_then(|sum| sum.checked_add(values.len() as u64)),
             _ => {}
         }
-        known.insert(at, sum);
+        cache.insert(at, sum);
         sum
     }
     of(root, &mut BTreeMap::new())
@@ -55,17 +55,17 @@ pub(crate) fn weight(root: &Node) -> Option<u64> {
 
 /// Returns whether validating `value` takes at most `work_max` steps, by traversing it as the
 /// validator would and counting.
-pub(crate) fn affordable(schema: &JsonSchema, value: &Value, work_max: u64) -> bool {
-    let mut count = Count { targets: &schema.targets, left: work_max };
+pub(crate) fn is_within_budget(schema: &JsonSchema, value: &Value, work_max: u64) -> bool {
+    let mut count = CostCounter { targets: &schema.targets, left: work_max };
     count.node(&schema.root, value).is_some()
 }
 
-struct Count<'a> {
+struct CostCounter<'a> {
     targets: &'a BTreeMap<u128, Node>,
     left: u64,
 }
 
-impl Count<'_> {
+impl CostCounter<'_> {
     fn node(&mut self, node: &Node, value: &Value) -> Option<()> {
         self.left = self.left.checked_sub(1)?;
         match (&node.form, value) {

@@ -3,7 +3,7 @@
 //! network.
 
 use crate::error::SchemaError;
-use crate::limits::{Origin, REFERENCES_LEN_MAX, REFERENCES_MAX};
+use crate::limits::{DefinitionOrigin, REFERENCES_LEN_MAX, REFERENCES_MAX};
 use crate::references::References;
 use danube_core::schema::SchemaType;
 use serde_json::Value;
@@ -63,7 +63,7 @@ impl Draft {
     }
 
     /// Returns whether this is draft-07 or earlier, where keywords next to `$ref` are ignored.
-    pub(crate) fn is_old(self) -> bool {
+    pub(crate) fn is_draft7_or_earlier(self) -> bool {
         self <= Draft::Draft7
     }
 
@@ -75,30 +75,30 @@ impl Draft {
 
 /// A location in a JSON Schema: a document index and a JSON pointer into that document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct SchemaLocation {
     pub(crate) document: usize,
     pub(crate) pointer: String,
 }
 
-pub(crate) struct Documents {
+pub(crate) struct SchemaDocuments {
     texts: Vec<(String, Value)>,
     draft: Draft,
     /// Location of each schema resource, by absolute URI without fragment.
-    resources: BTreeMap<String, Place>,
+    resources: BTreeMap<String, SchemaLocation>,
     /// Base URI of each schema resource, by location.
-    bases: BTreeMap<Place, String>,
+    bases: BTreeMap<SchemaLocation, String>,
     /// Location of each anchor, by (resource URI, anchor name).
-    anchors: BTreeMap<(String, String), Place>,
-    dynamic_anchors: BTreeMap<String, Vec<Place>>,
+    anchors: BTreeMap<(String, String), SchemaLocation>,
+    dynamic_anchors: BTreeMap<String, Vec<SchemaLocation>>,
     has_recursive_anchor: bool,
 }
 
-impl Documents {
+impl SchemaDocuments {
     pub(crate) fn gather(
         root: &Value,
         references: &dyn References,
-        origin: Origin,
-    ) -> Result<Documents, SchemaError> {
+        origin: DefinitionOrigin,
+    ) -> Result<SchemaDocuments, SchemaError> {
         let mut len = 0_usize;
         let mut count_pointers = |document: &Value, uri: &str| {
             len = len.saturating_add(pointers_len(document, uri.len()));
@@ -106,7 +106,7 @@ impl Documents {
             origin.limit(SchemaType::JsonSchema, what, len, POINTERS_LEN_MAX)
         };
         count_pointers(root, "")?;
-        let mut documents = Documents {
+        let mut documents = SchemaDocuments {
             texts: Vec::new(),
             draft: Draft::of(root)?,
             resources: BTreeMap::new(),
@@ -115,9 +115,9 @@ impl Documents {
             dynamic_anchors: BTreeMap::new(),
             has_recursive_anchor: false,
         };
-        let mut wanted = documents.enter(String::new(), root.clone());
+        let mut unresolved = documents.add_document(String::new(), root.clone());
         let mut pulled_len = 0;
-        while let Some((place, uri, raw)) = wanted.pop() {
+        while let Some((location, uri, raw)) = unresolved.pop() {
             if documents.resources.contains_key(&uri) {
                 continue;
             }
@@ -133,7 +133,7 @@ impl Documents {
                 }
                 return Err(SchemaError::UnknownReference {
                     kind: SchemaType::JsonSchema,
-                    path: format!("#{}", place.pointer),
+                    path: format!("#{}", location.pointer),
                     name: raw,
                 });
             };
@@ -153,57 +153,57 @@ impl Documents {
             }
             let value = text::parse(SchemaType::JsonSchema, &bytes)?;
             count_pointers(&value, &uri)?;
-            wanted.extend(documents.enter(uri, value));
+            unresolved.extend(documents.add_document(uri, value));
         }
         Ok(documents)
     }
 
     /// Indexes a document and returns its external references as (location, resolved URI, reference
     /// text).
-    fn enter(&mut self, uri: String, value: Value) -> Vec<(Place, String, String)> {
+    fn add_document(&mut self, uri: String, value: Value) -> Vec<(SchemaLocation, String, String)> {
         let document = self.texts.len();
-        let place = Place { document, pointer: String::new() };
-        self.resources.insert(uri.clone(), place.clone());
-        self.bases.insert(place.clone(), uri.clone());
+        let location = SchemaLocation { document, pointer: String::new() };
+        self.resources.insert(uri.clone(), location.clone());
+        self.bases.insert(location.clone(), uri.clone());
         self.texts.push((uri.clone(), value.clone()));
-        let mut wanted = Vec::new();
-        self.walk(&value, place, &uri, &mut wanted);
-        wanted
+        let mut unresolved = Vec::new();
+        self.walk(&value, location, &uri, &mut unresolved);
+        unresolved
     }
 
     fn walk(
         &mut self,
         value: &Value,
-        place: Place,
+        location: SchemaLocation,
         base: &str,
-        wanted: &mut Vec<(Place, String, String)>,
+        unresolved: &mut Vec<(SchemaLocation, String, String)>,
     ) {
-        let step = |place: &Place, key: &str| Place {
-            document: place.document,
-            pointer: format!("{}/{}", place.pointer, escape(key)),
+        let step = |location: &SchemaLocation, key: &str| SchemaLocation {
+            document: location.document,
+            pointer: format!("{}/{}", location.pointer, escape(key)),
         };
         match value {
             Value::Object(object) => {
                 let mut base = base.to_owned();
-                let silenced = self.draft.is_old() && object.contains_key("$ref");
-                let id_key = self.id_keyword(&place);
+                let silenced = self.draft.is_draft7_or_earlier() && object.contains_key("$ref");
+                let id_key = self.id_keyword(&location);
                 if let Some(id) = object.get(id_key).and_then(Value::as_str).filter(|_| !silenced) {
                     if let Some(anchor) = id.strip_prefix('#') {
-                        self.anchors.insert((base.clone(), anchor.to_owned()), place.clone());
+                        self.anchors.insert((base.clone(), anchor.to_owned()), location.clone());
                     } else {
                         base = join(&base, id.trim_end_matches('#'));
-                        self.resources.insert(base.clone(), place.clone());
-                        self.bases.insert(place.clone(), base.clone());
+                        self.resources.insert(base.clone(), location.clone());
+                        self.bases.insert(location.clone(), base.clone());
                     }
                 }
                 for key in ["$anchor", "$dynamicAnchor"] {
                     if let Some(anchor) = object.get(key).and_then(Value::as_str) {
-                        self.anchors.insert((base.clone(), anchor.to_owned()), place.clone());
+                        self.anchors.insert((base.clone(), anchor.to_owned()), location.clone());
                         if key == "$dynamicAnchor" {
                             self.dynamic_anchors
                                 .entry(anchor.to_owned())
                                 .or_default()
-                                .push(place.clone());
+                                .push(location.clone());
                         }
                     }
                 }
@@ -213,27 +213,27 @@ impl Documents {
                     if let Some(reference) = object.get(key).and_then(Value::as_str) {
                         let raw = reference.split('#').next().unwrap_or("");
                         if !raw.is_empty() {
-                            wanted.push((step(&place, key), join(&base, raw), raw.to_owned()));
+                            unresolved.push((step(&location, key), join(&base, raw), raw.to_owned()));
                         }
                     }
                 }
                 for (key, inner) in object {
-                    let here = step(&place, key);
+                    let here = step(&location, key);
                     match inner {
                         // A property may have the name of a keyword.
                         Value::Object(schemas) if NAME_MAPS.contains(&key.as_str()) => {
                             for (name, schema) in schemas {
-                                self.walk(schema, step(&here, name), &base, wanted);
+                                self.walk(schema, step(&here, name), &base, unresolved);
                             }
                         }
                         _ if DATA.contains(&key.as_str()) => {}
-                        _ => self.walk(inner, here, &base, wanted),
+                        _ => self.walk(inner, here, &base, unresolved),
                     }
                 }
             }
             Value::Array(items) => {
                 for (at, item) in items.iter().enumerate() {
-                    self.walk(item, step(&place, &at.to_string()), base, wanted);
+                    self.walk(item, step(&location, &at.to_string()), base, unresolved);
                 }
             }
             _ => {}
@@ -246,24 +246,24 @@ impl Documents {
 
     /// Returns the draft declared by the document that contains `location`, or else that of the
     /// root document.
-    pub(crate) fn draft_at(&self, place: &Place) -> Draft {
-        let document = &self.texts[place.document].1;
+    pub(crate) fn draft_at(&self, location: &SchemaLocation) -> Draft {
+        let document = &self.texts[location.document].1;
         document.get("$schema").and_then(|_| Draft::of(document).ok()).unwrap_or(self.draft)
     }
 
     /// Returns the identifier keyword: `id` if both this document and the root are draft-04,
     /// otherwise `$id`. Identifiers decide under which URI a referenced document enters the
     /// fingerprint, and stored fingerprints of later drafts must not change.
-    fn id_keyword(&self, place: &Place) -> &'static str {
-        if self.draft.max(self.draft_at(place)) == Draft::Draft4 { "id" } else { "$id" }
+    fn id_keyword(&self, location: &SchemaLocation) -> &'static str {
+        if self.draft.max(self.draft_at(location)) == Draft::Draft4 { "id" } else { "$id" }
     }
 
-    pub(crate) fn root(&self) -> Place {
-        Place { document: 0, pointer: String::new() }
+    pub(crate) fn root(&self) -> SchemaLocation {
+        SchemaLocation { document: 0, pointer: String::new() }
     }
 
-    pub(crate) fn value(&self, place: &Place) -> Option<&Value> {
-        self.texts.get(place.document)?.1.pointer(&place.pointer)
+    pub(crate) fn value(&self, location: &SchemaLocation) -> Option<&Value> {
+        self.texts.get(location.document)?.1.pointer(&location.pointer)
     }
 
     /// Returns the referenced documents (all but the root), by URI.
@@ -272,24 +272,24 @@ impl Documents {
     }
 
     /// Resolves a `$ref` written at `from` to the location of its target.
-    pub(crate) fn resolve(&self, from: &Place, reference: &str) -> Option<Place> {
+    pub(crate) fn resolve(&self, from: &SchemaLocation, reference: &str) -> Option<SchemaLocation> {
         let (uri, fragment) = reference.split_once('#').unwrap_or((reference, ""));
         let base = self.base(from);
         let base = if uri.is_empty() { base.to_owned() } else { join(base, uri) };
         let start = self.resources.get(&base)?;
         let fragment = unescape_uri(fragment);
-        let place = if fragment.is_empty() {
+        let location = if fragment.is_empty() {
             start.clone()
         } else if fragment.starts_with('/') {
-            Place { document: start.document, pointer: format!("{}{fragment}", start.pointer) }
+            SchemaLocation { document: start.document, pointer: format!("{}{fragment}", start.pointer) }
         } else {
             self.anchors.get(&(base, fragment))?.clone()
         };
-        self.value(&place).is_some().then_some(place)
+        self.value(&location).is_some().then_some(location)
     }
 
     /// Resolves a `$dynamicRef`. Returns `None` if its target depends on the dynamic scope.
-    pub(crate) fn resolve_dynamic(&self, from: &Place, reference: &str) -> Option<Place> {
+    pub(crate) fn resolve_dynamic(&self, from: &SchemaLocation, reference: &str) -> Option<SchemaLocation> {
         let anchor = reference.split_once('#').map_or("", |(_, anchor)| anchor);
         match self.dynamic_anchors.get(anchor).map(Vec::as_slice) {
             None => self.resolve(from, reference),
@@ -300,15 +300,15 @@ impl Documents {
         }
     }
 
-    pub(crate) fn resolve_recursive(&self, from: &Place) -> Option<Place> {
+    pub(crate) fn resolve_recursive(&self, from: &SchemaLocation) -> Option<SchemaLocation> {
         if self.has_recursive_anchor { None } else { self.resolve(from, "#") }
     }
 
-    fn base(&self, from: &Place) -> &str {
+    fn base(&self, from: &SchemaLocation) -> &str {
         let mut pointer = from.pointer.as_str();
         loop {
-            let place = Place { document: from.document, pointer: pointer.to_owned() };
-            if let Some(base) = self.bases.get(&place) {
+            let location = SchemaLocation { document: from.document, pointer: pointer.to_owned() };
+            if let Some(base) = self.bases.get(&location) {
                 return base;
             }
             match pointer.rfind('/') {

@@ -2,7 +2,7 @@
 //! The result is true, false, or unknown where a keyword is not modelled. Counterexamples shown to
 //! users are confirmed separately by the real validator.
 
-use super::node::{Form, Node, Props, TypeSet};
+use super::node::{Form, Node, PropertySchemas, TypeSet};
 use super::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use super::ratio::Ratio;
 use super::text;
@@ -11,16 +11,16 @@ use std::collections::BTreeMap;
 
 /// Evaluates JSON values against constraint nodes within a work budget. The result is unknown
 /// (`None`) once the budget is exhausted.
-pub(crate) struct Eval<'a> {
+pub(crate) struct Evaluator<'a> {
     pub(crate) targets: &'a [&'a BTreeMap<u128, Node>],
     pub(crate) work_left: u64,
 }
 
-impl Eval<'_> {
+impl Evaluator<'_> {
     pub(crate) fn holds(&mut self, node: &Node, value: &Value) -> Option<bool> {
         self.work_left = self.work_left.checked_sub(1)?;
         let own_type = TypeSet::of(value);
-        if node.form.speaks_of().and(own_type).is_empty() {
+        if node.form.constrained_types().and(own_type).is_empty() {
             return Some(true);
         }
         match (&node.form, value) {
@@ -142,7 +142,7 @@ impl Eval<'_> {
     }
 }
 
-impl Props {
+impl PropertySchemas {
     /// Returns the schemas that the value of property `name` has to meet; see
     /// [`Pattern::matches_name`] for the caller's obligation.
     pub(crate) fn of_name(&self, name: &str) -> Vec<Node> {

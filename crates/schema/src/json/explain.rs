@@ -7,8 +7,8 @@
 
 use super::JsonSchema;
 use super::documents::escape;
-use super::node::{Form, Node, Props, node, truth};
-use super::solve::{Found, Goal, Side, Solver};
+use super::node::{Form, Node, PropertySchemas, node, truth};
+use super::solve::{SolveResult, Goal, Side, Solver};
 use crate::limits::{COMPARE_WORK_MAX, FAULTS_MAX};
 use crate::verdict::Findings;
 use danube_core::schema::JsonLevel;
@@ -22,7 +22,7 @@ const PART_WORK_MAX: u64 = COMPARE_WORK_MAX / 4;
 /// Solver steps allowed for all parts of the reader schema together.
 const PARTS_WORK_MAX: u64 = COMPARE_WORK_MAX;
 
-pub(crate) fn read(
+pub(crate) fn check_can_read(
     reader: &JsonSchema,
     writer: &JsonSchema,
     level: JsonLevel,
@@ -31,17 +31,17 @@ pub(crate) fn read(
     let targets = vec![&reader.targets, &writer.targets];
     let mut solver = Solver::new(targets.clone(), level == JsonLevel::Lenient);
     let allowed = COMPARE_WORK_MAX.min(*findings.work_left());
-    solver.allow(allowed);
+    solver.set_budget(allowed);
     let whole = solver.solve(vec![
         Goal::new(&writer.root, true, Side::Writer),
         Goal::new(&reader.root, false, Side::Reader),
     ]);
-    *findings.work_left() -= allowed - solver.left();
+    *findings.work_left() -= allowed - solver.budget_left();
     if whole.is_no() {
         return;
     }
     let work_left = PARTS_WORK_MAX.min(*findings.work_left());
-    let mut parts = Parts {
+    let mut parts = Explainer {
         reader,
         writer,
         targets,
@@ -49,7 +49,7 @@ pub(crate) fn read(
         findings,
         steps: Vec::new(),
         followed: BTreeSet::new(),
-        looked_at: 0,
+        checked: 0,
         work_left,
         reported: 0,
     };
@@ -60,33 +60,33 @@ pub(crate) fn read(
 
 /// One segment of a path into a JSON value.
 #[derive(Clone)]
-enum Step {
+enum PathSegment {
     Property(String),
     Item(usize),
     ItemsFrom(usize),
 }
 
-struct Parts<'a, 'f> {
+struct Explainer<'a, 'f> {
     reader: &'a JsonSchema,
     writer: &'a JsonSchema,
     targets: Vec<&'a BTreeMap<u128, Node>>,
     solver: Solver<'a>,
     findings: &'a mut Findings<'f>,
-    steps: Vec<Step>,
+    steps: Vec<PathSegment>,
     /// Keys of the recursive references currently being followed.
     followed: BTreeSet<u128>,
-    looked_at: usize,
+    checked: usize,
     work_left: u64,
     reported: usize,
 }
 
-impl Parts<'_, '_> {
+impl Explainer<'_, '_> {
     /// Checks one part of the reader schema and returns whether an incompatibility was reported.
     fn part(&mut self, part: &Node, location: &str) -> bool {
         if matches!(part.form, Form::True) {
             return false;
         }
-        let found = self.ask(part);
+        let found = self.find_violation(part);
         if found.is_no() {
             return false;
         }
@@ -120,15 +120,15 @@ impl Parts<'_, '_> {
         true
     }
 
-    fn properties(&mut self, props: &Props, location: &str) {
+    fn properties(&mut self, props: &PropertySchemas, location: &str) {
         let base = location.strip_suffix("/properties").unwrap_or(location).to_owned();
         for (name, inner) in &props.named {
-            self.steps.push(Step::Property(name.clone()));
+            self.steps.push(PathSegment::Property(name.clone()));
             self.part(inner, &format!("{base}/properties/{}", escape(name)));
             self.steps.pop();
         }
         for (pattern, inner) in &props.patterns {
-            let alone = Props {
+            let alone = PropertySchemas {
                 named: Vec::new(),
                 patterns: vec![(pattern.clone(), inner.clone())],
                 rest: truth(true),
@@ -138,7 +138,7 @@ impl Parts<'_, '_> {
         let open = |nodes: &[(String, Node)]| {
             nodes.iter().map(|(name, _)| (name.clone(), truth(true))).collect()
         };
-        let rest = Props {
+        let rest = PropertySchemas {
             named: open(&props.named),
             patterns: props
                 .patterns
@@ -152,8 +152,8 @@ impl Parts<'_, '_> {
         }
     }
 
-    fn leaf(&mut self, props: Props, location: &str) {
-        let found = self.ask(&node(Form::Props(props)));
+    fn leaf(&mut self, props: PropertySchemas, location: &str) {
+        let found = self.find_violation(&node(Form::Props(props)));
         if !found.is_no() {
             self.report(&found, location, "");
         }
@@ -165,65 +165,65 @@ impl Parts<'_, '_> {
             None => format!("{}/prefixItems", location.strip_suffix("/items").unwrap_or(location)),
         };
         for (at, inner) in prefix.iter().enumerate() {
-            self.steps.push(Step::Item(at));
+            self.steps.push(PathSegment::Item(at));
             self.part(inner, &format!("{listed}/{at}"));
             self.steps.pop();
         }
-        self.steps.push(Step::ItemsFrom(prefix.len()));
+        self.steps.push(PathSegment::ItemsFrom(prefix.len()));
         self.part(rest, location);
         self.steps.pop();
     }
 
     /// Searches for a value that the writer schema allows and that violates `part` at the path in
     /// `steps`.
-    fn ask(&mut self, part: &Node) -> Found {
-        self.looked_at += 1;
-        if self.looked_at > PARTS_MAX || self.reported >= FAULTS_MAX || self.work_left == 0 {
-            return Found::No;
+    fn find_violation(&mut self, part: &Node) -> SolveResult {
+        self.checked += 1;
+        if self.checked > PARTS_MAX || self.reported >= FAULTS_MAX || self.work_left == 0 {
+            return SolveResult::No;
         }
         let mut wrapped = part.clone();
         for step in self.steps.iter().rev() {
             wrapped = node(match step {
-                Step::Property(name) => Form::Props(Props {
+                PathSegment::Property(name) => Form::Props(PropertySchemas {
                     named: vec![(name.clone(), wrapped)],
                     patterns: Vec::new(),
                     rest: truth(true),
                 }),
-                Step::Item(at) => {
+                PathSegment::Item(at) => {
                     let mut prefix = vec![truth(true); *at];
                     prefix.push(wrapped);
                     Form::Items { prefix, rest: truth(true) }
                 }
-                Step::ItemsFrom(at) => {
+                PathSegment::ItemsFrom(at) => {
                     Form::Items { prefix: vec![truth(true); *at], rest: wrapped }
                 }
             });
         }
         let allowed = PART_WORK_MAX.min(self.work_left);
-        self.solver.allow(allowed);
+        self.solver.set_budget(allowed);
         let found = self.solver.solve(vec![
             Goal::new(&self.writer.root, true, Side::Writer),
             Goal::new(&wrapped, false, Side::Reader),
         ]);
-        let spent = allowed - self.solver.left();
+        let spent = allowed - self.solver.budget_left();
         self.work_left -= spent;
         *self.findings.work_left() -= spent;
         found
     }
 
-    fn report(&mut self, found: &Found, location: &str, detail: &str) {
+    fn report(&mut self, found: &SolveResult, location: &str, detail: &str) {
         self.reported += 1;
         let (candidate, reason) = match found {
-            Found::Yes(value) => (Some(value), "the comparison and the validators disagree"),
-            Found::Unsure(reason, value) => (value.as_ref(), *reason),
-            Found::No => (None, ""),
+            SolveResult::Yes(value) => (Some(value), "the comparison and the validators disagree"),
+            SolveResult::Unsure(reason, value) => (value.as_ref(), *reason),
+            SolveResult::No => (None, ""),
         };
         let witness = candidate
             .filter(|value| self.writer.accepts(value) && !self.reader.accepts(value))
             .cloned();
         let keyword = keyword(location);
         let (rule, why) = match &witness {
-            Some(_) => (keyword.to_owned(), sentence(keyword, detail)),
+            Some(_) => (keyword.to_owned(), explanation(keyword, detail)),
             None => (
                 "undecided".to_owned(),
                 format!(
@@ -237,7 +237,7 @@ impl Parts<'_, '_> {
                 .unwrap_or_default()
         };
         let (reader, writer) = (show(self.reader), show(self.writer));
-        self.findings.reader_writer(location, &rule, reader, writer, why, witness);
+        self.findings.report_reader_writer(location, &rule, reader, writer, why, witness);
     }
 }
 
@@ -256,7 +256,7 @@ fn keyword(location: &str) -> &str {
     }
 }
 
-fn sentence(keyword: &str, detail: &str) -> String {
+fn explanation(keyword: &str, detail: &str) -> String {
     match keyword {
         "required" => format!(
             "the reader requires property `{detail}`, which the writer may leave out; make it optional"

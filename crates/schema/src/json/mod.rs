@@ -29,7 +29,7 @@ pub(crate) mod text;
 mod validator;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::{Origin, PayloadLimits};
+use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
 use danube_core::schema::JsonLevel;
@@ -57,13 +57,13 @@ impl JsonSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
-        origin: Origin,
+        origin: DefinitionOrigin,
     ) -> Result<JsonSchema, SchemaError> {
         let value = text::parse(SchemaType::JsonSchema, definition)?;
-        let documents = documents::Documents::gather(&value, references, origin)?;
+        let documents = documents::SchemaDocuments::gather(&value, references, origin)?;
         let canonical = canonical::canonical(&value, &documents);
-        let salt = crate::fingerprint::short(canonical.as_bytes());
-        let mut patterns = pattern::Patterns::new(origin);
+        let salt = crate::fingerprint::hash128(canonical.as_bytes());
+        let mut patterns = pattern::PatternCache::new(origin);
         let compiled = compile::compile(&documents, salt, origin, &mut patterns)?;
         let validator = validator::build(&value, &documents, patterns)?;
         let weight = cost::weight(&compiled.root);
@@ -85,7 +85,7 @@ impl JsonSchema {
     }
 
     /// Checks that everything valid under `writer` is valid under `self`.
-    pub(crate) fn read(&self, writer: &JsonSchema, level: JsonLevel, findings: &mut Findings<'_>) {
+    pub(crate) fn check_can_read(&self, writer: &JsonSchema, level: JsonLevel, findings: &mut Findings<'_>) {
         if self.draft == Draft::Draft4 && writer.draft != Draft::Draft4 {
             findings.warn(
                 "#/$schema",
@@ -94,7 +94,7 @@ impl JsonSchema {
                  it; write integers without a decimal point",
             );
         }
-        explain::read(self, writer, level, findings);
+        explain::check_can_read(self, writer, level, findings);
     }
 
     pub(crate) fn validate(
@@ -102,19 +102,19 @@ impl JsonSchema {
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<(), Vec<PayloadFault>> {
-        let alone = |why: String| Err(vec![PayloadFault::new("", why)]);
+        let single_fault = |why: String| Err(vec![PayloadFault::new("", why)]);
         if text::nesting(payload) > limits.depth_max as usize {
-            return alone(format!("is nested deeper than {}", limits.depth_max));
+            return single_fault(format!("is nested deeper than {}", limits.depth_max));
         }
         let value: Value = match serde_json::from_slice(payload) {
             Ok(value) => value,
-            Err(error) => return alone(format!("is not JSON: {error}")),
+            Err(error) => return single_fault(format!("is not JSON: {error}")),
         };
         let bound = self.weight.and_then(|weight| weight.checked_mul(payload.len() as u64));
         if bound.is_none_or(|bound| bound > limits.work_max)
-            && !cost::affordable(self, &value, limits.work_max)
+            && !cost::is_within_budget(self, &value, limits.work_max)
         {
-            return alone("takes more work to check than the limit allows".into());
+            return single_fault("takes more work to check than the limit allows".into());
         }
         if self.validator.is_valid(&value) {
             return Ok(());
@@ -131,11 +131,11 @@ impl JsonSchema {
                 )
             })
             .collect();
-        if faults.is_empty() { alone("is not valid".into()) } else { Err(faults) }
+        if faults.is_empty() { single_fault("is not valid".into()) } else { Err(faults) }
     }
 
     fn accepts(&self, value: &Value) -> bool {
-        cost::affordable(self, value, PayloadLimits::default().work_max)
+        cost::is_within_budget(self, value, PayloadLimits::default().work_max)
             && self.validator.is_valid(value)
     }
 }

@@ -7,7 +7,7 @@
 use super::pattern::Pattern;
 use super::ratio::Ratio;
 use super::text;
-use crate::fingerprint::short;
+use crate::fingerprint::hash128;
 use serde_json::Value;
 use std::fmt::Write;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(crate) enum Form {
     MinProps(u64),
     MaxProps(u64),
     Required(String),
-    Props(Props),
+    Props(PropertySchemas),
     Names(Node),
     /// `unevaluatedProperties: inner`. `model` is an equivalent node, given the sibling keywords.
     Unevaluated {
@@ -78,14 +78,14 @@ pub(crate) enum Form {
 
 /// The `properties`, `patternProperties` and `additionalProperties` of one schema, which are
 /// evaluated together.
-pub(crate) struct Props {
+pub(crate) struct PropertySchemas {
     /// The schemas under `properties`, sorted by property name.
     pub(crate) named: Vec<(String, Node)>,
     pub(crate) patterns: Vec<(Pattern, Node)>,
     pub(crate) rest: Node,
 }
 
-impl Props {
+impl PropertySchemas {
     pub(crate) fn named(&self, name: &str) -> Option<&Node> {
         self.named
             .binary_search_by(|(known, _)| known.as_str().cmp(name))
@@ -166,7 +166,7 @@ impl TypeSet {
 impl Form {
     /// Returns the JSON types that this constraint applies to; it accepts values of all other
     /// types.
-    pub(crate) fn speaks_of(&self) -> TypeSet {
+    pub(crate) fn constrained_types(&self) -> TypeSet {
         match self {
             Form::Min { .. } | Form::Max { .. } | Form::MultipleOf(_) => TypeSet::NUMBER,
             Form::MinLength(_) | Form::MaxLength(_) | Form::Pattern(_) => TypeSet::STRING,
@@ -273,7 +273,7 @@ pub(crate) fn node(mut form: Form) -> Node {
             list(&format!("opaque {keyword}"), &mut inner.iter())
         }
     }
-    Arc::new(NodeBody { id: short(name.as_bytes()), form })
+    Arc::new(NodeBody { id: hash128(name.as_bytes()), form })
 }
 
 fn sorted(nodes: &[Node]) -> impl Iterator<Item = &Node> {

@@ -12,7 +12,7 @@ mod translate;
 pub(crate) use translate::translate;
 
 use crate::error::{SchemaError, excerpt};
-use crate::limits::Origin;
+use crate::limits::DefinitionOrigin;
 use backtrack::{Classes, Program};
 use danube_core::schema::SchemaType;
 use fancy_regex::Expr;
@@ -48,13 +48,13 @@ const LITERAL_LEN: usize = 32;
 #[derive(Clone)]
 pub(crate) struct Pattern {
     pub(crate) text: Arc<str>,
-    compiled: Arc<Compiled>,
+    compiled: Arc<CompiledPattern>,
 }
 
-struct Compiled {
+struct CompiledPattern {
     engine: Engine,
     estimated_len: usize,
-    regular: Regular,
+    regular: RegularForm,
 }
 
 enum Engine {
@@ -63,7 +63,7 @@ enum Engine {
 }
 
 /// A regular expression in Rust syntax that matches every string that its pattern matches.
-pub(crate) struct Regular {
+pub(crate) struct RegularForm {
     pub(crate) syntax: String,
     /// Whether `syntax` matches exactly the pattern's strings rather than a superset.
     pub(crate) is_exact: bool,
@@ -105,14 +105,14 @@ impl Pattern {
 
     /// Returns the regular form of the pattern for compatibility checks, or `None` if it is too
     /// large to compare.
-    pub(crate) fn regular(&self) -> Option<&Regular> {
+    pub(crate) fn regular(&self) -> Option<&RegularForm> {
         (self.compiled.estimated_len <= COMPARED_LEN_MAX).then_some(&self.compiled.regular)
     }
 }
 
 /// Compiles and caches the regex patterns of one definition, and enforces their size limits.
-pub(crate) struct Patterns {
-    origin: Origin,
+pub(crate) struct PatternCache {
+    origin: DefinitionOrigin,
     by_text: BTreeMap<String, Pattern>,
     classes: Classes,
     counted_classes: BTreeSet<(String, bool)>,
@@ -122,9 +122,9 @@ pub(crate) struct Patterns {
     name_patterns_len: usize,
 }
 
-impl Patterns {
-    pub(crate) fn new(origin: Origin) -> Patterns {
-        Patterns {
+impl PatternCache {
+    pub(crate) fn new(origin: DefinitionOrigin) -> PatternCache {
+        PatternCache {
             origin,
             by_text: BTreeMap::new(),
             classes: Classes::new(),
@@ -205,7 +205,7 @@ impl Patterns {
         }
     }
 
-    fn compile(&mut self, syntax: String, expr: Result<Expr, String>) -> Result<Compiled, String> {
+    fn compile(&mut self, syntax: String, expr: Result<Expr, String>) -> Result<CompiledPattern, String> {
         let estimated_len = expr.as_ref().map_or(AUTOMATON_LEN_MAX, automaton_len);
         let is_irregular =
             |expr: &Expr| matches!(expr, Expr::LookAround(..) | Expr::Backref { .. });
@@ -213,8 +213,8 @@ impl Patterns {
             && (is_irregular(expr) || expr.has_descendant(is_irregular))
         {
             let engine = Engine::Backtracking(Program::compile(expr, &mut self.classes)?);
-            let regular = Regular { syntax: without_look_around(expr), is_exact: false };
-            return Ok(Compiled { engine, estimated_len, regular });
+            let regular = RegularForm { syntax: without_look_around(expr), is_exact: false };
+            return Ok(CompiledPattern { engine, estimated_len, regular });
         }
         let fits = estimated_len <= AUTOMATON_LEN_MAX
             && self.automata_len.saturating_add(estimated_len) <= AUTOMATA_LEN_MAX;
@@ -232,13 +232,13 @@ impl Patterns {
         } else {
             match program(&mut self.classes) {
                 // A stored pattern may have syntax that only the `regex` crate knows.
-                Err(_) if self.origin == Origin::Stored => {
+                Err(_) if self.origin == DefinitionOrigin::Stored => {
                     self.automaton(&syntax, estimated_len).map_err(|error| last_line(&error))?
                 }
                 program => Engine::Backtracking(program?),
             }
         };
-        Ok(Compiled { engine, estimated_len, regular: Regular { syntax, is_exact: true } })
+        Ok(CompiledPattern { engine, estimated_len, regular: RegularForm { syntax, is_exact: true } })
     }
 
     fn automaton(&mut self, syntax: &str, estimated_len: usize) -> Result<Engine, regex::Error> {

@@ -23,13 +23,13 @@ const LENGTH_MAX: u64 = 300;
 const VISITS_PER_STEP: u64 = 16;
 
 /// The result of searching for a string that satisfies a set of regex and length constraints.
-pub(crate) enum Search {
+pub(crate) enum StringSearchResult {
     Found(String),
     Empty,
     Undecided,
 }
 
-pub(crate) struct Wanted<'a> {
+pub(crate) struct StringQuery<'a> {
     pub(crate) matching: &'a [&'a Pattern],
     pub(crate) not_matching: &'a [&'a Pattern],
     pub(crate) len_min: u64,
@@ -40,48 +40,48 @@ pub(crate) struct Wanted<'a> {
 }
 
 /// Searches for a string that satisfies `query`, and subtracts the steps taken from `work_left`.
-pub(crate) fn search(wanted: &Wanted<'_>, work_left: &mut u64) -> Search {
+pub(crate) fn search(query: &StringQuery<'_>, work_left: &mut u64) -> StringSearchResult {
     let mut visits_left = work_left.saturating_mul(VISITS_PER_STEP);
-    let found = try_search(wanted, &mut visits_left);
+    let found = try_search(query, &mut visits_left);
     *work_left = visits_left / VISITS_PER_STEP;
-    found.unwrap_or(Search::Undecided)
+    found.unwrap_or(StringSearchResult::Undecided)
 }
 
-fn try_search(wanted: &Wanted<'_>, visits_left: &mut u64) -> Option<Search> {
-    if wanted.len_min > LENGTH_MAX {
+fn try_search(query: &StringQuery<'_>, visits_left: &mut u64) -> Option<StringSearchResult> {
+    if query.len_min > LENGTH_MAX {
         return None;
     }
     // Leaving out a long upper bound only widens the search.
-    let wanted = &Wanted { len_max: wanted.len_max.filter(|max| *max <= LENGTH_MAX), ..*wanted };
-    let matching = wanted.matching.iter().filter_map(|pattern| pattern.regular());
+    let query = &StringQuery { len_max: query.len_max.filter(|max| *max <= LENGTH_MAX), ..*query };
+    let matching = query.matching.iter().filter_map(|pattern| pattern.regular());
     let mut automata: Vec<Automaton> =
         matching.filter_map(|regular| Automaton::of(&regular.syntax)).collect();
     let positive = automata.len();
-    let not_matching = wanted.not_matching.iter().filter_map(|pattern| pattern.regular());
+    let not_matching = query.not_matching.iter().filter_map(|pattern| pattern.regular());
     automata.extend(
         not_matching
             .filter(|regular| regular.is_exact)
             .filter_map(|regular| Automaton::of(&regular.syntax)),
     );
-    let mut samples = samples(&automata, wanted.excluded)?;
-    if wanted.punctuation_first {
+    let mut samples = samples(&automata, query.excluded)?;
+    if query.punctuation_first {
         samples.sort_by_key(|char| !char.is_ascii_punctuation());
     }
-    let excluded = Words::of(wanted.excluded);
-    let count_max = wanted.len_max.unwrap_or(wanted.len_min);
+    let excluded = WordTrie::of(query.excluded);
+    let count_max = query.len_max.unwrap_or(query.len_min);
 
-    let start: Vec<Set> = automata.iter().map(Automaton::start).collect();
+    let start: Vec<StateSet> = automata.iter().map(Automaton::start).collect();
     let mut seen = BTreeSet::from([(start.clone(), 0_u64, Some(0))]);
     let mut queue = VecDeque::from([(start, 0_u64, Some(0), String::new())]);
     while let Some((sets, len, word, text)) = queue.pop_front() {
-        let fits = len >= wanted.len_min
+        let fits = len >= query.len_min
             && sets.iter().zip(&automata).enumerate().all(|(at, (set, automaton))| {
                 automaton.accepts(set, text.is_empty()) == (at < positive)
             });
         if fits && !word.is_some_and(|word| excluded.ends(word)) {
-            return Some(Search::Found(text));
+            return Some(StringSearchResult::Found(text));
         }
-        if wanted.len_max.is_some_and(|max| len >= max) {
+        if query.len_max.is_some_and(|max| len >= max) {
             continue;
         }
         let states: usize = sets.iter().map(|set| set.states.len() + 1).sum();
@@ -90,7 +90,7 @@ fn try_search(wanted: &Wanted<'_>, visits_left: &mut u64) -> Option<Search> {
             return None;
         }
         for sample in &samples {
-            let next: Vec<Set> = sets
+            let next: Vec<StateSet> = sets
                 .iter()
                 .zip(&automata)
                 .map(|(set, automaton)| automaton.step(set, *sample))
@@ -111,7 +111,7 @@ fn try_search(wanted: &Wanted<'_>, visits_left: &mut u64) -> Option<Search> {
             queue.push_back((next, len, word, text));
         }
     }
-    Some(Search::Empty)
+    Some(StringSearchResult::Empty)
 }
 
 /// Returns one representative for each character class that the automata distinguish, preferring
@@ -123,7 +123,7 @@ fn samples(automata: &[Automaton], excluded: &BTreeSet<String>) -> Option<Vec<ch
     }
     for automaton in automata {
         for state in &automaton.states {
-            if let State::Class(ranges, _) = state {
+            if let NfaState::Class(ranges, _) = state {
                 for (low, high) in ranges {
                     bounds.insert(*low);
                     bounds.insert(high + 1);
@@ -149,11 +149,11 @@ fn samples(automata: &[Automaton], excluded: &BTreeSet<String>) -> Option<Vec<ch
 
 /// A trie of the excluded strings, which lets the search tell them from other strings that reach
 /// the same automaton states.
-struct Words(Vec<(BTreeMap<char, usize>, bool)>);
+struct WordTrie(Vec<(BTreeMap<char, usize>, bool)>);
 
-impl Words {
-    fn of(words: &BTreeSet<String>) -> Words {
-        let mut tree = Words(vec![(BTreeMap::new(), false)]);
+impl WordTrie {
+    fn of(words: &BTreeSet<String>) -> WordTrie {
+        let mut tree = WordTrie(vec![(BTreeMap::new(), false)]);
         for word in words {
             let mut at = 0;
             for char in word.chars() {
@@ -183,7 +183,7 @@ impl Words {
 
 type StateId = usize;
 
-enum State {
+enum NfaState {
     /// Moves to the given state on any character in the ranges.
     Class(Vec<(u32, u32)>, StateId),
     Split(Vec<StateId>),
@@ -193,14 +193,14 @@ enum State {
 }
 
 struct Automaton {
-    states: Vec<State>,
+    states: Vec<NfaState>,
     first: StateId,
 }
 
 /// The active states of a regex automaton. A match may start anywhere, so the start state is
 /// re-entered at every character.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Set {
+struct StateSet {
     states: BTreeSet<StateId>,
     /// Whether the pattern has already matched, whatever input follows.
     matched: bool,
@@ -209,12 +209,12 @@ struct Set {
 impl Automaton {
     fn of(rust: &str) -> Option<Automaton> {
         let hir = regex_syntax::parse(rust).ok()?;
-        let mut automaton = Automaton { states: vec![State::Match], first: 0 };
+        let mut automaton = Automaton { states: vec![NfaState::Match], first: 0 };
         automaton.first = automaton.add(&hir, 0)?;
         Some(automaton)
     }
 
-    fn push(&mut self, state: State) -> Option<StateId> {
+    fn push(&mut self, state: NfaState) -> Option<StateId> {
         self.states.push(state);
         (self.states.len() <= STATES_MAX).then_some(self.states.len() - 1)
     }
@@ -227,7 +227,7 @@ impl Automaton {
                 let text = std::str::from_utf8(&literal.0).ok()?;
                 text.chars().rev().try_fold(next, |next, char| {
                     let char = u32::from(char);
-                    self.push(State::Class(vec![(char, char)], next))
+                    self.push(NfaState::Class(vec![(char, char)], next))
                 })
             }
             HirKind::Class(Class::Unicode(class)) => {
@@ -239,7 +239,7 @@ impl Automaton {
                 if ranges.len() > CLASSES_MAX {
                     return None;
                 }
-                self.push(State::Class(ranges, next))
+                self.push(NfaState::Class(ranges, next))
             }
             HirKind::Class(Class::Bytes(class)) => {
                 let ranges = class
@@ -250,10 +250,10 @@ impl Automaton {
                             .then_some((u32::from(range.start()), u32::from(range.end())))
                     })
                     .collect::<Option<_>>()?;
-                self.push(State::Class(ranges, next))
+                self.push(NfaState::Class(ranges, next))
             }
-            HirKind::Look(Look::Start) => self.push(State::AtStart(next)),
-            HirKind::Look(Look::End) => self.push(State::AtEnd(next)),
+            HirKind::Look(Look::Start) => self.push(NfaState::AtStart(next)),
+            HirKind::Look(Look::End) => self.push(NfaState::AtEnd(next)),
             HirKind::Look(_) => None,
             HirKind::Capture(capture) => self.add(&capture.sub, next),
             HirKind::Concat(parts) => {
@@ -261,22 +261,22 @@ impl Automaton {
             }
             HirKind::Alternation(parts) => {
                 let ways = parts.iter().map(|part| self.add(part, next)).collect::<Option<_>>()?;
-                self.push(State::Split(ways))
+                self.push(NfaState::Split(ways))
             }
             HirKind::Repetition(repetition) => {
                 let mut next = next;
                 match repetition.max {
                     None => {
-                        let again = self.push(State::Split(Vec::new()))?;
+                        let again = self.push(NfaState::Split(Vec::new()))?;
                         let body = self.add(&repetition.sub, again)?;
-                        self.states[again] = State::Split(vec![body, next]);
+                        self.states[again] = NfaState::Split(vec![body, next]);
                         next = again;
                     }
                     Some(max) => {
                         for _ in repetition.min..max {
                             let body = self.add(&repetition.sub, next)?;
                             // Skipping one optional copy skips the rest, which is the same set.
-                            next = self.push(State::Split(vec![body, next]))?;
+                            next = self.push(NfaState::Split(vec![body, next]))?;
                         }
                     }
                 }
@@ -288,18 +288,18 @@ impl Automaton {
         }
     }
 
-    fn start(&self) -> Set {
-        let mut set = Set { states: BTreeSet::new(), matched: false };
+    fn start(&self) -> StateSet {
+        let mut set = StateSet { states: BTreeSet::new(), matched: false };
         self.enter(&mut set, self.first, true);
         set
     }
 
-    fn step(&self, from: &Set, char: char) -> Set {
-        let mut set = Set { states: BTreeSet::new(), matched: from.matched };
+    fn step(&self, from: &StateSet, char: char) -> StateSet {
+        let mut set = StateSet { states: BTreeSet::new(), matched: from.matched };
         if !set.matched {
             let char = u32::from(char);
             for state in &from.states {
-                if let State::Class(ranges, next) = &self.states[*state]
+                if let NfaState::Class(ranges, next) = &self.states[*state]
                     && ranges.iter().any(|(low, high)| (*low..=*high).contains(&char))
                 {
                     self.enter(&mut set, *next, false);
@@ -315,7 +315,7 @@ impl Automaton {
 
     /// Adds the epsilon closure of state `at` to `set`, keeping the states that wait for a
     /// character or the end of input.
-    fn enter(&self, set: &mut Set, at: StateId, at_start: bool) {
+    fn enter(&self, set: &mut StateSet, at: StateId, at_start: bool) {
         let mut todo = vec![at];
         let mut visited = BTreeSet::new();
         while let Some(at) = todo.pop() {
@@ -323,11 +323,11 @@ impl Automaton {
                 continue;
             }
             match &self.states[at] {
-                State::Split(ways) => todo.extend(ways),
-                State::AtStart(next) if at_start => todo.push(*next),
-                State::AtStart(_) => {}
-                State::Match => set.matched = true,
-                State::Class(..) | State::AtEnd(_) => {
+                NfaState::Split(ways) => todo.extend(ways),
+                NfaState::AtStart(next) if at_start => todo.push(*next),
+                NfaState::AtStart(_) => {}
+                NfaState::Match => set.matched = true,
+                NfaState::Class(..) | NfaState::AtEnd(_) => {
                     set.states.insert(at);
                 }
             }
@@ -335,13 +335,13 @@ impl Automaton {
     }
 
     /// Returns whether the pattern matches if the input ends in the states of `set`.
-    fn accepts(&self, set: &Set, empty: bool) -> bool {
+    fn accepts(&self, set: &StateSet, empty: bool) -> bool {
         if set.matched {
             return true;
         }
         let mut todo: Vec<StateId> = Vec::new();
         for state in &set.states {
-            if let State::AtEnd(next) = &self.states[*state] {
+            if let NfaState::AtEnd(next) = &self.states[*state] {
                 todo.push(*next);
             }
         }
@@ -351,11 +351,11 @@ impl Automaton {
                 continue;
             }
             match &self.states[at] {
-                State::Match => return true,
-                State::Split(ways) => todo.extend(ways),
-                State::AtEnd(next) => todo.push(*next),
-                State::AtStart(next) if empty => todo.push(*next),
-                State::AtStart(_) | State::Class(..) => {}
+                NfaState::Match => return true,
+                NfaState::Split(ways) => todo.extend(ways),
+                NfaState::AtEnd(next) => todo.push(*next),
+                NfaState::AtStart(next) if empty => todo.push(*next),
+                NfaState::AtStart(_) | NfaState::Class(..) => {}
             }
         }
         false
@@ -365,17 +365,17 @@ impl Automaton {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::pattern::Patterns;
-    use crate::limits::Origin;
+    use crate::json::pattern::PatternCache;
+    use crate::limits::DefinitionOrigin;
 
     fn pattern(text: &str) -> Pattern {
-        Patterns::new(Origin::New).get(text, "").unwrap()
+        PatternCache::new(DefinitionOrigin::New).get(text, "").unwrap()
     }
 
     fn included(old: &str, new: &str) -> &'static str {
         let (old, new) = (pattern(old), pattern(new));
         let excluded = BTreeSet::new();
-        let wanted = Wanted {
+        let query = StringQuery {
             matching: &[&old],
             not_matching: &[&new],
             len_min: 0,
@@ -383,11 +383,11 @@ mod tests {
             excluded: &excluded,
             punctuation_first: false,
         };
-        match search(&wanted, &mut 400_000) {
-            Search::Empty => "yes",
-            Search::Found(text) if old.matches_name(&text) && !new.matches_name(&text) => "no",
-            Search::Found(_) => "unconfirmed",
-            Search::Undecided => "undecided",
+        match search(&query, &mut 400_000) {
+            StringSearchResult::Empty => "yes",
+            StringSearchResult::Found(text) if old.matches_name(&text) && !new.matches_name(&text) => "no",
+            StringSearchResult::Found(_) => "unconfirmed",
+            StringSearchResult::Undecided => "undecided",
         }
     }
 
@@ -413,11 +413,11 @@ mod tests {
     }
 
     #[test]
-    fn lengths_count() {
+    fn search_respects_length_bounds() {
         let (a, excluded) = (pattern("^a+$"), BTreeSet::from(["aaa".to_owned()]));
         let wanted = |len_min, len_max| {
             search(
-                &Wanted {
+                &StringQuery {
                     matching: &[&a],
                     not_matching: &[],
                     len_min,
@@ -428,9 +428,9 @@ mod tests {
                 &mut 400_000,
             )
         };
-        assert!(matches!(wanted(5, Some(6)), Search::Found(text) if text == "aaaaa"));
-        assert!(matches!(wanted(0, Some(0)), Search::Empty));
-        assert!(matches!(wanted(3, Some(3)), Search::Empty), "the only one is excluded");
-        assert!(matches!(wanted(3, None), Search::Found(text) if text == "aaaa"));
+        assert!(matches!(wanted(5, Some(6)), StringSearchResult::Found(text) if text == "aaaaa"));
+        assert!(matches!(wanted(0, Some(0)), StringSearchResult::Empty));
+        assert!(matches!(wanted(3, Some(3)), StringSearchResult::Empty), "the only one is excluded");
+        assert!(matches!(wanted(3, None), StringSearchResult::Found(text) if text == "aaaa"));
     }
 }

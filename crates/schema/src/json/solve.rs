@@ -15,7 +15,7 @@ mod choice;
 mod object;
 mod scalar;
 
-use super::eval::Eval;
+use super::eval::Evaluator;
 use super::node::{Form, Node, TypeSet};
 use super::overlap::Outlines;
 use super::pattern::Pattern;
@@ -29,16 +29,16 @@ const DEPTH_MAX: usize = 40;
 
 /// Whether a JSON value exists that satisfies the solver's goals.
 #[derive(Clone, Debug)]
-pub(crate) enum Found {
+pub(crate) enum SolveResult {
     No,
     Yes(Value),
     /// The solver could not decide. Holds the reason and possibly an unconfirmed candidate value.
     Unsure(&'static str, Option<Value>),
 }
 
-impl Found {
+impl SolveResult {
     pub(crate) fn is_no(&self) -> bool {
-        matches!(self, Found::No)
+        matches!(self, SolveResult::No)
     }
 }
 
@@ -74,22 +74,22 @@ pub(crate) struct Solver<'a> {
     targets: Vec<&'a BTreeMap<u128, Node>>,
     lenient: bool,
     work_left: u64,
-    known: BTreeMap<Vec<Key>, Found>,
+    cache: BTreeMap<Vec<Key>, SolveResult>,
     /// Queries being solved, outermost first.
     open: Vec<Vec<Key>>,
     /// Index of the outermost open query that the current result assumed to be unsatisfiable.
-    leaned_on: usize,
+    assumed_query: usize,
     /// Queries that are unsatisfiable provided that the open query at the given index is.
     provisional: BTreeMap<Vec<Key>, usize>,
     /// The keys of `provisional`, oldest first.
     provisional_order: Vec<Vec<Key>>,
     outlines: Outlines,
-    declared: BTreeMap<u128, std::sync::Arc<Declared>>,
+    declared: BTreeMap<u128, std::sync::Arc<DeclaredProperties>>,
 }
 
 /// The property names and patterns that a schema declares for an object, excluding nested objects.
 #[derive(Default)]
-struct Declared {
+struct DeclaredProperties {
     names: BTreeSet<String>,
     patterns: Vec<Pattern>,
 }
@@ -111,9 +111,9 @@ impl<'a> Solver<'a> {
             targets,
             lenient,
             work_left: COMPARE_WORK_MAX,
-            known: BTreeMap::new(),
+            cache: BTreeMap::new(),
             open: Vec::new(),
-            leaned_on: usize::MAX,
+            assumed_query: usize::MAX,
             provisional: BTreeMap::new(),
             provisional_order: Vec::new(),
             outlines: Outlines::default(),
@@ -122,7 +122,7 @@ impl<'a> Solver<'a> {
     }
 
     /// Searches for a JSON value that satisfies all `goals`.
-    pub(crate) fn solve(&mut self, mut goals: Vec<Goal>) -> Found {
+    pub(crate) fn solve(&mut self, mut goals: Vec<Goal>) -> SolveResult {
         goals.sort_by_key(Goal::key);
         goals.dedup_by_key(|goal| goal.key());
         let mut trivial = false;
@@ -135,23 +135,23 @@ impl<'a> Solver<'a> {
             _ => true,
         });
         if trivial || contradicts(&goals) {
-            return Found::No;
+            return SolveResult::No;
         }
         let key: Vec<Key> = goals.iter().map(Goal::key).collect();
-        if let Some(known) = self.known.get(&key) {
+        if let Some(known) = self.cache.get(&key) {
             return known.clone();
         }
         let assumed = self.open.iter().position(|open| *open == key);
         if let Some(at) = assumed.or_else(|| self.provisional.get(&key).copied()) {
-            self.leaned_on = self.leaned_on.min(at);
-            return Found::No;
+            self.assumed_query = self.assumed_query.min(at);
+            return SolveResult::No;
         }
         if self.open.len() >= DEPTH_MAX {
-            return Found::Unsure("the schemas nest too deeply to compare", None);
+            return SolveResult::Unsure("the schemas nest too deeply to compare", None);
         }
         let (own, provisional_from) = (self.open.len(), self.provisional_order.len());
         self.open.push(key);
-        let outer = std::mem::replace(&mut self.leaned_on, usize::MAX);
+        let outer = std::mem::replace(&mut self.assumed_query, usize::MAX);
         let branch = Branch {
             types: TypeSet::ALL,
             signs: BTreeMap::new(),
@@ -161,9 +161,9 @@ impl<'a> Solver<'a> {
         };
         let found = self.expand(goals.clone(), branch, &goals);
         let key = self.open.pop().expect("pushed above");
-        let leaned_on = std::mem::replace(&mut self.leaned_on, outer);
+        let leaned_on = std::mem::replace(&mut self.assumed_query, outer);
         if leaned_on < own {
-            self.leaned_on = self.leaned_on.min(leaned_on);
+            self.assumed_query = self.assumed_query.min(leaned_on);
         }
         if found.is_no() && leaned_on < own {
             self.provisional_order.push(key);
@@ -175,20 +175,20 @@ impl<'a> Solver<'a> {
         for inner in self.provisional_order.split_off(provisional_from) {
             self.provisional.remove(&inner);
             if found.is_no() {
-                self.known.insert(inner, Found::No);
+                self.cache.insert(inner, SolveResult::No);
             }
         }
-        self.known.insert(key, found.clone());
+        self.cache.insert(key, found.clone());
         found
     }
 
     /// Resets the solver's work budget for the next query.
-    pub(crate) fn allow(&mut self, work: u64) {
+    pub(crate) fn set_budget(&mut self, work: u64) {
         self.work_left = work;
     }
 
     /// Returns the solver's remaining work budget.
-    pub(crate) fn left(&self) -> u64 {
+    pub(crate) fn budget_left(&self) -> u64 {
         self.work_left
     }
 
@@ -207,23 +207,23 @@ impl<'a> Solver<'a> {
 
     /// Expands the `pending` goals into `branch`, then resolves its choices and searches for a
     /// value.
-    fn expand(&mut self, mut pending: Vec<Goal>, mut branch: Branch, location: &[Goal]) -> Found {
+    fn expand(&mut self, mut pending: Vec<Goal>, mut branch: Branch, location: &[Goal]) -> SolveResult {
         while let Some(goal) = pending.pop() {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             if !branch.enter(&goal) {
-                return Found::No;
+                return SolveResult::No;
             }
-            self.take_apart(goal, &mut pending, &mut branch);
+            self.decompose(goal, &mut pending, &mut branch);
             if branch.types.is_empty() {
-                return Found::No;
+                return SolveResult::No;
             }
         }
         self.choose(branch, location)
     }
 
-    fn take_apart(&self, goal: Goal, pending: &mut Vec<Goal>, branch: &mut Branch) {
+    fn decompose(&self, goal: Goal, pending: &mut Vec<Goal>, branch: &mut Branch) {
         let Goal { node, positive, side } = goal;
         let part = |inner: &Node, positive: bool| Goal::new(inner, positive, side);
         match (&node.form, positive) {
@@ -250,7 +250,7 @@ impl<'a> Solver<'a> {
             }
             (form, _) => {
                 if !positive {
-                    branch.types = branch.types.and(form.speaks_of());
+                    branch.types = branch.types.and(form.constrained_types());
                 }
                 branch.literals.push(Goal { node, positive, side });
             }
@@ -258,7 +258,7 @@ impl<'a> Solver<'a> {
     }
 
     /// Searches for a value that satisfies a fully expanded branch, which has only literals left.
-    fn settle(&mut self, branch: &Branch, location: &[Goal]) -> Found {
+    fn solve_literals(&mut self, branch: &Branch, location: &[Goal]) -> SolveResult {
         let opaque = branch
             .literals
             .iter()
@@ -272,29 +272,29 @@ impl<'a> Solver<'a> {
             None => self.of_some_type(branch, location),
         };
         match answer {
-            Found::Yes(value) if opaque => Found::Unsure(OPAQUE_WHY, Some(value)),
+            SolveResult::Yes(value) if opaque => SolveResult::Unsure(OPAQUE_REASON, Some(value)),
             answer => answer,
         }
     }
 
     /// Returns the first of the `enum` or `const` values that satisfies the branch.
-    fn among(&mut self, values: &[Value], branch: &Branch) -> Found {
-        let mut answer = Found::No;
+    fn among(&mut self, values: &[Value], branch: &Branch) -> SolveResult {
+        let mut answer = SolveResult::No;
         for value in values {
             if TypeSet::of(value).and(branch.types).is_empty() {
                 continue;
             }
             match self.meets(value, &branch.literals) {
-                Some(true) => return Found::Yes(value.clone()),
+                Some(true) => return SolveResult::Yes(value.clone()),
                 Some(false) => {}
-                None => answer = better(answer, OPAQUE_WHY, Some(value.clone())),
+                None => answer = merge_unsure(answer, OPAQUE_REASON, Some(value.clone())),
             }
         }
         answer
     }
 
-    fn of_some_type(&mut self, branch: &Branch, location: &[Goal]) -> Found {
-        let mut answer = Found::No;
+    fn of_some_type(&mut self, branch: &Branch, location: &[Goal]) -> SolveResult {
+        let mut answer = SolveResult::No;
         for one in TypeSet::EACH {
             if branch.types.and(one).is_empty() {
                 continue;
@@ -302,7 +302,7 @@ impl<'a> Solver<'a> {
             let literals: Vec<Goal> = branch
                 .literals
                 .iter()
-                .filter(|goal| !goal.node.form.speaks_of().and(one).is_empty())
+                .filter(|goal| !goal.node.form.constrained_types().and(one).is_empty())
                 .cloned()
                 .collect();
             let found = match one {
@@ -317,9 +317,9 @@ impl<'a> Solver<'a> {
                 _ => self.first_of(&[Value::Null], &literals),
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
@@ -327,13 +327,13 @@ impl<'a> Solver<'a> {
 
     /// Returns the first candidate that satisfies `literals`. `candidates` must be exhaustive,
     /// because no match counts as unsatisfiable.
-    fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> Found {
-        let mut answer = Found::No;
+    fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> SolveResult {
+        let mut answer = SolveResult::No;
         for value in candidates {
             match self.meets(value, literals) {
-                Some(true) => return Found::Yes(value.clone()),
+                Some(true) => return SolveResult::Yes(value.clone()),
                 Some(false) => {}
-                None => answer = better(answer, OPAQUE_WHY, Some(value.clone())),
+                None => answer = merge_unsure(answer, OPAQUE_REASON, Some(value.clone())),
             }
         }
         answer
@@ -342,7 +342,7 @@ impl<'a> Solver<'a> {
     /// Returns whether `value` satisfies `literals`, ignoring opaque ones; `None` if that is
     /// unknown.
     fn meets(&mut self, value: &Value, literals: &[Goal]) -> Option<bool> {
-        let mut eval = Eval { targets: &self.targets, work_left: self.work_left.min(20_000) };
+        let mut eval = Evaluator { targets: &self.targets, work_left: self.work_left.min(20_000) };
         let before = eval.work_left;
         let mut all = Some(true);
         for goal in literals {
@@ -363,7 +363,7 @@ impl<'a> Solver<'a> {
         all
     }
 
-    fn declared(&mut self, goals: &[Goal], side: Side) -> Vec<std::sync::Arc<Declared>> {
+    fn declared(&mut self, goals: &[Goal], side: Side) -> Vec<std::sync::Arc<DeclaredProperties>> {
         goals
             .iter()
             .filter(|goal| goal.side == side)
@@ -371,7 +371,7 @@ impl<'a> Solver<'a> {
                 if let Some(known) = self.declared.get(&goal.node.id) {
                     return known.clone();
                 }
-                let mut declared = Declared::default();
+                let mut declared = DeclaredProperties::default();
                 declare(&goal.node, &self.targets, &mut BTreeSet::new(), &mut declared);
                 let declared = std::sync::Arc::new(declared);
                 self.declared.insert(goal.node.id, declared.clone());
@@ -381,7 +381,7 @@ impl<'a> Solver<'a> {
     }
 }
 
-impl Declared {
+impl DeclaredProperties {
     fn has(&self, name: &str) -> bool {
         self.names.contains(name) || self.patterns.iter().any(|pattern| pattern.matches_name(name))
     }
@@ -391,7 +391,7 @@ fn declare(
     node: &Node,
     targets: &[&BTreeMap<u128, Node>],
     seen: &mut BTreeSet<u128>,
-    declared: &mut Declared,
+    declared: &mut DeclaredProperties,
 ) {
     if !seen.insert(node.id) {
         return;
@@ -422,16 +422,16 @@ fn declare(
     }
 }
 
-const TOO_MUCH_WHY: &str = "the comparison takes more work than the limit allows";
-const TOO_MUCH: Found = Found::Unsure(TOO_MUCH_WHY, None);
-const OPAQUE_WHY: &str = "a keyword is involved whose meaning depends on other keywords";
+const BUDGET_EXCEEDED_REASON: &str = "the comparison takes more work than the limit allows";
+const BUDGET_EXCEEDED: SolveResult = SolveResult::Unsure(BUDGET_EXCEEDED_REASON, None);
+const OPAQUE_REASON: &str = "a keyword is involved whose meaning depends on other keywords";
 
 /// Merges an undecided result into `answer`, keeping the earlier one only if it has a candidate
 /// value.
-fn better(answer: Found, why: &'static str, value: Option<Value>) -> Found {
+fn merge_unsure(answer: SolveResult, why: &'static str, value: Option<Value>) -> SolveResult {
     match answer {
-        Found::Unsure(first, Some(known)) => Found::Unsure(first, Some(known)),
-        _ => Found::Unsure(why, value),
+        SolveResult::Unsure(first, Some(known)) => SolveResult::Unsure(first, Some(known)),
+        _ => SolveResult::Unsure(why, value),
     }
 }
 
@@ -461,7 +461,7 @@ impl Branch {
             (Form::Types(types), false) => !self.types.and(types.not()).is_empty(),
             (Form::True, positive) => positive,
             (Form::False, positive) => !positive,
-            (form, false) => !self.types.and(form.speaks_of()).is_empty(),
+            (form, false) => !self.types.and(form.constrained_types()).is_empty(),
             _ => true,
         }
     }

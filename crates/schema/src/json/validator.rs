@@ -6,8 +6,8 @@
 //! regex syntax.
 
 use super::canonical::{DATA, NAME_MAPS};
-use super::documents::{Documents, escape, unescape_uri};
-use super::pattern::{AUTOMATON_LEN_MAX, MATCH_STEPS_MAX, Pattern, Patterns, translate};
+use super::documents::{SchemaDocuments, escape, unescape_uri};
+use super::pattern::{AUTOMATON_LEN_MAX, MATCH_STEPS_MAX, Pattern, PatternCache, translate};
 use crate::error::{SchemaError, excerpt};
 use danube_core::schema::SchemaType;
 use jsonschema::{Keyword, PatternOptions, ValidationError};
@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// Compiles the payload validator. `format` is treated as an annotation and is not validated.
 pub(super) fn build(
     root: &Value,
-    documents: &Documents,
-    patterns: Patterns,
+    documents: &SchemaDocuments,
+    patterns: PatternCache,
 ) -> Result<jsonschema::Validator, SchemaError> {
     let mut rewriter = Rewriter::default();
     let root = rewriter.schema(root);
@@ -28,7 +28,7 @@ pub(super) fn build(
     let options = jsonschema::options()
         .with_draft(documents.draft().validator())
         .should_validate_formats(false)
-        .with_retriever(FromRegistry(Arc::new(external)));
+        .with_retriever(RegistryRetriever(Arc::new(external)));
     let options = if patterns.has_irregular_names() {
         // `cost` has matched every property name within this many steps before the validator runs.
         let backtracks_max = usize::try_from(MATCH_STEPS_MAX).unwrap_or(usize::MAX);
@@ -168,9 +168,9 @@ impl Keyword for PatternKeyword {
 
 /// Serves the validator the referenced documents already loaded from the registry, so that it
 /// fetches nothing.
-struct FromRegistry(Arc<BTreeMap<String, Value>>);
+struct RegistryRetriever(Arc<BTreeMap<String, Value>>);
 
-impl jsonschema::Retrieve for FromRegistry {
+impl jsonschema::Retrieve for RegistryRetriever {
     fn retrieve(
         &self,
         uri: &jsonschema::Uri<String>,

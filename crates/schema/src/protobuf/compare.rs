@@ -5,7 +5,7 @@
 //! oneofs depend on which version is the reader.
 
 use super::parse::is_message;
-use super::{Enum, Field, Message, ProtobufSchema, Reserved, word};
+use super::{ProtobufEnum, ProtobufField, ProtobufMessage, ProtobufSchema, Reserved, type_keyword};
 use crate::verdict::{Direction, Findings};
 use danube_core::schema::ProtobufLevel;
 use prost_types::field_descriptor_proto::Type;
@@ -22,7 +22,7 @@ pub(super) fn compare(
     findings: &mut Findings<'_>,
 ) {
     if old.root != new.root {
-        findings.old_new(
+        findings.report_old_new(
             &new.root,
             "root_message_changed",
             &old.root,
@@ -36,7 +36,7 @@ pub(super) fn compare(
         }
     }
     let mut walk =
-        Walk { old, new, level, findings, seen: BTreeSet::new(), depth: 0, deferred: Vec::new() };
+        ProtobufComparer { old, new, level, findings, seen: BTreeSet::new(), depth: 0, deferred: Vec::new() };
     walk.message(&old.root, &old.root);
     for (name, message) in &old.messages {
         if message.imported || message.is_map_entry {
@@ -59,7 +59,7 @@ pub(super) fn compare(
     }
 }
 
-struct Walk<'a, 'f> {
+struct ProtobufComparer<'a, 'f> {
     old: &'a ProtobufSchema,
     new: &'a ProtobufSchema,
     level: ProtobufLevel,
@@ -70,7 +70,7 @@ struct Walk<'a, 'f> {
     deferred: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Walk<'a, '_> {
+impl<'a> ProtobufComparer<'a, '_> {
     fn message(&mut self, old_name: &'a str, new_name: &'a str) {
         if self.depth >= DEPTH_MAX {
             return self.deferred.push((old_name, new_name));
@@ -96,12 +96,12 @@ impl<'a> Walk<'a, '_> {
             }
         }
         self.oneofs(old, new, old_name);
-        self.lifted(&old.reserved, &new.reserved, old_name);
+        self.warn_dropped_reservations(&old.reserved, &new.reserved, old_name);
         self.names(old, new, old_name);
     }
 
     /// Compares the old and new definitions of one field number.
-    fn field(&mut self, old: &'a Field, new: &'a Field, path: &str) {
+    fn field(&mut self, old: &'a ProtobufField, new: &'a ProtobufField, path: &str) {
         self.depth += 1;
         self.types(old, new, path);
         self.depth -= 1;
@@ -110,7 +110,7 @@ impl<'a> Walk<'a, '_> {
             Direction::OldReadsNew => (old, new),
         };
         if writer.repeated && !reader.repeated {
-            self.findings.old_new(
+            self.findings.report_old_new(
                 path,
                 "repeated_changed",
                 label(old),
@@ -123,7 +123,7 @@ impl<'a> Walk<'a, '_> {
             self.findings.warn(path, "repeated_changed", why);
         }
         if reader.required && !writer.required {
-            self.findings.old_new(
+            self.findings.report_old_new(
                 path,
                 "required_changed",
                 label(old),
@@ -135,7 +135,7 @@ impl<'a> Walk<'a, '_> {
             );
         }
         if self.level == ProtobufLevel::Json && old.json_name != new.json_name {
-            self.findings.old_new(
+            self.findings.report_old_new(
                 path,
                 "json_name_changed",
                 &old.json_name,
@@ -146,7 +146,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    fn types(&mut self, old: &'a Field, new: &'a Field, path: &str) {
+    fn types(&mut self, old: &'a ProtobufField, new: &'a ProtobufField, path: &str) {
         let maps = (map_entry(self.old, old), map_entry(self.new, new));
         if let (Some(before), Some(after)) = maps {
             for number in [1, 2] {
@@ -161,12 +161,12 @@ impl<'a> Walk<'a, '_> {
         self.plain_types(old, new, path);
     }
 
-    fn plain_types(&mut self, old: &'a Field, new: &'a Field, path: &str) {
+    fn plain_types(&mut self, old: &'a ProtobufField, new: &'a ProtobufField, path: &str) {
         if is_message(old.kind) && old.kind == new.kind {
             if old.type_name == new.type_name {
                 self.message(&old.type_name, &new.type_name);
             } else {
-                self.findings.old_new(
+                self.findings.report_old_new(
                     path,
                     "message_type_changed",
                     &old.type_name,
@@ -190,12 +190,12 @@ impl<'a> Walk<'a, '_> {
         if old.kind == new.kind {
             return;
         }
-        match between(old.kind, new.kind) {
-            Step::Warn(_)
+        match classify_type_change(old.kind, new.kind) {
+            TypeChange::Warn(_)
                 if self.level == ProtobufLevel::Json
                     && json_class(old.kind) != json_class(new.kind) =>
             {
-                self.findings.old_new(
+                self.findings.report_old_new(
                     path,
                     "json_type_changed",
                     type_text(old),
@@ -203,8 +203,8 @@ impl<'a> Walk<'a, '_> {
                     "the binary encoding is the same, the JSON encoding is not; add a new field instead",
                 );
             }
-            Step::Warn(why) => self.findings.warn(path, "type_widened", why),
-            Step::Break(why) => self.findings.old_new(
+            TypeChange::Warn(why) => self.findings.warn(path, "type_widened", why),
+            TypeChange::Break(why) => self.findings.report_old_new(
                 path,
                 "type_changed",
                 type_text(old),
@@ -214,10 +214,10 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    fn removed(&mut self, field: &Field, number: i32, new: &Message, path: &str) {
+    fn removed(&mut self, field: &ProtobufField, number: i32, new: &ProtobufMessage, path: &str) {
         if field.required && self.findings.direction() == Direction::OldReadsNew {
             let why = format!("existing readers require field `{}`", field.name);
-            self.findings.old_new(path, "required_removed", label(field), "", why);
+            self.findings.report_old_new(path, "required_removed", label(field), "", why);
         }
         if !new.reserved.has_number(number) {
             let why = format!(
@@ -229,9 +229,9 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    fn added(&mut self, field: &Field, number: i32, old: &Message, path: &str) {
+    fn added(&mut self, field: &ProtobufField, number: i32, old: &ProtobufMessage, path: &str) {
         if old.reserved.has_number(number) {
-            self.findings.old_new(
+            self.findings.report_old_new(
                 path,
                 "reserved_number_used",
                 format!("reserved {number}"),
@@ -241,33 +241,33 @@ impl<'a> Walk<'a, '_> {
         }
         if old.reserved.names.contains(&field.name) {
             let why = "the name is reserved because another field had it once; take a new name";
-            self.by_name(path, "reserved_name_used", &field.name, why);
+            self.report_name_reuse(path, "reserved_name_used", &field.name, why);
         }
         if field.required && self.findings.direction() == Direction::NewReadsOld {
             let why = format!(
                 "the new schema requires field `{}`, which existing data lacks; make it optional",
                 field.name
             );
-            self.findings.old_new(path, "required_added", "", label(field), why);
+            self.findings.report_old_new(path, "required_added", "", label(field), why);
         }
     }
 
     /// Reports reuse of a reserved name: an incompatibility at the JSON level, a warning at the
     /// wire level.
-    fn by_name(&mut self, path: &str, rule: &str, name: &str, why: &str) {
+    fn report_name_reuse(&mut self, path: &str, rule: &str, name: &str, why: &str) {
         match self.level {
-            ProtobufLevel::Json => self.findings.old_new(path, rule, name, name, why),
+            ProtobufLevel::Json => self.findings.report_old_new(path, rule, name, name, why),
             ProtobufLevel::Wire => self.findings.warn(path, rule, format!("`{name}`: {why}")),
         }
     }
 
     /// Reports fields that share a oneof in the reader schema but can both be set by the writer.
-    fn oneofs(&mut self, old: &Message, new: &Message, name: &str) {
+    fn oneofs(&mut self, old: &ProtobufMessage, new: &ProtobufMessage, name: &str) {
         let (reader, writer) = match self.findings.direction() {
             Direction::NewReadsOld => (new, old),
             Direction::OldReadsNew => (old, new),
         };
-        let together = |message: &Message, a: i32, b: i32| {
+        let together = |message: &ProtobufMessage, a: i32, b: i32| {
             let of = |number| message.fields.get(&number).and_then(|field| field.oneof.as_ref());
             of(a).is_some() && of(a) == of(b)
         };
@@ -283,11 +283,11 @@ impl<'a> Walk<'a, '_> {
                 earlier.push(*second);
             }
             if let Some(first) = clash {
-                let text = |message: &Message| {
+                let text = |message: &ProtobufMessage| {
                     let of = message.fields.get(second).and_then(|field| field.oneof.as_deref());
                     of.map_or("no oneof".to_owned(), |oneof| format!("oneof {oneof}"))
                 };
-                self.findings.old_new(
+                self.findings.report_old_new(
                     &format!("{name}.{second}"),
                     "oneof_changed",
                     text(old),
@@ -301,7 +301,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    fn lifted(&mut self, old: &Reserved, new: &Reserved, name: &str) {
+    fn warn_dropped_reservations(&mut self, old: &Reserved, new: &Reserved, name: &str) {
         // Ranges may be split and joined between versions.
         let mut sorted = new.ranges.clone();
         sorted.sort_unstable();
@@ -327,7 +327,7 @@ impl<'a> Walk<'a, '_> {
 
     /// Reports JSON field names that moved to a different field number. Applies only at the JSON
     /// level.
-    fn names(&mut self, old: &Message, new: &Message, name: &str) {
+    fn names(&mut self, old: &ProtobufMessage, new: &ProtobufMessage, name: &str) {
         if self.level != ProtobufLevel::Json {
             return;
         }
@@ -337,7 +337,7 @@ impl<'a> Walk<'a, '_> {
             if let Some(&before) = numbers.get(&field.json_name)
                 && before != number
             {
-                self.findings.old_new(
+                self.findings.report_old_new(
                     &format!("{name}.{number}"),
                     "json_name_moved",
                     format!("{before}"),
@@ -360,7 +360,7 @@ impl<'a> Walk<'a, '_> {
             let path = format!("{old_name}.{number}");
             match new.values.get(number) {
                 Some(now) if self.level == ProtobufLevel::Json && !names.is_subset(now) => {
-                    self.findings.old_new(
+                    self.findings.report_old_new(
                         &path,
                         "enum_name_changed",
                         text(names),
@@ -380,17 +380,17 @@ impl<'a> Walk<'a, '_> {
             }
         }
         self.enum_additions(old, new, new_name);
-        self.lifted(&old.reserved, &new.reserved, old_name);
+        self.warn_dropped_reservations(&old.reserved, &new.reserved, old_name);
     }
 
-    fn enum_additions(&mut self, old: &Enum, new: &Enum, name: &str) {
+    fn enum_additions(&mut self, old: &ProtobufEnum, new: &ProtobufEnum, name: &str) {
         for (number, names) in &new.values {
             let path = format!("{name}.{number}");
             if old.values.contains_key(number) {
                 continue;
             }
             if old.reserved.has_number(*number) {
-                self.findings.old_new(
+                self.findings.report_old_new(
                     &path,
                     "reserved_number_used",
                     format!("reserved {number}"),
@@ -400,7 +400,7 @@ impl<'a> Walk<'a, '_> {
             }
             for value in names.intersection(&old.reserved.names) {
                 let why = "the name is reserved because another value had it once; take a new name";
-                self.by_name(&path, "reserved_name_used", value, why);
+                self.report_name_reuse(&path, "reserved_name_used", value, why);
             }
         }
     }
@@ -410,20 +410,20 @@ fn text(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-fn map_entry<'s>(schema: &'s ProtobufSchema, field: &Field) -> Option<&'s Message> {
+fn map_entry<'s>(schema: &'s ProtobufSchema, field: &ProtobufField) -> Option<&'s ProtobufMessage> {
     schema.messages.get(&field.type_name).filter(|message| message.is_map_entry)
 }
 
-fn type_text(field: &Field) -> String {
+fn type_text(field: &ProtobufField) -> String {
     match field.kind {
         Type::Message | Type::Group | Type::Enum => {
-            format!("{} {}", word(field.kind), field.type_name)
+            format!("{} {}", type_keyword(field.kind), field.type_name)
         }
-        kind => word(kind).to_owned(),
+        kind => type_keyword(kind).to_owned(),
     }
 }
 
-fn label(field: &Field) -> String {
+fn label(field: &ProtobufField) -> String {
     let label = match (field.repeated, field.required) {
         (true, _) => "repeated ",
         (_, true) => "required ",
@@ -436,18 +436,18 @@ fn label(field: &Field) -> String {
 /// accept integers of any width as numbers or strings.
 fn json_class(kind: Type) -> &'static str {
     match kind {
-        Type::Bool | Type::Enum | Type::String | Type::Bytes => word(kind),
+        Type::Bool | Type::Enum | Type::String | Type::Bytes => type_keyword(kind),
         _ => "number",
     }
 }
 
 /// The compatibility outcome of changing a field's scalar type, with an explanation.
-enum Step {
+enum TypeChange {
     Warn(&'static str),
     Break(&'static str),
 }
 
-fn between(old: Type, new: Type) -> Step {
+fn classify_type_change(old: Type, new: Type) -> TypeChange {
     let varint = |kind| {
         matches!(
             kind,
@@ -461,29 +461,29 @@ fn between(old: Type, new: Type) -> Step {
         _ => 0,
     };
     match (old, new) {
-        _ if varint(old) && varint(new) => Step::Warn(
+        _ if varint(old) && varint(new) => TypeChange::Warn(
             "both are variable-length integers; values that do not fit the narrower type are truncated",
         ),
         _ if group(old) != 0 && group(old) == group(new) => {
             if group(old) == 1 {
-                Step::Warn("values that do not fit the narrower type are truncated")
+                TypeChange::Warn("values that do not fit the narrower type are truncated")
             } else {
-                Step::Warn("the sign is read differently; values of the upper half change")
+                TypeChange::Warn("the sign is read differently; values of the upper half change")
             }
         }
         (Type::String, Type::Bytes) => {
-            Step::Warn("readers of the old schema need the bytes to be UTF-8")
+            TypeChange::Warn("readers of the old schema need the bytes to be UTF-8")
         }
         (Type::Bytes, Type::String) => {
-            Step::Break("existing bytes need not be UTF-8; add a new field instead")
+            TypeChange::Break("existing bytes need not be UTF-8; add a new field instead")
         }
         _ if varint(old) && matches!(new, Type::Sint32 | Type::Sint64)
             || varint(new) && matches!(old, Type::Sint32 | Type::Sint64) =>
         {
-            Step::Break(
+            TypeChange::Break(
                 "zigzag and plain integers are read as different numbers; add a new field instead",
             )
         }
-        _ => Step::Break("the types are encoded differently; add a new field instead"),
+        _ => TypeChange::Break("the types are encoded differently; add a new field instead"),
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<(String, Edition)>, SchemaE
     let tokens: Vec<Token<'_>> = tokens(text).collect();
     let year = tokens.get(2).map_or("", Token::unquoted);
     let edition = Edition { year: year.to_owned(), features: BTreeMap::new() };
-    let mut rewriter = Rewriter { text, rest: &tokens, edits: Vec::new(), edition };
+    let mut rewriter = EditionRewriter { text, rest: &tokens, edits: Vec::new(), edition };
     if !matches!(year, "2023" | "2024") {
         let why = format!("edition `{}` is not supported; use 2023 or 2024", excerpt(year));
         return Err(rewriter.error(&tokens[0], &why));
@@ -58,14 +58,14 @@ pub(super) fn to_proto2(text: &str) -> Result<Option<(String, Edition)>, SchemaE
     Ok(Some((proto2, rewriter.edition)))
 }
 
-struct Rewriter<'a> {
+struct EditionRewriter<'a> {
     text: &'a str,
     rest: &'a [Token<'a>],
     edits: Vec<(Range<usize>, &'static str)>,
     edition: Edition,
 }
 
-impl<'a> Rewriter<'a> {
+impl<'a> EditionRewriter<'a> {
     /// Rewrites statements up to the end of their block. The caller has bounded the nesting; what is
     /// malformed is left for `protox` to report.
     fn block(&mut self, scope: &str, has_labels: bool) -> Result<(), SchemaError> {

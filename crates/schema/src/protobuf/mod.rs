@@ -13,7 +13,7 @@ mod payload;
 mod tokens;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::{Origin, PayloadLimits};
+use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
 use danube_core::schema::ProtobufLevel;
@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A parsed Protobuf definition, including its imports.
 pub(crate) struct ProtobufSchema {
-    messages: BTreeMap<String, Message>,
-    enums: BTreeMap<String, Enum>,
+    messages: BTreeMap<String, ProtobufMessage>,
+    enums: BTreeMap<String, ProtobufEnum>,
     root: String,
     canonical: Vec<u8>,
     /// Descriptor of the root message, used to convert to and from JSON.
@@ -31,8 +31,8 @@ pub(crate) struct ProtobufSchema {
 }
 
 #[derive(Default)]
-struct Message {
-    fields: BTreeMap<i32, Field>,
+struct ProtobufMessage {
+    fields: BTreeMap<i32, ProtobufField>,
     /// Field numbers of the message's required fields.
     required: BTreeSet<i32>,
     reserved: Reserved,
@@ -42,7 +42,7 @@ struct Message {
     imported: bool,
 }
 
-struct Field {
+struct ProtobufField {
     name: String,
     json_name: String,
     kind: Type,
@@ -56,7 +56,7 @@ struct Field {
 }
 
 #[derive(Default)]
-struct Enum {
+struct ProtobufEnum {
     values: BTreeMap<i32, BTreeSet<String>>,
     reserved: Reserved,
     imported: bool,
@@ -79,7 +79,7 @@ impl ProtobufSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
-        origin: Origin,
+        origin: DefinitionOrigin,
     ) -> Result<ProtobufSchema, SchemaError> {
         parse::parse(definition, references, origin)
     }
@@ -128,7 +128,7 @@ impl ProtobufSchema {
 }
 
 /// Returns the `.proto` keyword for a field type.
-fn word(kind: Type) -> &'static str {
+fn type_keyword(kind: Type) -> &'static str {
     match kind {
         Type::Double => "double",
         Type::Float => "float",

@@ -3,10 +3,10 @@
 
 use super::editions::{self, Edition, join};
 use super::tokens::tokens;
-use super::{Enum, Field, Message, ProtobufSchema, Reserved};
+use super::{ProtobufEnum, ProtobufField, ProtobufMessage, ProtobufSchema, Reserved};
 use crate::error::SchemaError;
 use crate::limits::{
-    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, Origin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, DefinitionOrigin, REFERENCES_LEN_MAX, REFERENCES_MAX,
 };
 use crate::references::References;
 use danube_core::schema::SchemaType;
@@ -31,13 +31,13 @@ const WELL_KNOWN: &str = "google/protobuf/";
 pub(super) fn parse(
     definition: &[u8],
     references: &dyn References,
-    origin: Origin,
+    origin: DefinitionOrigin,
 ) -> Result<ProtobufSchema, SchemaError> {
     // `protox` treats a lone CR as whitespace that does not end a comment. Stored definitions were
     // parsed that way, so try that interpretation first.
     let mut sources = Sources::new(origin, false);
     let literal = sources.compile(definition, references);
-    if !sources.has_lone_cr || literal.is_ok() && origin == Origin::Stored {
+    if !sources.has_lone_cr || literal.is_ok() && origin == DefinitionOrigin::Stored {
         return literal;
     }
     let by_lines = Sources::new(origin, true).compile(definition, references)?;
@@ -51,7 +51,7 @@ pub(super) fn parse(
 
 /// The source files of one Protobuf definition, rewritten so that `protox` can parse them.
 struct Sources {
-    origin: Origin,
+    origin: DefinitionOrigin,
     cr_ends_line: bool,
     has_lone_cr: bool,
     texts: BTreeMap<String, String>,
@@ -60,7 +60,7 @@ struct Sources {
 }
 
 impl Sources {
-    fn new(origin: Origin, cr_ends_line: bool) -> Sources {
+    fn new(origin: DefinitionOrigin, cr_ends_line: bool) -> Sources {
         let (texts, editions) = (BTreeMap::new(), BTreeMap::new());
         Sources { origin, cr_ends_line, has_lone_cr: false, texts, editions, names_len: 0 }
     }
@@ -152,7 +152,7 @@ impl Sources {
         references: &dyn References,
     ) -> Result<ProtobufSchema, SchemaError> {
         self.gather(definition, references)?;
-        let mut compiler = protox::Compiler::with_file_resolver(FromMemory(self.texts.clone()));
+        let mut compiler = protox::Compiler::with_file_resolver(MemoryFileResolver(self.texts.clone()));
         compiler.include_imports(true).include_source_info(false);
         compiler.open_file(OWN_NAME).map_err(|error| syntax(&error))?;
         let mut files = compiler.file_descriptor_set().file;
@@ -211,8 +211,8 @@ fn assemble(
 /// The messages and enums of all files of a definition, by full name.
 #[derive(Default)]
 struct Tables {
-    messages: BTreeMap<String, Message>,
-    enums: BTreeMap<String, Enum>,
+    messages: BTreeMap<String, ProtobufMessage>,
+    enums: BTreeMap<String, ProtobufEnum>,
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, SchemaError> {
@@ -235,9 +235,9 @@ fn syntax(error: &protox::Error) -> SchemaError {
 }
 
 /// Resolves imports from in-memory sources and Google's well-known types only.
-struct FromMemory(BTreeMap<String, String>);
+struct MemoryFileResolver(BTreeMap<String, String>);
 
-impl FileResolver for FromMemory {
+impl FileResolver for MemoryFileResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match self.0.get(name) {
             Some(text) if text.len() <= LOCATED_LEN_MAX => File::from_source(name, text),
@@ -256,12 +256,12 @@ impl FileResolver for FromMemory {
 fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<String, SchemaError> {
     let own = files.iter().find(|file| file.name() == OWN_NAME);
     let package = own.map_or("", FileDescriptorProto::package);
-    let asked = text.lines().find_map(|line| {
+    let requested = text.lines().find_map(|line| {
         line.trim().strip_prefix("//")?.trim().strip_prefix("danube:root=").map(str::trim)
     });
-    if let Some(asked) = asked {
-        let full = join(package, asked);
-        return [full.as_str(), asked]
+    if let Some(requested) = requested {
+        let full = join(package, requested);
+        return [full.as_str(), requested]
             .into_iter()
             .find(|name| schema.messages.contains_key(*name))
             .map(str::to_owned)
@@ -269,7 +269,7 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
                 SchemaError::invalid(
                     SchemaType::Protobuf,
                     "danube:root",
-                    format!("message `{asked}` is not defined here"),
+                    format!("message `{requested}` is not defined here"),
                 )
             });
     }
@@ -285,10 +285,10 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
 
 fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported: bool) {
     let full = join(prefix, of.name());
-    let mut message = Message {
+    let mut message = ProtobufMessage {
         is_map_entry: of.options.as_ref().is_some_and(|options| options.map_entry()),
         imported,
-        ..Message::default()
+        ..ProtobufMessage::default()
     };
     for field in &of.field {
         message.required.extend((field.label() == Label::Required).then_some(field.number()));
@@ -308,13 +308,13 @@ fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported
     schema.messages.insert(full, message);
 }
 
-fn field_of(field: &FieldDescriptorProto, of: &DescriptorProto) -> Field {
+fn field_of(field: &FieldDescriptorProto, of: &DescriptorProto) -> ProtobufField {
     let oneof = field
         .oneof_index
         .filter(|_| !field.proto3_optional())
         .and_then(|at| of.oneof_decl.get(usize::try_from(at).ok()?))
         .map(|oneof| oneof.name().to_owned());
-    Field {
+    ProtobufField {
         name: field.name().to_owned(),
         json_name: field.json_name().to_owned(),
         kind: field.r#type(),
@@ -338,7 +338,7 @@ fn add_enum(schema: &mut Tables, prefix: &str, of: &EnumDescriptorProto, importe
             .collect(),
         names: of.reserved_name.iter().cloned().collect(),
     };
-    schema.enums.insert(join(prefix, of.name()), Enum { values, reserved, imported });
+    schema.enums.insert(join(prefix, of.name()), ProtobufEnum { values, reserved, imported });
 }
 
 /// Builds the canonical form for fingerprinting: the descriptors, sorted wherever order has no

@@ -4,7 +4,7 @@
 //! would silently drop its data.
 
 use super::parse::is_message;
-use super::{Field, Message, ProtobufSchema};
+use super::{ProtobufField, ProtobufMessage, ProtobufSchema};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use prost_types::field_descriptor_proto::Type;
@@ -15,13 +15,13 @@ pub(super) fn validate(
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
     let mut walk =
-        Walk { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max };
+        WireValidator { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max };
     let root = schema.messages.get(&schema.root).expect("the parser chose an existing message");
     walk.message(root, None)
-        .map_err(|fault| fault.under(schema.root.rsplit('.').next().unwrap_or_default()))
+        .map_err(|fault| fault.with_path_prefix(schema.root.rsplit('.').next().unwrap_or_default()))
 }
 
-struct Walk<'a> {
+struct WireValidator<'a> {
     schema: &'a ProtobufSchema,
     rest: &'a [u8],
     work_left: u64,
@@ -39,10 +39,10 @@ fn fault(why: impl Into<String>) -> PayloadFault {
     PayloadFault::new("", why)
 }
 
-impl<'a> Walk<'a> {
+impl<'a> WireValidator<'a> {
     /// Validates a message's fields up to the end of the input, or up to the end tag of group
     /// `ends_with`.
-    fn message(&mut self, message: &Message, ends_with: Option<u64>) -> Result<(), PayloadFault> {
+    fn message(&mut self, message: &ProtobufMessage, ends_with: Option<u64>) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
             .checked_sub(1)
@@ -65,7 +65,7 @@ impl<'a> Walk<'a> {
                 Some((known, field)) => {
                     required.remove(known);
                     self.field(field, number, wire)
-                        .map_err(|fault| fault.under(&field.name).under("."))?;
+                        .map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
                 }
                 None => self.unknown(number, wire)?,
             }
@@ -77,7 +77,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn field(&mut self, field: &Field, number: u64, wire: u64) -> Result<(), PayloadFault> {
+    fn field(&mut self, field: &ProtobufField, number: u64, wire: u64) -> Result<(), PayloadFault> {
         let expected = wire_type(field.kind);
         if wire == expected {
             return self.value(field, number, wire);
@@ -95,11 +95,11 @@ impl<'a> Walk<'a> {
         }
         Err(fault(format!(
             "has wire type {wire}, a {} has wire type {expected}",
-            super::word(field.kind)
+            super::type_keyword(field.kind)
         )))
     }
 
-    fn value(&mut self, field: &Field, number: u64, wire: u64) -> Result<(), PayloadFault> {
+    fn value(&mut self, field: &ProtobufField, number: u64, wire: u64) -> Result<(), PayloadFault> {
         match wire {
             VARINT => self.varint().map(drop),
             FIXED64 => self.take(8).map(drop),
@@ -128,7 +128,7 @@ impl<'a> Walk<'a> {
             FIXED64 => self.take(8).map(drop),
             FIXED32 => self.take(4).map(drop),
             LENGTH => self.length_delimited().map(drop),
-            GROUP_START => self.message(&Message::default(), Some(number)),
+            GROUP_START => self.message(&ProtobufMessage::default(), Some(number)),
             _ => Err(fault(format!("field {number} has wire type {wire}, which does not exist"))),
         }
     }

@@ -15,7 +15,7 @@ mod payloads;
 mod properties;
 
 use danube_schema::{
-    Compatibility, JsonLevel, Levels, NoReferences, ProtobufLevel, Schema, SchemaType, Verdict,
+    Compatibility, JsonLevel, CompatibilityLevels, NoReferences, ProtobufLevel, Schema, SchemaType, Verdict,
     check,
 };
 use serde_json::Value;
@@ -46,13 +46,13 @@ pub(crate) fn proto(text: &str) -> Schema {
     parse(SchemaType::Protobuf, text)
 }
 
-pub(crate) const STRICT: Levels = Levels { json: JsonLevel::Strict, protobuf: ProtobufLevel::Wire };
-pub(crate) const LENIENT: Levels =
-    Levels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Wire };
-pub(crate) const JSON_NAMES: Levels =
-    Levels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Json };
+pub(crate) const STRICT: CompatibilityLevels = CompatibilityLevels { json: JsonLevel::Strict, protobuf: ProtobufLevel::Wire };
+pub(crate) const LENIENT: CompatibilityLevels =
+    CompatibilityLevels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Wire };
+pub(crate) const JSON_NAMES: CompatibilityLevels =
+    CompatibilityLevels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Json };
 
-pub(crate) fn one(mode: Compatibility, levels: Levels, old: &Schema, new: &Schema) -> Verdict {
+pub(crate) fn one(mode: Compatibility, levels: CompatibilityLevels, old: &Schema, new: &Schema) -> Verdict {
     check(mode, levels, &[(1, old)], new)
 }
 

@@ -2,7 +2,7 @@
 //! other people's tools.
 
 use crate::{JSON_NAMES, LENIENT, STRICT, avro, json, one, proto, told};
-use danube_schema::{Compatibility, Levels, Schema};
+use danube_schema::{Compatibility, CompatibilityLevels, Schema};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -31,7 +31,7 @@ impl Wrong {
     fn expect(
         &mut self,
         name: &str,
-        (mode, levels): (Compatibility, Levels),
+        (mode, levels): (Compatibility, CompatibilityLevels),
         old: &Schema,
         new: &Schema,
         expected: Option<bool>,

@@ -2,9 +2,9 @@
 
 use super::Consumer;
 use crate::error::Error;
-use crate::names::fresh_name;
-use crate::session::cluster::{Cluster, is_pattern};
-use crate::session::consumer::{Crew, Leases, Spec};
+use crate::names::unique_name;
+use crate::session::cluster::{ClusterConnections, is_pattern};
+use crate::session::consumer::{ConsumerSupervisor, WorkerLeases, ConsumerSpec};
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, SubscriptionType, position::At,
@@ -47,7 +47,7 @@ pub enum Position {
 }
 
 impl Position {
-    fn on_wire(self) -> WirePosition {
+    fn to_proto(self) -> WirePosition {
         let at = match self {
             Position::Earliest => At::Earliest(true),
             Position::Latest => At::Latest(true),
@@ -77,7 +77,7 @@ impl Position {
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `subscribe` is called"]
 pub struct ConsumerBuilder {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterConnections>,
     topics: Vec<String>,
     subscription: String,
     name: Option<String>,
@@ -87,11 +87,11 @@ pub struct ConsumerBuilder {
     credit: Credit,
     in_flight_max: u32,
     ack_linger: Duration,
-    leases: Option<Arc<Leases>>,
+    leases: Option<Arc<WorkerLeases>>,
 }
 
 impl ConsumerBuilder {
-    pub(crate) fn new(cluster: Arc<Cluster>, topic: &str, subscription: &str) -> ConsumerBuilder {
+    pub(crate) fn new(cluster: Arc<ClusterConnections>, topic: &str, subscription: &str) -> ConsumerBuilder {
         ConsumerBuilder {
             cluster,
             topics: vec![topic.to_owned()],
@@ -204,7 +204,7 @@ impl ConsumerBuilder {
 
     /// Configures the consumer for a worker: deliveries go to `leases` and bypass the prefetch
     /// buffer.
-    pub(crate) fn works(mut self, concurrency: u32, leases: Arc<Leases>) -> ConsumerBuilder {
+    pub(crate) fn for_worker(mut self, concurrency: u32, leases: Arc<WorkerLeases>) -> ConsumerBuilder {
         // A task returns its credit when it ends, so only the message count limits a worker.
         self.credit = Credit { consumer: 0, messages: concurrency, bytes: u64::MAX / 4 };
         self.leases = Some(leases);
@@ -227,9 +227,9 @@ impl ConsumerBuilder {
     /// ```
     pub async fn subscribe(self) -> Result<Consumer, Error> {
         let topic = self.topics.join(", ");
-        let doing = format!("subscription `{}` on topic `{topic}`", self.subscription);
+        let operation = format!("subscription `{}` on topic `{topic}`", self.subscription);
         let malformed =
-            |fault: danube_core::Fault| Error::refused(fault.kind, &doing, fault.message);
+            |fault: danube_core::Fault| Error::refused(fault.kind, &operation, fault.message);
         SubscriptionName::parse(&self.subscription).map_err(malformed)?;
         let (patterns, names): (Vec<_>, Vec<_>) =
             self.topics.iter().partition(|topic| is_pattern(topic));
@@ -241,35 +241,35 @@ impl ConsumerBuilder {
             if patterns.iter().any(|pattern| pattern.matches(&parsed.base())) {
                 continue;
             }
-            let partitions = self.cluster.partitions_persistently(name).await?;
+            let partitions = self.cluster.partitions_with_retry(name).await?;
             if partitions.is_empty() {
                 let reason = format!(
                     "topic `{name}` does not exist; create it with `danube ctl topics create \
                      {name}`"
                 );
-                return Err(Error::refused(FaultKind::NotFound, &doing, reason));
+                return Err(Error::refused(FaultKind::NotFound, &operation, reason));
             }
             topics.extend(partitions);
         }
         let open = OpenConsumer {
             consumer: 0,
             subscription: self.subscription.clone(),
-            consumer_name: self.name.clone().unwrap_or_else(fresh_name),
+            consumer_name: self.name.clone().unwrap_or_else(unique_name),
             r#type: self.kind.into(),
             key_filters: self.key_filters,
-            start: self.start.map(Position::on_wire),
+            start: self.start.map(Position::to_proto),
             in_flight_max: self.in_flight_max,
             concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
         };
         let spec =
-            Spec { open, credit: self.credit, ack_linger: self.ack_linger, leases: self.leases };
-        let (crew, subscribed) = Crew::new(&self.cluster, spec, topics);
-        let task = Some(tokio::spawn(Arc::clone(&crew).run()));
+            ConsumerSpec { open, credit: self.credit, ack_linger: self.ack_linger, leases: self.leases };
+        let (supervisor, subscribed) = ConsumerSupervisor::new(&self.cluster, spec, topics);
+        let task = Some(tokio::spawn(Arc::clone(&supervisor).run()));
         // Build the consumer before waiting: if one topic fails, dropping it leaves the others.
-        let consumer = Consumer { topic, crew, task, cluster: self.cluster };
-        let closed = |_| Error::Closed { who: doing.clone() };
-        for answer in try_join_all(subscribed).await.map_err(closed)? {
-            answer?;
+        let consumer = Consumer { topic, supervisor, task, cluster: self.cluster };
+        let closed = |_| Error::Closed { who: operation.clone() };
+        for result in try_join_all(subscribed).await.map_err(closed)? {
+            result?;
         }
         Ok(consumer)
     }

@@ -10,8 +10,8 @@ pub use builder::{ConsumerBuilder, Position};
 
 use crate::error::Error;
 use crate::schema::Schema;
-use crate::session::cluster::Cluster;
-use crate::session::consumer::{Ack, Answering, Crew, Extension, Message, Queue, Ranges, Ticket};
+use crate::session::cluster::ClusterConnections;
+use crate::session::consumer::{Ack, ReplySource, ConsumerSupervisor, Extension, Message, DeliveryQueue, DeliveryRanges, SettleTicket};
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -37,9 +37,9 @@ use std::time::Duration;
 #[derive(Debug)]
 pub struct Consumer {
     topic: String,
-    crew: Arc<Crew>,
+    supervisor: Arc<ConsumerSupervisor>,
     task: Option<tokio::task::JoinHandle<()>>,
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterConnections>,
 }
 
 impl Consumer {
@@ -56,7 +56,7 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn next(&self) -> Result<Message, Error> {
-        let next = std::future::poll_fn(|context| self.crew.inbox().poll_next(context)).await;
+        let next = std::future::poll_fn(|context| self.supervisor.prefetch().poll_next(context)).await;
         next.unwrap_or_else(|| {
             let who = format!("the consumer of topic `{}`", self.topic);
             Err(Error::Closed { who })
@@ -83,7 +83,7 @@ impl Consumer {
             return Ok(Vec::new());
         };
         let mut batch = vec![first?];
-        self.crew.inbox().take_ready(max, &mut batch);
+        self.supervisor.prefetch().take_ready(max, &mut batch);
         Ok(batch)
     }
 
@@ -100,7 +100,7 @@ impl Consumer {
     /// # }
     /// ```
     pub fn ack(&self, message: &Message) -> Ack {
-        let deliveries = Ranges::one(message.range());
+        let deliveries = DeliveryRanges::one(message.range());
         let ticket = match message.is_leased {
             true => message.queue.ack(deliveries),
             false => unleased(message, deliveries),
@@ -120,13 +120,13 @@ impl Consumer {
     /// # }
     /// ```
     pub fn ack_all<'a>(&self, messages: impl IntoIterator<Item = &'a Message>) -> Ack {
-        let mut queues: Vec<(&Arc<Queue>, Ranges)> = Vec::new();
+        let mut queues: Vec<(&Arc<DeliveryQueue>, DeliveryRanges)> = Vec::new();
         for message in messages.into_iter().filter(|message| message.is_leased) {
             // Messages from one queue are usually adjacent, so only the last entry is checked. A
             // search would be slow with thousands of queues.
             match queues.last_mut().filter(|(queue, _)| Arc::ptr_eq(queue, &message.queue)) {
                 Some((_, deliveries)) => deliveries.push(message.range()),
-                None => queues.push((&message.queue, Ranges::one(message.range()))),
+                None => queues.push((&message.queue, DeliveryRanges::one(message.range()))),
             }
         }
         let mut tickets = queues.into_iter().map(|(queue, deliveries)| queue.ack(deliveries));
@@ -151,7 +151,7 @@ impl Consumer {
         let range = message.range();
         let ticket = match message.is_leased {
             true => message.queue.nack(range, delay, reason.into()),
-            false => unleased(message, Ranges::one(range)),
+            false => unleased(message, DeliveryRanges::one(range)),
         };
         Ack { first: Some(ticket), others: Vec::new() }
     }
@@ -172,7 +172,7 @@ impl Consumer {
         let range = message.range();
         Extension(match message.is_leased {
             true => message.queue.extend(range, by),
-            false => unleased(message, Ranges::one(range)),
+            false => unleased(message, DeliveryRanges::one(range)),
         })
     }
 
@@ -185,7 +185,7 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn close(mut self) {
-        self.crew.close();
+        self.supervisor.close();
         if let Some(task) = self.task.take() {
             // The supervisor task ends within the call timeout.
             let _ = task.await;
@@ -229,20 +229,20 @@ impl Consumer {
 
 /// Returns an already successful ticket, for a message from a topic that does not use
 /// acknowledgements.
-fn unleased(message: &Message, deliveries: Ranges) -> Ticket {
-    Ticket::new(Arc::clone(message.queue.topic()), deliveries, Answering::Known(Ok(())))
+fn unleased(message: &Message, deliveries: DeliveryRanges) -> SettleTicket {
+    SettleTicket::new(Arc::clone(message.queue.topic()), deliveries, ReplySource::Local(Ok(())))
 }
 
 impl Stream for Consumer {
     type Item = Result<Message, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.crew.inbox().poll_next(context)
+        self.supervisor.prefetch().poll_next(context)
     }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.crew.close();
+        self.supervisor.close();
     }
 }

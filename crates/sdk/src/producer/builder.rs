@@ -2,9 +2,9 @@
 
 use super::Producer;
 use crate::error::Error;
-use crate::names::fresh_name;
-use crate::session::cluster::Cluster;
-use crate::session::producer::{Lane, Limits, Spec};
+use crate::names::unique_name;
+use crate::session::cluster::ClusterConnections;
+use crate::session::producer::{PartitionProducer, BatchLimits, ProducerSpec};
 use danube_core::TopicName;
 use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Version};
 use futures::future::try_join_all;
@@ -38,20 +38,20 @@ pub struct SchemaChoice(SchemaReference);
 impl SchemaChoice {
     /// Selects the version that is the latest when the producer opens.
     pub fn latest(subject: impl Into<String>) -> SchemaChoice {
-        SchemaChoice::of(subject.into(), Version::Latest(true))
+        SchemaChoice::new(subject.into(), Version::Latest(true))
     }
 
     /// Selects exactly the given version.
     pub fn version(subject: impl Into<String>, version: u32) -> SchemaChoice {
-        SchemaChoice::of(subject.into(), Version::Pinned(version))
+        SchemaChoice::new(subject.into(), Version::Pinned(version))
     }
 
     /// Selects the latest version, and requires it to be `version` or newer.
     pub fn at_least(subject: impl Into<String>, version: u32) -> SchemaChoice {
-        SchemaChoice::of(subject.into(), Version::AtLeast(version))
+        SchemaChoice::new(subject.into(), Version::AtLeast(version))
     }
 
-    fn of(subject: String, version: Version) -> SchemaChoice {
+    fn new(subject: String, version: Version) -> SchemaChoice {
         SchemaChoice(SchemaReference { subject, version: Some(version) })
     }
 }
@@ -74,7 +74,7 @@ impl SchemaChoice {
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `open` is called"]
 pub struct ProducerBuilder {
-    cluster: Arc<Cluster>,
+    cluster: Arc<ClusterConnections>,
     topic: String,
     name: Option<String>,
     partitions: Option<u32>,
@@ -82,11 +82,11 @@ pub struct ProducerBuilder {
     delivery: Delivery,
     schema: Option<SchemaReference>,
     validate_payloads: bool,
-    limits: Limits,
+    limits: BatchLimits,
 }
 
 impl ProducerBuilder {
-    pub(crate) fn new(cluster: Arc<Cluster>, topic: &str) -> ProducerBuilder {
+    pub(crate) fn new(cluster: Arc<ClusterConnections>, topic: &str) -> ProducerBuilder {
         let timeout = cluster.options.call_timeout;
         ProducerBuilder {
             cluster,
@@ -97,7 +97,7 @@ impl ProducerBuilder {
             delivery: Delivery::Unspecified,
             schema: None,
             validate_payloads: true,
-            limits: Limits {
+            limits: BatchLimits {
                 batch_messages_max: BATCH_MESSAGES_DEFAULT,
                 batch_bytes_max: BATCH_BYTES_DEFAULT,
                 linger: Duration::ZERO,
@@ -206,19 +206,19 @@ impl ProducerBuilder {
             let doing = format!("partition lookup for topic `{}`", self.topic);
             Err(Error::Timeout { doing, after: self.limits.timeout })
         })?;
-        let (mut lanes, mut tasks, mut opened) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut partitions, mut tasks, mut opened) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, name) in targets {
-            let spec = Spec {
+            let spec = ProducerSpec {
                 topic: topic.into(),
                 name,
                 exclusive: self.exclusive,
                 delivery: self.delivery,
                 schema: self.schema.clone(),
             };
-            let lane = Lane::new(spec, self.limits.clone());
+            let partition = PartitionProducer::new(spec, self.limits.clone());
             let (sender, receiver) = oneshot::channel();
-            tasks.push(tokio::spawn(Arc::clone(&lane).run(Arc::clone(&self.cluster), sender)));
-            lanes.push(lane);
+            tasks.push(tokio::spawn(Arc::clone(&partition).run(Arc::clone(&self.cluster), sender)));
+            partitions.push(partition);
             opened.push(receiver);
         }
         // Build the producer before waiting: if one partition fails, dropping it releases the
@@ -230,14 +230,14 @@ impl ProducerBuilder {
         let producer = Producer {
             topic,
             cluster,
-            lanes: lanes.into(),
-            turn: AtomicUsize::new(0),
+            partitions: partitions.into(),
+            round_robin: AtomicUsize::new(0),
             tasks,
             validates,
         };
         let closed = |_| Error::Closed { who: format!("topic `{}`", producer.topic) };
-        for answer in try_join_all(opened).await.map_err(closed)? {
-            answer?;
+        for result in try_join_all(opened).await.map_err(closed)? {
+            result?;
         }
         // Fetch the schema now, so that the first publish does not wait for the registry.
         producer.schema_to_check().await;
@@ -247,7 +247,7 @@ impl ProducerBuilder {
     /// Returns the topic name and the producer name for each partition. Retries the lookup until a
     /// broker responds.
     async fn targets(&self) -> Result<Vec<(String, String)>, Error> {
-        let name = self.name.clone().unwrap_or_else(fresh_name);
+        let name = self.name.clone().unwrap_or_else(unique_name);
         let numbered = |topics: Vec<String>| {
             let named = topics.into_iter().enumerate();
             named.map(|(index, topic)| (topic, format!("{name}-{index}"))).collect()
@@ -256,7 +256,7 @@ impl ProducerBuilder {
             let topic = &self.topic;
             return Ok(numbered((0..count).map(|i| format!("{topic}-part-{i}")).collect()));
         }
-        let found = self.cluster.partitions_persistently(&self.topic).await?;
+        let found = self.cluster.partitions_with_retry(&self.topic).await?;
         if found.is_empty() || found == [self.topic.as_str()] {
             return Ok(vec![(self.topic.clone(), name)]);
         }

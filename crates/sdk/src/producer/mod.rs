@@ -10,8 +10,8 @@ pub use builder::{ProducerBuilder, SchemaChoice};
 use crate::error::Error;
 use crate::message::{Attributes, MessageId, NewMessage, now_ms};
 use crate::schema::Schema;
-use crate::session::cluster::Cluster;
-use crate::session::producer::{Lane, Receipt, Receipts};
+use crate::session::cluster::ClusterConnections;
+use crate::session::producer::{PartitionProducer, Receipt, Receipts};
 use crate::trace_context;
 use danube_core::WallMs;
 use danube_core::ids::partition_of;
@@ -29,9 +29,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 #[derive(Debug)]
 pub struct Producer {
     topic: String,
-    cluster: Arc<Cluster>,
-    lanes: SmallVec<[Arc<Lane>; 1]>,
-    turn: AtomicUsize,
+    cluster: Arc<ClusterConnections>,
+    partitions: SmallVec<[Arc<PartitionProducer>; 1]>,
+    round_robin: AtomicUsize,
     /// Whether payloads are checked against the schema that the producer named.
     validates: AtomicBool,
     tasks: Vec<tokio::task::JoinHandle<()>>,
@@ -65,7 +65,7 @@ impl Producer {
         if self.validates()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.admit(&self.topic, payload.as_ref())?;
+            schema.validate_for_publish(&self.topic, payload.as_ref())?;
         }
         let mut attributes: Vec<_> = attributes.into_iter().flatten().collect();
         trace_context::inject(&mut attributes);
@@ -75,7 +75,7 @@ impl Producer {
             attributes: &attributes,
             ..Message::default()
         };
-        self.lane_of(None).put(&message).await?.await
+        self.partition_for(None).put(&message).await?.await
     }
 
     /// Publishes a [`NewMessage`], which can carry a key and other metadata, and waits like
@@ -119,11 +119,11 @@ impl Producer {
             && !message.is_encoded()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.admit(&self.topic, message.payload())?;
+            schema.validate_for_publish(&self.topic, message.payload())?;
         }
         message.join_current_trace();
-        let message = message.on_wire();
-        self.lane_of(message.routing_key).put(&message).await
+        let message = message.to_wire();
+        self.partition_for(message.routing_key).put(&message).await
     }
 
     /// Adds several messages to the next batches and returns [`Receipts`] that resolve to their
@@ -155,21 +155,21 @@ impl Producer {
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
             let fitting = messages.iter().take_while(|message| {
-                refusal = schema.admit(&self.topic, message.payload()).err();
+                refusal = schema.validate_for_publish(&self.topic, message.payload()).err();
                 refusal.is_none()
             });
             messages.truncate(fitting.count());
         }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
-        let (now, keyless) = (now_ms(), self.lane_of(None));
-        let lane = |message: &NewMessage| match message.key_ref() {
+        let (now, keyless) = (now_ms(), self.partition_for(None));
+        let partition = |message: &NewMessage| match message.key_ref() {
             None => keyless,
-            key => self.lane_of(key),
+            key => self.partition_for(key),
         };
         let mut rest = &messages[..];
-        while let Some(to) = rest.first().map(lane) {
-            let others = rest.iter().position(|message| !Arc::ptr_eq(lane(message), to));
+        while let Some(to) = rest.first().map(partition) {
+            let others = rest.iter().position(|message| !Arc::ptr_eq(partition(message), to));
             let (together, others) = rest.split_at(others.unwrap_or(rest.len()));
             to.put_all(together, now, &mut receipts).await?;
             rest = others;
@@ -189,11 +189,11 @@ impl Producer {
     /// # }
     /// ```
     pub async fn flush(&self) -> Result<(), Error> {
-        let batches: Vec<_> = self.lanes.iter().flat_map(Lane::flush).collect();
+        let batches: Vec<_> = self.partitions.iter().flat_map(PartitionProducer::flush).collect();
         let mut flushed = Ok(());
         for batch in batches {
-            let answered = batch.all().await;
-            flushed = flushed.and(answered);
+            let result = batch.wait_all().await;
+            flushed = flushed.and(result);
         }
         flushed
     }
@@ -211,9 +211,9 @@ impl Producer {
     /// ```
     pub async fn close(mut self) -> Result<(), Error> {
         let flushed = self.flush().await;
-        self.lanes.iter().for_each(Lane::release);
+        self.partitions.iter().for_each(PartitionProducer::release);
         let tasks = std::mem::take(&mut self.tasks);
-        let limit = self.lanes.first().map(|lane| lane.timeout()).unwrap_or_default();
+        let limit = self.partitions.first().map(|partition| partition.timeout()).unwrap_or_default();
         // Do not wait for an unresponsive broker; it will notice when the stream ends.
         let _ = tokio::time::timeout(limit, join_all(tasks)).await;
         flushed
@@ -227,7 +227,7 @@ impl Producer {
     /// # }
     /// ```
     pub fn partition_count(&self) -> usize {
-        self.lanes.len()
+        self.partitions.len()
     }
 
     /// Returns the topic name that was passed to the builder.
@@ -252,7 +252,7 @@ impl Producer {
     /// # }
     /// ```
     pub fn warning(&self) -> Option<String> {
-        self.lanes.first().and_then(|lane| lane.warning())
+        self.partitions.first().and_then(|partition| partition.warning())
     }
 
     /// Returns the schema that the broker assigned to this producer's messages, or `None` if there
@@ -270,7 +270,7 @@ impl Producer {
     /// # }
     /// ```
     pub async fn schema(&self) -> Result<Option<Arc<Schema>>, Error> {
-        match self.lanes.first().and_then(|lane| lane.schema()) {
+        match self.partitions.first().and_then(|partition| partition.schema()) {
             Some((id, version)) => self.cluster.schema(id, version).await.map(Some),
             None => Ok(None),
         }
@@ -294,19 +294,19 @@ impl Producer {
     }
 
     /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
-    fn lane_of(&self, key: Option<&str>) -> &Arc<Lane> {
-        let count = self.lanes.len();
+    fn partition_for(&self, key: Option<&str>) -> &Arc<PartitionProducer> {
+        let count = self.partitions.len();
         let index = match key {
             _ if count == 1 => 0,
             Some(key) => partition_of(key, count),
-            None => self.turn.fetch_add(1, Ordering::Relaxed) % count,
+            None => self.round_robin.fetch_add(1, Ordering::Relaxed) % count,
         };
-        &self.lanes[index]
+        &self.partitions[index]
     }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.lanes.iter().for_each(Lane::release);
+        self.partitions.iter().for_each(PartitionProducer::release);
     }
 }

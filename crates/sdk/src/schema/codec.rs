@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 pub(super) struct Codec(Result<danube_schema::Schema, String>);
 
 impl Codec {
-    pub(super) fn of(found: &GetSchemaResponse) -> Codec {
-        let references: BTreeMap<String, Vec<u8>> = found
+    pub(super) fn from_response(response: &GetSchemaResponse) -> Codec {
+        let references: BTreeMap<String, Vec<u8>> = response
             .references
             .iter()
             .map(|(name, definition)| (name.clone(), definition.to_vec()))
             .collect();
-        let kind = found.schema_type.parse::<SchemaType>().map_err(|fault| fault.message);
+        let kind = response.schema_type.parse::<SchemaType>().map_err(|fault| fault.message);
         Codec(kind.and_then(|kind| {
-            danube_schema::Schema::parse_stored(kind, &found.definition, &references)
+            danube_schema::Schema::parse_stored(kind, &response.definition, &references)
                 .map_err(|error| error.to_string())
         }))
     }
@@ -36,7 +36,7 @@ impl Codec {
     /// broker.
     pub(super) fn validate(&self, payload: &[u8]) -> Result<(), String> {
         let Ok(schema) = &self.0 else { return Ok(()) };
-        schema.validate(payload, &PayloadLimits::default()).map_err(|faults| first(&faults))
+        schema.validate(payload, &PayloadLimits::default()).map_err(|faults| summarize_faults(&faults))
     }
 
     pub(super) fn encode<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, String> {
@@ -55,7 +55,7 @@ impl Codec {
             // order.
             SchemaType::JsonSchema => {
                 let payload = write_json(value)?;
-                schema.validate(&payload, &limits).map_err(|faults| first(&faults))?;
+                schema.validate(&payload, &limits).map_err(|faults| summarize_faults(&faults))?;
                 Ok(payload)
             }
             _ => {
@@ -90,7 +90,7 @@ impl Codec {
         let limits = PayloadLimits::default();
         match schema.kind() {
             SchemaType::JsonSchema => {
-                schema.validate(payload, &limits).map_err(|faults| first(&faults))?;
+                schema.validate(payload, &limits).map_err(|faults| summarize_faults(&faults))?;
                 read_json(payload)
             }
             _ => {
@@ -102,7 +102,7 @@ impl Codec {
     }
 }
 
-fn first(faults: &[PayloadFault]) -> String {
+fn summarize_faults(faults: &[PayloadFault]) -> String {
     match faults {
         [] => "the payload does not match the schema".to_owned(),
         [fault] => fault.to_string(),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn of(kind: &str, definition: &str) -> Schema {
-    Schema::of(GetSchemaResponse {
+fn schema_of(kind: &str, definition: &str) -> Schema {
+    Schema::from_response(GetSchemaResponse {
         schema_id: 1,
         version: 3,
         subject: "orders".to_owned(),
@@ -13,13 +13,13 @@ fn of(kind: &str, definition: &str) -> Schema {
     })
 }
 
-fn refusal<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
+fn error_text<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
     outcome.expect_err("it does not fit").to_string()
 }
 
 #[test]
-fn json_is_checked_both_ways() {
-    let lists = of("json_schema", r#"{"type": "array", "items": {"type": "integer"}}"#);
+fn json_round_trips() {
+    let lists = schema_of("json_schema", r#"{"type": "array", "items": {"type": "integer"}}"#);
     let payload = lists.encode(&[1, 2]).expect("a list of integers");
     assert_eq!(payload, "[1,2]");
     assert_eq!(lists.decode::<Vec<u32>>(&payload).expect("as it was written"), [1, 2]);
@@ -27,14 +27,14 @@ fn json_is_checked_both_ways() {
 
 #[cfg(feature = "schemas")]
 #[test]
-fn what_the_schema_does_not_allow_is_neither_written_nor_read() {
-    let lists = of("json_schema", r#"{"type": "array", "items": {"type": "integer"}}"#);
-    let written = refusal(lists.encode(&["no number"]));
+fn invalid_values_fail_to_encode_and_decode() {
+    let lists = schema_of("json_schema", r#"{"type": "array", "items": {"type": "integer"}}"#);
+    let written = error_text(lists.encode(&["no number"]));
     assert!(written.contains("version 3 of schema `orders`"), "{written}");
-    refusal(lists.decode::<Vec<String>>(br#"["no number"]"#));
-    let number = refusal(of("number", "").encode(&2.5));
+    error_text(lists.decode::<Vec<String>>(br#"["no number"]"#));
+    let number = error_text(schema_of("number", "").encode(&2.5));
     assert!(number.ends_with("is not made from JSON; give its bytes"), "{number}");
-    assert!(refusal(of("avro", "{").encode(&1)).contains("version 3 of schema `orders`"));
+    assert!(error_text(schema_of("avro", "{").encode(&1)).contains("version 3 of schema `orders`"));
 }
 
 #[cfg(feature = "schemas")]
@@ -46,7 +46,7 @@ fn avro_protobuf_and_text_are_encoded() {
         note: String,
     }
     let order = Order { id: 7, note: "two".to_owned() };
-    let avro = of(
+    let avro = schema_of(
         "avro",
         r#"{"type": "record", "name": "Order", "fields": [
             {"name": "id", "type": "int"}, {"name": "note", "type": "string"}]}"#,
@@ -55,11 +55,11 @@ fn avro_protobuf_and_text_are_encoded() {
     assert_eq!(payload, &[14, 6, b't', b'w', b'o'][..], "a bare datum");
     assert_eq!(avro.decode::<Order>(&payload).expect("as it was written"), order);
     let protobuf =
-        of("protobuf", r#"syntax = "proto3"; message Order { int32 id = 1; string note = 2; }"#);
+        schema_of("protobuf", r#"syntax = "proto3"; message Order { int32 id = 1; string note = 2; }"#);
     let payload = protobuf.encode(&order).expect("an order");
     assert_eq!(payload, &[8, 7, 18, 3, b't', b'w', b'o'][..]);
     assert_eq!(protobuf.decode::<Order>(&payload).expect("as it was written"), order);
-    let text = of("string", "");
+    let text = schema_of("string", "");
     assert_eq!(text.encode("17").expect("a text"), "17");
     assert_eq!(text.decode::<String>(b"17").expect("a text"), "17");
 }
@@ -75,7 +75,7 @@ fn the_target_type_chooses_the_form_of_a_logical_type() {
         at: Option<At>,
         days: BTreeMap<u32, Vec<At>>,
     }
-    let schema = of(
+    let schema = schema_of(
         "avro",
         r#"{"type": "record", "name": "Payment", "fields": [
             {"name": "amount", "type": {"type": "bytes", "logicalType": "decimal", "precision": 8, "scale": 2}},

@@ -4,10 +4,10 @@
 //! A failed lookup is not an error, because the broker that was queried may create the topic. If a
 //! lookup response sets `proxy`, every call names its target broker in a header.
 
-use crate::connection::Options;
+use crate::connection::ClientOptions;
 use crate::error::Error;
-use crate::session::link::Link;
-use crate::session::schema_cache::Known;
+use crate::session::broker_session::BrokerSession;
+use crate::session::schema_cache::SchemaCache;
 use danube_wire::connect::Channel;
 use danube_wire::peer::{ALONE, BROKERS};
 use danube_wire::proto::danube as proto;
@@ -30,26 +30,26 @@ const NATIVE_HEADER: &str = "x-danube-native";
 const BROKER_HEADER: &str = "x-danube-broker-url";
 
 /// Time to wait for a broker's lookup response before also querying the next broker.
-const HEDGE: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The brokers and connections that a client shares with its producers and consumers.
 #[derive(Debug)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterConnections {
     url: String,
-    pub(crate) options: Options,
+    pub(crate) options: ClientOptions,
     /// URLs of the other brokers in the cluster, from the last lookup response.
-    others: Mutex<Vec<String>>,
+    other_brokers: Mutex<Vec<String>>,
     /// Route to the broker if the last lookup reported it as standalone, which lets later lookups
     /// be skipped. It can join a cluster only by restarting, which ends its sessions.
-    alone: Mutex<Option<Route>>,
+    standalone: Mutex<Option<BrokerRoute>>,
     channels: Mutex<HashMap<String, Channel>>,
-    links: Mutex<HashMap<Route, Arc<Link>>>,
-    pub(crate) schemas: Known,
+    sessions: Mutex<HashMap<BrokerRoute, Arc<BrokerSession>>>,
+    pub(crate) schemas: SchemaCache,
 }
 
 /// The address of the broker that serves a topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Route {
+pub(crate) struct BrokerRoute {
     /// URL to connect to: the broker or a proxy in front of it.
     pub(crate) connect_url: String,
     /// URL that identifies the broker.
@@ -71,14 +71,14 @@ fn lookup(topic: &str) -> Request<proto::TopicLookupRequest> {
 
 /// Returns whether the status means that the broker is down, starting or stopping, so that another
 /// broker should be tried.
-fn is_no_answer(status: &Status) -> bool {
+fn is_unavailable(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) || status.source().is_some()
 }
 
-impl Cluster {
-    pub(crate) fn new(url: String, options: Options) -> Cluster {
-        let (others, alone, channels, links) = Default::default();
-        Cluster { url, options, others, alone, channels, links, schemas: Known::default() }
+impl ClusterConnections {
+    pub(crate) fn new(url: String, options: ClientOptions) -> ClusterConnections {
+        let (others, standalone, channels, sessions) = Default::default();
+        ClusterConnections { url, options, other_brokers: others, standalone, channels, sessions, schemas: SchemaCache::default() }
     }
 
     /// Returns the service address that the client was configured with.
@@ -99,56 +99,56 @@ impl Cluster {
     /// Returns the partition names of `topic` in index order: the topic's own name if it is not
     /// partitioned, and none if it does not exist.
     pub(crate) async fn partitions(&self, topic: &str) -> Result<Vec<String>, Error> {
-        let ask = |mut discovery: DiscoveryClient| async move {
+        let call = |mut discovery: DiscoveryClient| async move {
             discovery.topic_partitions(lookup(topic)).await
         };
-        let (url, answer) = self.ask_any(ask).await?;
-        answer.map(|answer| answer.partitions).map_err(|status| {
+        let (url, response) = self.call_any_broker(call).await?;
+        response.map(|response| response.partitions).map_err(|status| {
             Error::from_status(&url, &format!("lookup of topic `{topic}`"), &status)
         })
     }
 
     /// Calls [`partitions`](Self::partitions), and retries transient errors until the call timeout.
-    pub(crate) async fn partitions_persistently(&self, topic: &str) -> Result<Vec<String>, Error> {
+    pub(crate) async fn partitions_with_retry(&self, topic: &str) -> Result<Vec<String>, Error> {
         let give_up_at = Instant::now() + self.options.call_timeout;
         let mut failures = 0;
         loop {
             failures += 1;
-            let pause = self.options.pause(failures);
+            let backoff = self.options.backoff(failures);
             match self.partitions(topic).await {
-                Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
-                    tracing::debug!(error = %why, topic, "partition lookup failed; retrying");
-                    tokio::time::sleep(pause).await;
+                Err(error) if error.is_retryable() && Instant::now() + backoff < give_up_at => {
+                    tracing::debug!(error = %error, topic, "partition lookup failed; retrying");
+                    tokio::time::sleep(backoff).await;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
 
     /// Returns the route to the broker that serves `topic`, or else to the first broker that
     /// responds. Any broker can resolve a pattern.
-    pub(crate) async fn route(&self, topic: &str) -> Result<Route, Error> {
+    pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
         let is_in_session =
-            |route: &Route| self.links.lock().get(route).is_some_and(|link| !link.is_ended());
-        let alone = self.alone.lock().clone();
-        if let Some(route) = alone.filter(is_in_session) {
+            |route: &BrokerRoute| self.sessions.lock().get(route).is_some_and(|session| !session.is_ended());
+        let standalone = self.standalone.lock().clone();
+        if let Some(route) = standalone.filter(is_in_session) {
             return Ok(route);
         }
-        let ask = |mut discovery: DiscoveryClient| async move {
-            let answer = discovery.topic_lookup(lookup(topic)).await?;
-            let is_alone = answer.metadata().contains_key(ALONE);
-            Ok(answer.map(|found| (found, is_alone)))
+        let call = |mut discovery: DiscoveryClient| async move {
+            let response = discovery.topic_lookup(lookup(topic)).await?;
+            let is_standalone = response.metadata().contains_key(ALONE);
+            Ok(response.map(|found| (found, is_standalone)))
         };
-        let (route, is_alone) = match self.ask_any(ask).await? {
-            (_, Ok((found, is_alone)))
+        let (route, is_standalone) = match self.call_any_broker(call).await? {
+            (_, Ok((found, is_standalone)))
                 if !found.connect_url.is_empty() && found.response_type() != LookupType::Failed =>
             {
                 let proto::TopicLookupResponse { connect_url, broker_url, proxy, .. } = found;
-                (Route { connect_url, broker_url, proxied: proxy }, is_alone)
+                (BrokerRoute { connect_url, broker_url, proxied: proxy }, is_standalone)
             }
-            (url, _) => (Route::direct(&url), false),
+            (url, _) => (BrokerRoute::direct(&url), false),
         };
-        *self.alone.lock() = is_alone.then(|| route.clone());
+        *self.standalone.lock() = is_standalone.then(|| route.clone());
         Ok(route)
     }
 
@@ -156,28 +156,28 @@ impl Cluster {
     ///
     /// The service address is tried first, then each other broker once the previous one has failed
     /// or `HEDGE_DELAY` has passed. If all fail, returns the service address's error.
-    async fn ask_any<T, F: Future<Output = Result<Response<T>, Status>>>(
+    async fn call_any_broker<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
-        ask: impl Fn(DiscoveryClient) -> F,
+        call: impl Fn(DiscoveryClient) -> F,
     ) -> Result<(String, Result<T, Status>), Error> {
-        let ask = &ask;
-        let one = |url: String| async move {
-            let answer = match self.channel(&url).await {
+        let call = &call;
+        let call_broker = |url: String| async move {
+            let response = match self.channel(&url).await {
                 Ok(channel) => {
-                    let asked = ask(DiscoveryClient::new(channel));
-                    Ok(self.options.call(asked.inspect_ok(|it| self.learn(it.metadata()))).await)
+                    let pending = call(DiscoveryClient::new(channel));
+                    Ok(self.options.call(pending.inspect_ok(|reply| self.update_brokers(reply.metadata()))).await)
                 }
-                Err(why) => Err(why),
+                Err(error) => Err(error),
             };
-            (url, answer)
+            (url, response)
         };
-        let mut others = self.others.lock().clone().into_iter();
-        let mut asked = FuturesUnordered::from_iter([one(self.url.clone())]);
+        let mut others = self.other_brokers.lock().clone().into_iter();
+        let mut pending = FuturesUnordered::from_iter([call_broker(self.url.clone())]);
         let mut first = None;
         loop {
-            match tokio::time::timeout(HEDGE, asked.next()).await {
-                Ok(Some((url, Ok(answer)))) if !answer.as_ref().is_err_and(is_no_answer) => {
-                    return Ok((url, answer));
+            match tokio::time::timeout(HEDGE_DELAY, pending.next()).await {
+                Ok(Some((url, Ok(response)))) if !response.as_ref().is_err_and(is_unavailable) => {
+                    return Ok((url, response));
                 }
                 Ok(Some((url, failed))) if url == self.url => first = Some(failed),
                 Ok(None) => {
@@ -188,43 +188,43 @@ impl Cluster {
                 }
                 Ok(Some(_)) | Err(_) => {}
             }
-            asked.extend(others.next().map(one));
+            pending.extend(others.next().map(call_broker));
         }
     }
 
     /// Stores the broker list from the metadata of a lookup response.
-    fn learn(&self, answer: &MetadataMap) {
-        if let Some(urls) = answer.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
+    fn update_brokers(&self, response: &MetadataMap) {
+        if let Some(urls) = response.get(BROKERS).and_then(|urls| urls.to_str().ok()) {
             let others = urls.split(',').filter(|url| *url != self.url);
-            *self.others.lock() = others.map(str::to_owned).collect();
+            *self.other_brokers.lock() = others.map(str::to_owned).collect();
         }
     }
 
     /// Clears the cached standalone route when a session ends, because the broker may have
     /// restarted into a cluster.
     pub(crate) fn session_ended(&self) {
-        *self.alone.lock() = None;
+        *self.standalone.lock() = None;
     }
 
     /// Returns the session with the broker of `route`, starting one if none is open.
-    pub(crate) fn link(self: &Arc<Cluster>, route: &Route) -> Arc<Link> {
-        let mut links = self.links.lock();
-        if let Some(link) = links.get(route)
-            && !link.is_ended()
+    pub(crate) fn session(self: &Arc<ClusterConnections>, route: &BrokerRoute) -> Arc<BrokerSession> {
+        let mut sessions = self.sessions.lock();
+        if let Some(session) = sessions.get(route)
+            && !session.is_ended()
         {
-            return Arc::clone(link);
+            return Arc::clone(session);
         }
-        links.retain(|_, link| !link.is_ended());
-        let link = Link::start(self, route.clone());
-        links.insert(route.clone(), Arc::clone(&link));
-        link
+        sessions.retain(|_, session| !session.is_ended());
+        let session = BrokerSession::start(self, route.clone());
+        sessions.insert(route.clone(), Arc::clone(&session));
+        session
     }
 }
 
-impl Route {
+impl BrokerRoute {
     /// Returns a route that connects to `url` without a proxy.
-    pub(crate) fn direct(url: &str) -> Route {
-        Route { connect_url: url.to_owned(), broker_url: url.to_owned(), proxied: false }
+    pub(crate) fn direct(url: &str) -> BrokerRoute {
+        BrokerRoute { connect_url: url.to_owned(), broker_url: url.to_owned(), proxied: false }
     }
 
     /// Wraps `message` in a request, with the target broker header if the route uses a proxy.

@@ -6,6 +6,6 @@
 
 pub(crate) mod cluster;
 pub(crate) mod consumer;
-pub(crate) mod link;
+pub(crate) mod broker_session;
 pub(crate) mod producer;
 mod schema_cache;

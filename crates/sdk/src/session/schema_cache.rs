@@ -3,7 +3,7 @@
 
 use crate::error::Error;
 use crate::schema::Schema;
-use crate::session::cluster::Cluster;
+use crate::session::cluster::ClusterConnections;
 use danube_wire::proto::stream::GetSchemaRequest;
 use danube_wire::proto::stream::get_schema_request::Which;
 use danube_wire::proto::stream::schemas_client::SchemasClient;
@@ -12,13 +12,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 /// Maximum number of cached schema versions. The cache is cleared when it is full.
-const KNOWN_MAX: usize = 4_096;
+const CACHED_SCHEMAS_MAX: usize = 4_096;
 
 /// Schemas fetched from the registry, keyed by id and version.
 #[derive(Debug, Default)]
-pub(crate) struct Known(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
+pub(crate) struct SchemaCache(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
 
-impl Cluster {
+impl ClusterConnections {
     /// Returns a version of schema `id` from the cache, or fetches it.
     pub(crate) async fn schema(&self, id: u64, version: u32) -> Result<Arc<Schema>, Error> {
         if let Some(schema) = self.schemas.0.lock().get(&(id, version)) {
@@ -49,18 +49,18 @@ impl Cluster {
         let channel = self.channel(self.url()).await?;
         let request = GetSchemaRequest { which: Some(which), version };
         let mut schemas = SchemasClient::new(channel);
-        let answer = self.options.call(schemas.get_schema(request)).await;
-        let found = answer.map_err(|status| {
+        let response = self.options.call(schemas.get_schema(request)).await;
+        let found = response.map_err(|status| {
             let version =
                 version.map_or("the latest version".to_owned(), |n| format!("version {n}"));
             Error::from_status(self.url(), &format!("{version} of {which_text}"), &status)
         })?;
-        let schema = Arc::new(Schema::of(found));
-        let mut known = self.schemas.0.lock();
-        if known.len() >= KNOWN_MAX {
-            known.clear();
+        let schema = Arc::new(Schema::from_response(found));
+        let mut cache = self.schemas.0.lock();
+        if cache.len() >= CACHED_SCHEMAS_MAX {
+            cache.clear();
         }
-        known.insert((schema.id(), schema.version()), Arc::clone(&schema));
+        cache.insert((schema.id(), schema.version()), Arc::clone(&schema));
         Ok(schema)
     }
 }

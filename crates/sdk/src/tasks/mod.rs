@@ -12,7 +12,7 @@ pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
 use crate::message::millis;
 use crate::session::cluster::is_pattern;
-use crate::topic_cache::Outlet;
+use crate::topic_cache::CachedProducer;
 use crate::{Client, Error, FaultKind, MessageId, NewMessage};
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_client::TasksClient;
@@ -64,7 +64,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
-        self.send(&*self.queue(topic).await?, message).await
+        self.send(&*self.task_producer(topic).await?, message).await
     }
 
     /// Cancels a task tree on a topic. If `root` is a task id, cancels that task and its tree.
@@ -83,7 +83,7 @@ impl Client {
             reason: reason.unwrap_or_default().into(),
         };
         Ok(self
-            .ask(topic, request, |mut it, request| async move { it.cancel_tasks(request).await })
+            .call_with_retry(topic, request, |mut tasks, request| async move { tasks.cancel_tasks(request).await })
             .await?
             .interrupted)
     }
@@ -97,7 +97,7 @@ impl Client {
             answer: answer.into(),
             ..Default::default()
         };
-        self.ask(topic, request, |mut it, request| async move { it.resume_task(request).await })
+        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.resume_task(request).await })
             .await
             .map(drop)
     }
@@ -112,14 +112,14 @@ impl Client {
         message: NewMessage,
     ) -> Result<(), Error> {
         let (payload, key, attributes) = message.into_parts();
-        let no_text = |_| {
+        let not_utf8 = |_| {
             Error::refused(
                 FaultKind::Invalid,
                 &format!("schedule `{name}`"),
                 "its payload must be UTF-8",
             )
         };
-        let message = String::from_utf8(payload.into()).map_err(no_text)?;
+        let message = String::from_utf8(payload.into()).map_err(not_utf8)?;
         self.create_queue(topic).await?;
         self.set_schedule(
             topic,
@@ -147,18 +147,18 @@ impl Client {
     ) -> Result<(), Error> {
         let request =
             proto::SetScheduleRequest { topic: topic.into(), name: name.into(), schedule };
-        self.ask(topic, request, |mut it, request| async move { it.set_schedule(request).await })
+        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.set_schedule(request).await })
             .await
             .map(drop)
     }
 
     async fn create_queue(&self, topic: &str) -> Result<(), Error> {
-        if !is_pattern(topic) && self.cluster.partitions_persistently(topic).await?.is_empty() {
+        if !is_pattern(topic) && self.cluster.partitions_with_retry(topic).await?.is_empty() {
             let request = proto::CreateQueueRequest { topic: topic.into() };
-            self.ask(
+            self.call_with_retry(
                 topic,
                 request,
-                |mut it, request| async move { it.create_queue(request).await },
+                |mut tasks, request| async move { tasks.create_queue(request).await },
             )
             .await?;
         }
@@ -166,42 +166,42 @@ impl Client {
     }
 
     /// Returns the cached producer for a task topic. Creates the topic if it does not exist.
-    async fn queue(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+    async fn task_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
             Box::pin(self.create_queue(topic)).await?;
-            Ok(Outlet {
+            Ok(CachedProducer {
                 producer: Box::pin(self.producer(topic).open()).await?,
-                answered: Mutex::default(),
+                last_reply: Mutex::default(),
             })
         };
-        self.opened.outlets.get(topic, open).await
+        self.topic_cache.producers.get(topic, open).await
     }
 
     /// Returns the cached producer for a reply topic. Creates a non-reliable topic if it does not
     /// exist.
-    async fn reply_outlet(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+    async fn reply_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
-            Ok(Outlet {
+            Ok(CachedProducer {
                 producer: Box::pin(self.producer(topic).non_reliable().open()).await?,
-                answered: Mutex::default(),
+                last_reply: Mutex::default(),
             })
         };
-        self.opened.outlets.get(topic, open).await
+        self.topic_cache.producers.get(topic, open).await
     }
 
-    async fn send(&self, outlet: &Outlet, message: NewMessage) -> Result<MessageId, Error> {
+    async fn send(&self, cached: &CachedProducer, message: NewMessage) -> Result<MessageId, Error> {
         // The producer may have failed permanently, for example if its topic was deleted, so evict
         // it on error.
-        outlet
+        cached
             .producer
             .send_message(message)
             .await
-            .inspect_err(|_| self.opened.outlets.forget(outlet.producer.topic()))
+            .inspect_err(|_| self.topic_cache.producers.evict(cached.producer.topic()))
     }
 
     /// Sends an RPC to the broker that serves `topic`. Retries transient errors until the call
     /// timeout.
-    async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
+    async fn call_with_retry<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         topic: &str,
         request: R,
@@ -210,12 +210,12 @@ impl Client {
         let (cluster, mut failures) = (&self.cluster, 0);
         let give_up_at = Instant::now() + cluster.options.call_timeout;
         loop {
-            let answer = async {
+            let response = async {
                 let route = cluster.route(topic).await?;
                 let tasks = TasksClient::new(cluster.channel(&route.connect_url).await?);
-                let answer =
+                let response =
                     cluster.options.call(call(tasks, route.request(request.clone()))).await;
-                answer.map_err(|status| {
+                response.map_err(|status| {
                     Error::from_status(
                         &route.connect_url,
                         &format!("task request for topic `{topic}`"),
@@ -224,12 +224,12 @@ impl Client {
                 })
             };
             failures += 1;
-            let pause = cluster.options.pause(failures);
-            match answer.await {
-                Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
-                    tokio::time::sleep(pause).await
+            let backoff = cluster.options.backoff(failures);
+            match response.await {
+                Err(error) if error.is_retryable() && Instant::now() + backoff < give_up_at => {
+                    tokio::time::sleep(backoff).await
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }

@@ -6,8 +6,8 @@
 
 use super::proto;
 use crate::message::{millis, now_ms};
-use crate::names::fresh_name;
-use crate::topic_cache::Replies;
+use crate::names::unique_name;
+use crate::topic_cache::ReplySubscription;
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{REPLY_SUBSCRIPTION, attribute};
@@ -19,14 +19,14 @@ use tokio::sync::oneshot;
 
 /// Interval between status polls for a pending request. Also how long a reply counts as evidence
 /// that the topic has a responder.
-const PROBE: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Registration of a pending request under its correlation id. Dropping it unregisters the request.
-struct Place(Arc<Replies>, String);
+struct ReplyWaiter(Arc<ReplySubscription>, String);
 
-impl Drop for Place {
+impl Drop for ReplyWaiter {
     fn drop(&mut self) {
-        self.0.waiting.lock().remove(&self.1);
+        self.0.waiters.lock().remove(&self.1);
     }
 }
 
@@ -71,11 +71,11 @@ impl Client {
     ) -> Result<Message, Error> {
         let request = request
             .attribute(attribute::DEADLINE, now_ms().saturating_add(millis(timeout)).to_string());
-        let late =
+        let timed_out =
             |_| Error::Timeout { doing: format!("a request on topic `{topic}`"), after: timeout };
         tokio::time::timeout(timeout, self.exchange(topic, reply_topic, request))
             .await
-            .map_err(late)?
+            .map_err(timed_out)?
     }
 
     async fn exchange(
@@ -84,36 +84,36 @@ impl Client {
         reply_topic: &str,
         request: NewMessage,
     ) -> Result<Message, Error> {
-        let outlet = self.queue(topic).await?;
-        let is_answered = outlet.answered.lock().is_some_and(|at| at.elapsed() < PROBE);
-        if !is_answered && !Box::pin(self.probe(topic, None)).await?.has_consumers {
+        let cached = self.task_producer(topic).await?;
+        let has_recent_reply = cached.last_reply.lock().is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
+        if !has_recent_reply && !Box::pin(self.probe(topic, None)).await?.has_consumers {
             return Err(Error::NoResponder { topic: topic.to_owned() });
         }
         let replies = self
-            .opened
+            .topic_cache
             .replies
-            .get(reply_topic, async { Box::pin(self.listen(reply_topic)).await })
+            .get(reply_topic, async { Box::pin(self.subscribe_to_replies(reply_topic)).await })
             .await?;
-        if replies.reading.is_finished() {
-            self.opened.replies.forget(reply_topic);
+        if replies.reader.is_finished() {
+            self.topic_cache.replies.evict(reply_topic);
             return Err(Error::refused(
                 FaultKind::Retry,
                 &format!("replies on `{reply_topic}`"),
                 "the subscription has ended; try again",
             ));
         }
-        let (place, (tell, reply)) = (Place(replies, fresh_name()), oneshot::channel());
-        place.0.waiting.lock().insert(place.1.clone(), tell);
+        let (waiter, (reply_tx, reply)) = (ReplyWaiter(replies, unique_name()), oneshot::channel());
+        waiter.0.waiters.lock().insert(waiter.1.clone(), reply_tx);
         let request = request
-            .attribute(attribute::CORRELATION_ID, &place.1)
+            .attribute(attribute::CORRELATION_ID, &waiter.1)
             .attribute(attribute::REPLY_TO, reply_topic);
-        let id = self.send(&outlet, request).await?;
+        let id = self.send(&cached, request).await?;
         let reply = tokio::select! {
             biased;
             Ok(reply) = reply => reply,
-            () = self.lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
+            () = self.wait_until_lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
         };
-        *outlet.answered.lock() = Some(Instant::now());
+        *cached.last_reply.lock() = Some(Instant::now());
         match reply.attribute(attribute::ERROR) {
             Some(reason) => Err(Error::Failed { task: id.to_string(), reason: reason.to_owned() }),
             None => Ok(reply),
@@ -122,14 +122,14 @@ impl Client {
 
     /// Polls the broker and returns once no reply can be expected. A reply may still be in transit
     /// when its task ends, so the broker must report the loss twice.
-    async fn lost(&self, id: &MessageId) {
+    async fn wait_until_lost(&self, id: &MessageId) {
         let mut times = 0;
         while times < 2 {
-            tokio::time::sleep(PROBE).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
             times += u32::from(
                 Box::pin(self.probe(id.topic(), Some(id.offset())))
                     .await
-                    .is_ok_and(|it| it.is_lost),
+                    .is_ok_and(|status| status.is_lost),
             );
         }
     }
@@ -140,30 +140,30 @@ impl Client {
         offset: Option<u64>,
     ) -> Result<proto::ProbeTaskResponse, Error> {
         let request = proto::ProbeTaskRequest { topic: topic.into(), offset };
-        self.ask(topic, request, |mut it, request| async move { it.probe_task(request).await })
+        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.probe_task(request).await })
             .await
     }
 
-    async fn listen(&self, topic: &str) -> Result<Replies, Error> {
+    async fn subscribe_to_replies(&self, topic: &str) -> Result<ReplySubscription, Error> {
         if self.partitions(topic).await?.is_empty() {
-            self.reply_outlet(topic).await?;
+            self.reply_producer(topic).await?;
         }
-        let subscription = format!("{REPLY_SUBSCRIPTION}{}", fresh_name());
+        let subscription = format!("{REPLY_SUBSCRIPTION}{}", unique_name());
         let consumer = self.consumer(topic, &subscription).exclusive().subscribe().await?;
         let waiting = Arc::<Mutex<HashMap<String, oneshot::Sender<Message>>>>::default();
-        let known = Arc::clone(&waiting);
+        let shared_waiters = Arc::clone(&waiting);
         let reading = tokio::spawn(async move {
             while let Ok(reply) = consumer.next().await {
                 drop(consumer.ack(&reply));
-                if let Some(tell) = reply
+                if let Some(reply_tx) = reply
                     .attribute(attribute::CORRELATION_ID)
-                    .and_then(|id| known.lock().remove(id))
+                    .and_then(|id| shared_waiters.lock().remove(id))
                 {
                     // The request may have timed out.
-                    let _ = tell.send(reply);
+                    let _ = reply_tx.send(reply);
                 }
             }
         });
-        Ok(Replies { waiting, reading: reading.abort_handle() })
+        Ok(ReplySubscription { waiters: waiting, reader: reading.abort_handle() })
     }
 }

@@ -4,7 +4,7 @@
 //! not interrupt it.
 
 use crate::message::millis;
-use crate::session::consumer::{Lease, Leases, Word};
+use crate::session::consumer::{TaskLease, WorkerLeases, TaskCommand};
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{CHECKPOINT_LEN_MAX, attribute};
@@ -56,7 +56,7 @@ impl Park {
 /// A task that a worker is running. Dereferences to its [`Message`].
 #[derive(Debug, Clone)]
 pub struct Task {
-    lease: Arc<Lease>,
+    lease: Arc<TaskLease>,
     client: Client,
 }
 
@@ -86,15 +86,15 @@ impl Task {
     ) -> Result<(), Error> {
         if let Some(len) = checkpoint.as_ref().map(Vec::len).filter(|len| *len > CHECKPOINT_LEN_MAX)
         {
-            let why = format!("it has {len} bytes; at most {CHECKPOINT_LEN_MAX} are allowed");
+            let reason = format!("it has {len} bytes; at most {CHECKPOINT_LEN_MAX} are allowed");
             return Err(Error::refused(
                 FaultKind::Invalid,
                 &format!("checkpoint of `{}`", self.id()),
-                why,
+                reason,
             ));
         }
         let report = proto::Report { range: None, checkpoint, status: Some(status.into()) };
-        self.lease.say(&Word::Report(report)).await.map(drop)
+        self.lease.send(&TaskCommand::Report(report)).await.map(drop)
     }
 
     /// Submits a child task in this task's tree.
@@ -122,13 +122,13 @@ impl Task {
     async fn finish(&self, result: Result<Outcome, String>) -> Result<(), Error> {
         let caller =
             self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID));
-        let word = match (result, caller) {
-            (Ok(Outcome::Park(Park(park))), _) => match self.lease.say(&Word::Park(park)).await {
+        let command = match (result, caller) {
+            (Ok(Outcome::Park(Park(park))), _) => match self.lease.send(&TaskCommand::Park(park)).await {
                 Ok(_) => return Ok(()),
-                Err(error) => Word::Nack(error.to_string()),
+                Err(error) => TaskCommand::Nack(error.to_string()),
             },
-            (Err(reason), None) => Word::Nack(reason),
-            (Ok(_), None) => Word::Ack,
+            (Err(reason), None) => TaskCommand::Nack(reason),
+            (Ok(_), None) => TaskCommand::Ack,
             (result, Some((topic, id))) => {
                 let reply = match result {
                     Ok(Outcome::Reply(payload)) => NewMessage::new(payload),
@@ -137,16 +137,16 @@ impl Task {
                 };
                 let reply = reply.attribute(attribute::CORRELATION_ID, id);
                 if let Err(error) = async {
-                    self.client.send(&*self.client.reply_outlet(topic).await?, reply).await
+                    self.client.send(&*self.client.reply_producer(topic).await?, reply).await
                 }
                 .await
                 {
                     tracing::warn!(%error, task = self.id(), "failed to publish the reply; the task will not be retried");
                 }
-                Word::Ack
+                TaskCommand::Ack
             }
         };
-        self.lease.say(&word).await.map(drop)
+        self.lease.send(&command).await.map(drop)
     }
 }
 
@@ -165,13 +165,13 @@ pub struct WorkerBuilder {
 #[must_use = "dropping a worker stops it"]
 pub struct Worker {
     consumer: Option<Consumer>,
-    leases: Arc<Leases>,
-    places: Arc<Places>,
+    leases: Arc<WorkerLeases>,
+    slots: Arc<WorkerSlots>,
 }
 
 /// Limits and tracks the running tasks of a worker.
 #[derive(Debug)]
-struct Places {
+struct WorkerSlots {
     /// Enforces the concurrency limit across all topics. The broker enforces it only per topic.
     free: Semaphore,
     /// Read-locked by each task from its start until the broker has its result, so that `close` can
@@ -238,40 +238,40 @@ impl WorkerBuilder {
     {
         let WorkerBuilder { client, topic, consumer, concurrency } = self;
         client.create_queue(&topic).await?;
-        let places =
-            Arc::new(Places { free: Semaphore::new(concurrency as usize), busy: RwLock::new(()) });
-        let (shared, work) = (Arc::clone(&places), Arc::new(work));
-        let leases = Leases::new(move |lease| {
+        let slots =
+            Arc::new(WorkerSlots { free: Semaphore::new(concurrency as usize), busy: RwLock::new(()) });
+        let (shared, work) = (Arc::clone(&slots), Arc::new(work));
+        let leases = WorkerLeases::new(move |lease| {
             let (task, work) =
                 (Task { lease: Arc::new(lease), client: client.clone() }, Arc::clone(&work));
             tokio::spawn(run(task.clone(), Arc::clone(&shared), async move { work(task).await }));
         });
         // Build the worker before waiting: if one topic fails, dropping it stops the tasks that
         // have started.
-        let mut worker = Worker { consumer: None, leases: Arc::clone(&leases), places };
-        worker.consumer = Some(consumer.works(concurrency, leases).subscribe().await?);
+        let mut worker = Worker { consumer: None, leases: Arc::clone(&leases), slots };
+        worker.consumer = Some(consumer.for_worker(concurrency, leases).subscribe().await?);
         Ok(worker)
     }
 }
 
 async fn run(
     task: Task,
-    places: Arc<Places>,
+    slots: Arc<WorkerSlots>,
     work: impl Future<Output = Result<Outcome, Failure>>,
 ) {
-    let mut has_made_room = false;
-    let life = async {
+    let mut has_returned_credit = false;
+    let execution = async {
         // A closing worker starts no more tasks. They are released when its consumer closes.
-        let (Ok(place), Ok(_busy)) = (places.free.acquire().await, places.busy.try_read()) else {
+        let (Ok(permit), Ok(_busy)) = (slots.free.acquire().await, slots.busy.try_read()) else {
             return std::future::pending().await;
         };
         let result = AssertUnwindSafe(work)
             .catch_unwind()
             .await
             .unwrap_or_else(|_| Err("the worker panicked".into()));
-        drop(place);
-        task.lease.make_room();
-        has_made_room = true;
+        drop(permit);
+        task.lease.return_credit();
+        has_returned_credit = true;
         if let Err(error) = task.finish(result.map_err(|error| error.to_string())).await {
             tracing::warn!(%error, "failed to report the task's result to the broker");
         }
@@ -279,12 +279,12 @@ async fn run(
     tokio::select! {
         biased;
         () = task.lease.lost() => {}
-        () = life => {}
-        () = task.lease.keep() => {}
+        () = execution => {}
+        () = task.lease.keep_alive() => {}
     }
     task.lease.end();
-    if !has_made_room {
-        task.lease.make_room();
+    if !has_returned_credit {
+        task.lease.return_credit();
     }
 }
 
@@ -299,8 +299,8 @@ impl Worker {
     /// Stops starting tasks and waits up to `grace` for the running ones to finish. The remaining
     /// tasks are released without counting the delivery attempt.
     pub async fn close(mut self, grace: Duration) {
-        self.places.free.close();
-        let _ = tokio::time::timeout(grace, self.places.busy.write()).await;
+        self.slots.free.close();
+        let _ = tokio::time::timeout(grace, self.slots.busy.write()).await;
         self.leases.lose_all();
         if let Some(consumer) = self.consumer.take() {
             consumer.close().await;
@@ -310,7 +310,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        self.places.free.close();
+        self.slots.free.close();
         self.leases.lose_all();
     }
 }

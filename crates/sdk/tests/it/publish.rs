@@ -1,6 +1,6 @@
 //! Tests of opening producers, batching, flow control and timeouts.
 
-use crate::server::{Server, Session, comes, messages, opened, payloads};
+use crate::server::{MockBroker, MockSession, wait_for, messages, opened, payloads};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
 use danube_wire::proto::stream as proto;
 use std::collections::HashMap;
@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_message_goes_with_everything_and_comes_back_as_an_id() {
-    let mut server = Server::start().await;
+async fn send_transmits_all_fields_and_returns_the_id() {
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let serving = tokio::spawn(async move {
         let mut stream = server.session().await;
@@ -24,7 +24,7 @@ async fn a_message_goes_with_everything_and_comes_back_as_an_id() {
     let sent = producer.send(b"Important message".to_vec(), Some(attributes)).await;
     let id = sent.expect("stored");
     let (open, batch, server, _stream) =
-        comes("the script's end", serving).await.expect("no panic");
+        wait_for("the script's end", serving).await.expect("no panic");
 
     assert_eq!((open.topic.as_str(), open.producer_name.as_str()), ("/default/t", "p"));
     assert_eq!((open.exclusive, open.delivery()), (true, proto::Delivery::Reliable));
@@ -38,15 +38,15 @@ async fn a_message_goes_with_everything_and_comes_back_as_an_id() {
 }
 
 #[tokio::test]
-async fn what_waits_goes_as_one_batch_with_receipts_in_order() {
-    let mut server = Server::start().await;
+async fn lingering_messages_form_one_batch_with_ordered_receipts() {
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
         client.producer("/default/t").linger(Duration::from_secs(60)).open().await
     });
     let mut stream = server.session().await;
     stream.open(9).await;
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let mut receipts = Vec::new();
     for n in 0..3 {
         let message = NewMessage::new(format!("m{n}")).key("k").attribute("n", n.to_string());
@@ -60,7 +60,7 @@ async fn what_waits_goes_as_one_batch_with_receipts_in_order() {
     );
     assert_eq!(messages(&batch)[1].routing_key.as_deref(), Some("k"));
     stream.ack(&batch, 100).await;
-    let (flushed, producer) = comes("the flush", flushed).await.expect("no panic");
+    let (flushed, producer) = wait_for("the flush", flushed).await.expect("no panic");
     flushed.expect("all stored");
     for (n, receipt) in receipts.into_iter().enumerate() {
         assert_eq!(receipt.await.expect("stored").offset(), 100 + n as u64);
@@ -69,15 +69,15 @@ async fn what_waits_goes_as_one_batch_with_receipts_in_order() {
 }
 
 #[tokio::test]
-async fn what_is_published_together_has_one_receipt_with_ids_in_order() {
-    let mut server = Server::start().await;
+async fn enqueue_all_returns_ids_in_order() {
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
         client.producer("/default/t").linger(Duration::from_secs(60)).batch_messages(2).open().await
     });
     let mut stream = server.session().await;
     stream.open(0).await;
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let texts = ["m0", "m1", "m2", "m3", "m4"];
     let receipts = producer.enqueue_all(texts.map(NewMessage::new)).await.expect("room");
     assert_eq!((receipts.len(), receipts.is_empty()), (5, false));
@@ -90,10 +90,10 @@ async fn what_is_published_together_has_one_receipt_with_ids_in_order() {
         stream.ack(&batch, first_offset).await;
     }
     assert_eq!(sent, texts);
-    let ids = comes("the ids", receipts).await.expect("stored");
+    let ids = wait_for("the ids", receipts).await.expect("stored");
     let offsets: Vec<u64> = ids.iter().map(|id| id.offset()).collect();
     assert_eq!(offsets, [10, 11, 20, 21, 30]);
-    let (flushed, producer) = comes("the flush", flushed).await.expect("no panic");
+    let (flushed, producer) = wait_for("the flush", flushed).await.expect("no panic");
     flushed.expect("all stored");
     let none = producer.enqueue_all([]).await.expect("nothing to do");
     assert!(none.is_empty());
@@ -101,18 +101,18 @@ async fn what_is_published_together_has_one_receipt_with_ids_in_order() {
 }
 
 /// Opens a producer with a message size limit of 100 bytes, and returns it with its session.
-async fn limited(server: &mut Server) -> (Producer, Session) {
+async fn size_limited_producer(server: &mut MockBroker) -> (Producer, MockSession) {
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
     let mut stream = server.session().await;
     stream.open_with(proto::ProducerOpened { message_bytes_max: 100, ..opened() }).await;
-    (comes("the producer", opening).await.expect("no panic").expect("opened"), stream)
+    (wait_for("the producer", opening).await.expect("no panic").expect("opened"), stream)
 }
 
 #[tokio::test]
-async fn of_what_is_published_together_the_first_refusal_is_told() {
-    let mut server = Server::start().await;
-    let (producer, mut stream) = limited(&mut server).await;
+async fn enqueue_all_reports_the_first_refusal() {
+    let mut server = MockBroker::start().await;
+    let (producer, mut stream) = size_limited_producer(&mut server).await;
     let together = [vec![1; 10], vec![2; 200], vec![3; 10]].map(NewMessage::new);
     let refused = producer.enqueue_all(together).await.expect_err("one is too large");
     assert!(refused.to_string().contains("is larger than 100"), "{refused}");
@@ -123,13 +123,13 @@ async fn of_what_is_published_together_the_first_refusal_is_told() {
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (3, 1), proto::Refusal::Invalid, "it is no order").await;
     stream.ack_part(batch.producer, (2, 1), 1).await;
-    let refused = comes("the ids", receipts).await.expect_err("one is not stored");
+    let refused = wait_for("the ids", receipts).await.expect_err("one is not stored");
     assert!(refused.to_string().contains("it is no order"), "{refused}");
 }
 
 #[tokio::test]
 async fn all_producers_share_one_session_and_the_last_one_ends_it() {
-    let mut server = Server::start().await;
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
         let first = client.producer("/default/a").open().await?;
@@ -140,11 +140,11 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
     let (one, other) = (stream.open(0).await, stream.open(0).await);
     assert_ne!(one.producer, other.producer);
     assert_ne!(one.producer_name, other.producer_name, "names of their own");
-    let (first, second, client) = comes("both", opening).await.expect("no panic").expect("opened");
+    let (first, second, client) = wait_for("both", opening).await.expect("no panic").expect("opened");
 
     let closing = tokio::spawn(async move { first.close().await });
     stream.close().await;
-    comes("the close", closing).await.expect("no panic").expect("nothing failed");
+    wait_for("the close", closing).await.expect("no panic").expect("nothing failed");
 
     drop(second);
     assert_eq!(stream.close().await, other.producer);
@@ -154,9 +154,9 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_alone_is_looked_up_once_for_each_session() {
-    let mut server = Server::start().await;
-    server.topology.is_alone.store(true, Ordering::Relaxed);
+async fn a_standalone_broker_is_looked_up_once_per_session() {
+    let mut server = MockBroker::start().await;
+    server.topology.is_standalone.store(true, Ordering::Relaxed);
     let client = server.client();
     let opening = tokio::spawn(async move {
         let first = client.producer("/default/a").open().await?;
@@ -165,7 +165,7 @@ async fn a_broker_that_is_alone_is_looked_up_once_for_each_session() {
     let mut stream = server.session().await;
     stream.open(0).await;
     stream.open(0).await;
-    let both = comes("both", opening).await.expect("no panic").expect("opened");
+    let both = wait_for("both", opening).await.expect("no panic").expect("opened");
     assert_eq!(server.topology.lookups.load(Ordering::Relaxed), 1);
     drop(stream);
     server.session().await.open(0).await;
@@ -175,12 +175,12 @@ async fn a_broker_that_is_alone_is_looked_up_once_for_each_session() {
 
 #[tokio::test]
 async fn a_full_window_makes_the_application_wait() {
-    let mut server = Server::start().await;
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
     let mut stream = server.session().await;
     stream.open_with(proto::ProducerOpened { window_bytes: 1_000, ..opened() }).await;
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let first = producer.enqueue(NewMessage::new(vec![b'a'; 900])).await.expect("room");
     let batch = stream.batch().await;
     let waiting = tokio::spawn(async move {
@@ -190,7 +190,7 @@ async fn a_full_window_makes_the_application_wait() {
     // The second message does not fit the window until the first is acked.
     stream.ack(&batch, 0).await;
     first.await.expect("stored");
-    let (second, _producer) = comes("room", waiting).await.expect("no panic");
+    let (second, _producer) = wait_for("room", waiting).await.expect("no panic");
     let batch = stream.batch().await;
     assert_eq!((batch.first_sequence, batch.messages.count()), (2, 1));
     stream.ack(&batch, 1).await;
@@ -198,9 +198,9 @@ async fn a_full_window_makes_the_application_wait() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_too_large_does_not_travel() {
-    let mut server = Server::start().await;
-    let (producer, _stream) = limited(&mut server).await;
+async fn an_oversized_message_is_rejected_locally() {
+    let mut server = MockBroker::start().await;
+    let (producer, _stream) = size_limited_producer(&mut server).await;
     let refused = producer.send(vec![0; 200], None).await.expect_err("too large");
     assert!(matches!(&refused, Error::Refused { kind: FaultKind::Invalid, .. }), "{refused}");
     assert!(refused.to_string().contains("is larger than 100"), "{refused}");
@@ -208,7 +208,7 @@ async fn a_message_that_is_too_large_does_not_travel() {
 
 #[tokio::test]
 async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
-    let mut server = Server::start().await;
+    let mut server = MockBroker::start().await;
     let parts: Vec<String> = (0..3).map(|i| format!("/default/t-part-{i}")).collect();
     let partitions = server.topology.partitions.clone();
     partitions.lock().expect("no panic").insert("/default/t".into(), parts.clone());
@@ -220,7 +220,7 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
         let open = stream.open(0).await;
         topics.insert(open.producer, (open.topic, open.producer_name));
     }
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     assert_eq!(producer.partition_count(), 3);
     let mut names: Vec<_> = topics.values().map(|(_, name)| name.as_str()).collect();
     names.sort_unstable();
@@ -244,8 +244,8 @@ async fn partitions_have_a_producer_each_and_keys_keep_their_partition() {
 }
 
 #[tokio::test]
-async fn a_schema_is_asked_for_and_put_into_every_message() {
-    let mut server = Server::start().await;
+async fn the_requested_schema_is_set_on_every_message() {
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
         let schema = danube_sdk::SchemaChoice::version("orders", 4);
@@ -256,7 +256,7 @@ async fn a_schema_is_asked_for_and_put_into_every_message() {
         proto::ProducerOpened { schema_id: Some(8), schema_version: Some(4), ..opened() };
     let asked = stream.open_with(with_schema).await.schema.expect("a reference");
     assert_eq!(asked.version, Some(proto::schema_reference::Version::Pinned(4)));
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
     let orders = producer.typed::<Vec<u32>>();
     let _receipt = orders.enqueue(&vec![1, 2], |message| message.key("k")).await.expect("room");
     let batch = stream.batch().await;
@@ -266,8 +266,8 @@ async fn a_schema_is_asked_for_and_put_into_every_message() {
 }
 
 #[tokio::test]
-async fn a_refused_open_is_an_error_with_the_brokers_sentence() {
-    let mut server = Server::start().await;
+async fn a_refused_open_returns_the_brokers_reason() {
+    let mut server = MockBroker::start().await;
     for (refusal, kind) in [
         (proto::Refusal::NotFound, FaultKind::NotFound),
         (proto::Refusal::Precondition, FaultKind::Precondition),
@@ -276,9 +276,9 @@ async fn a_refused_open_is_an_error_with_the_brokers_sentence() {
         let client = server.client();
         let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
         let mut stream = server.session().await;
-        let open = stream.asked_to_open().await;
+        let open = stream.next_open_request().await;
         stream.refuse(open.producer, (0, 0), refusal, "no such thing").await;
-        let refused = comes("the refusal", opening).await.expect("no panic").expect_err("refused");
+        let refused = wait_for("the refusal", opening).await.expect("no panic").expect_err("refused");
         match refused {
             Error::Refused { kind: found, reason, .. } => {
                 assert_eq!((found, reason.as_str()), (kind, "no such thing"));
@@ -289,43 +289,43 @@ async fn a_refused_open_is_an_error_with_the_brokers_sentence() {
 }
 
 #[tokio::test]
-async fn nobody_waits_for_ever() {
-    let mut server = Server::start().await;
-    let hasty = |ms| server.builder().call_timeout(Duration::from_millis(ms)).build();
-    let client = hasty(2_000).expect("a URL");
+async fn open_and_send_time_out() {
+    let mut server = MockBroker::start().await;
+    let client_with_timeout = |ms| server.builder().call_timeout(Duration::from_millis(ms)).build();
+    let client = client_with_timeout(2_000).expect("a URL");
     // The broker does not respond to the open request.
-    let late = comes("an error", client.producer("/default/t").open()).await.expect_err("late");
+    let late = wait_for("an error", client.producer("/default/t").open()).await.expect_err("late");
     assert!(matches!(late, Error::Timeout { .. }), "{late}");
-    let client = hasty(2_000).expect("a URL");
+    let client = client_with_timeout(2_000).expect("a URL");
     let mut silent = server.session().await;
-    silent.asked_to_open().await;
+    silent.next_open_request().await;
 
     // The broker does not respond to the publish.
     let opening = tokio::spawn(async move { client.producer("/default/t").open().await });
     let mut stream = server.session().await;
     stream.open(0).await;
-    let producer = comes("the producer", opening).await.expect("no panic").expect("opened");
-    let late = comes("an error", producer.send("m", None)).await.expect_err("late");
+    let producer = wait_for("the producer", opening).await.expect("no panic").expect("opened");
+    let late = wait_for("an error", producer.send("m", None)).await.expect_err("late");
     assert!(matches!(late, Error::Timeout { .. }), "{late}");
     // The broker is down.
     let address = server.address().to_owned();
     drop((server, stream, silent));
     let client = danube_sdk::Client::builder(address).call_timeout(Duration::from_millis(100));
     let client = client.build().expect("a URL");
-    let gone = comes("an error", client.producer("/default/t").open()).await.expect_err("gone");
+    let gone = wait_for("an error", client.producer("/default/t").open()).await.expect_err("gone");
     assert!(matches!(gone, Error::Unreachable { .. } | Error::Timeout { .. }), "{gone}");
 }
 
 #[tokio::test]
-async fn a_name_that_cannot_be_is_refused_here() {
+async fn an_invalid_topic_name_is_rejected_locally() {
     let client = danube_sdk::Client::builder("127.0.0.1:1").build().expect("a URL");
     let refused = client.producer("orders").open().await.expect_err("no namespace");
     assert!(matches!(refused, Error::Refused { kind: FaultKind::Invalid, .. }), "{refused}");
 }
 
 #[tokio::test]
-async fn topics_that_do_not_answer_hold_up_no_other() {
-    let mut server = Server::start().await;
+async fn unresponsive_topics_do_not_block_others() {
+    let mut server = MockBroker::start().await;
     let client = server.client();
     let opening = tokio::spawn(async move {
         let mut producers = Vec::new();
@@ -338,8 +338,8 @@ async fn topics_that_do_not_answer_hold_up_no_other() {
     for _ in 0..21 {
         stream.open(0).await;
     }
-    let producers = comes("the producers", opening).await.expect("no panic");
-    let producers: Vec<Producer> = producers.into_iter().map(|it| it.expect("opened")).collect();
+    let producers = wait_for("the producers", opening).await.expect("no panic");
+    let producers: Vec<Producer> = producers.into_iter().map(|opened| opened.expect("opened")).collect();
     let (other, silent) = producers.split_last().expect("there are some");
     for producer in silent {
         drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("room"));
@@ -352,5 +352,5 @@ async fn topics_that_do_not_answer_hold_up_no_other() {
     }
     let batch = stream.batch().await;
     stream.ack(&batch, 7).await;
-    assert_eq!(comes("its answer", receipt).await.expect("stored").offset(), 7);
+    assert_eq!(wait_for("its answer", receipt).await.expect("stored").offset(), 7);
 }

@@ -1,18 +1,18 @@
 //! Tests of resending after refusals, broker crashes, topic moves and fencing.
 
-use crate::server::{Server, Session, comes, payloads};
+use crate::server::{MockBroker, MockSession, wait_for, payloads};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer, Receipt};
 use danube_wire::proto::stream::Refusal;
 
 /// Opens a producer with batches of two, and returns it with the mock broker's side of its session.
-async fn attached(server: &mut Server) -> (Producer, Session) {
+async fn attached(server: &mut MockBroker) -> (Producer, MockSession) {
     let client = server.client();
     let opening = tokio::spawn(async move {
         client.producer("/default/t").name("p").batch_messages(2).open().await
     });
     let mut stream = server.session().await;
     stream.open(0).await;
-    (comes("the producer", opening).await.expect("no panic").expect("opened"), stream)
+    (wait_for("the producer", opening).await.expect("no panic").expect("opened"), stream)
 }
 
 /// Publishes `m0`, `m1`, ... in full batches of two.
@@ -26,7 +26,7 @@ async fn publish(producer: &Producer, numbers: std::ops::Range<u32>) -> Vec<Rece
 
 #[tokio::test]
 async fn after_a_broken_stream_the_same_batches_come_again() {
-    let mut server = Server::start().await;
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let mut receipts = publish(&producer, 0..6).await;
     let batches = [stream.batch().await, stream.batch().await, stream.batch().await];
@@ -55,28 +55,28 @@ async fn after_a_broken_stream_the_same_batches_come_again() {
 
 #[tokio::test]
 async fn a_broker_that_dies_and_comes_back_gets_what_it_missed() {
-    let mut server = Server::start().await;
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     stream.batch().await;
     let address = server.address().to_owned();
     drop((stream, server));
 
-    let mut server = Server::start_at(&address).await;
+    let mut server = MockBroker::start_at(&address).await;
     let mut stream = server.session().await;
     stream.open(0).await;
     let batch = stream.batch().await;
     assert_eq!((batch.first_sequence, payloads(&batch)), (1, ["m0", "m1"].map(Into::into).into()));
     stream.ack(&batch, 5).await;
     for (receipt, offset) in receipts.into_iter().zip([5, 6]) {
-        assert_eq!(comes("a receipt", receipt).await.expect("stored").offset(), offset);
+        assert_eq!(wait_for("a receipt", receipt).await.expect("stored").offset(), offset);
     }
 }
 
 #[tokio::test]
-async fn what_is_refused_for_now_is_sent_again_in_order() {
+async fn retryable_refusals_are_resent_in_order() {
     for refusal in [Refusal::Retry, Refusal::Overloaded] {
-        let mut server = Server::start().await;
+        let mut server = MockBroker::start().await;
         let (producer, mut stream) = attached(&mut server).await;
         let receipts = publish(&producer, 0..6).await;
         let batches = [stream.batch().await, stream.batch().await, stream.batch().await];
@@ -99,8 +99,8 @@ async fn what_is_refused_for_now_is_sent_again_in_order() {
 }
 
 #[tokio::test]
-async fn a_wrong_message_fails_alone() {
-    let mut server = Server::start().await;
+async fn an_invalid_message_does_not_fail_its_batch() {
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let mut receipts = publish(&producer, 0..4).await;
     let batch = stream.batch().await;
@@ -121,35 +121,35 @@ async fn a_wrong_message_fails_alone() {
     let flushing = tokio::spawn(async move { (producer.flush().await, producer) });
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (5, 2), Refusal::Invalid, "no order either").await;
-    let (flushed, _producer) = comes("the flush", flushing).await.expect("no panic");
+    let (flushed, _producer) = wait_for("the flush", flushing).await.expect("no panic");
     assert!(flushed.is_err());
 }
 
 #[tokio::test]
-async fn a_fenced_producer_is_over_for_good() {
-    let mut server = Server::start().await;
+async fn a_fenced_producer_fails_permanently() {
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..4).await;
     let batch = stream.batch().await;
     stream.refuse(batch.producer, (1, 2), Refusal::Fenced, "opened by another stream").await;
     for receipt in receipts {
-        let fenced = comes("a receipt", receipt).await.expect_err("fenced");
+        let fenced = wait_for("a receipt", receipt).await.expect_err("fenced");
         assert!(matches!(fenced, Error::Fenced { .. }), "{fenced}");
     }
     let fenced = producer.send("m", None).await.expect_err("fenced");
     assert!(fenced.to_string().contains("opened by another stream"), "{fenced}");
     // The producer does not reopen, so the unused session ends.
     stream.end().await;
-    assert!(stream.heard.rest.open_producers.is_empty());
+    assert!(stream.received.rest.open_producers.is_empty());
 }
 
 #[tokio::test]
 async fn a_topic_that_moved_is_followed() {
-    let (mut server, mut other) = (Server::start().await, Server::start().await);
+    let (mut server, mut other) = (MockBroker::start().await, MockBroker::start().await);
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;
-    let elsewhere = server.topology.elsewhere.clone();
+    let elsewhere = server.topology.moved_topics.clone();
     elsewhere.lock().expect("no panic").insert("/default/t".into(), other.url.clone());
     stream.refuse(batch.producer, (1, 2), Refusal::Moved, "it is at another broker").await;
 
@@ -159,14 +159,14 @@ async fn a_topic_that_moved_is_followed() {
     assert_eq!(payloads(&again), payloads(&batch));
     stream.ack(&again, 0).await;
     for receipt in receipts {
-        let id = comes("a receipt", receipt).await.expect("stored");
+        let id = wait_for("a receipt", receipt).await.expect("stored");
         assert_eq!(id.broker_url(), other.url);
     }
 }
 
 #[tokio::test]
-async fn a_broker_that_lost_count_is_asked_what_it_has() {
-    let mut server = Server::start().await;
+async fn a_sequence_gap_reopens_the_producer() {
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     let batch = stream.batch().await;
@@ -180,24 +180,24 @@ async fn a_broker_that_lost_count_is_asked_what_it_has() {
     assert_eq!((again.first_sequence, payloads(&again)), (1, payloads(&batch)));
     stream.ack(&again, 0).await;
     for receipt in receipts {
-        comes("a receipt", receipt).await.expect("stored");
+        wait_for("a receipt", receipt).await.expect("stored");
     }
     let _more = publish(&producer, 2..4).await;
     assert_eq!(stream.batch().await.first_sequence, 7);
 }
 
 #[tokio::test]
-async fn a_topic_that_is_gone_fails_what_waits() {
-    let mut server = Server::start().await;
+async fn a_deleted_topic_fails_pending_messages() {
+    let mut server = MockBroker::start().await;
     let (producer, mut stream) = attached(&mut server).await;
     let receipts = publish(&producer, 0..2).await;
     stream.batch().await;
     drop(stream);
     let mut stream = server.session().await;
-    let open = stream.asked_to_open().await;
+    let open = stream.next_open_request().await;
     stream.refuse(open.producer, (0, 0), Refusal::NotFound, "the topic was deleted").await;
     for receipt in receipts {
-        let gone = comes("a receipt", receipt).await.expect_err("gone");
+        let gone = wait_for("a receipt", receipt).await.expect_err("gone");
         assert!(matches!(gone, Error::Refused { kind: FaultKind::NotFound, .. }), "{gone}");
     }
 }

@@ -7,7 +7,7 @@ use danube_wire::proto::danube as compatible;
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
 use danube_wire::stream::{
-    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, Serve, SessionServer,
+    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, StreamHandler, SessionServer,
 };
 use prost::Message as _;
 use proto::schemas_server::{Schemas, SchemasServer};
@@ -25,27 +25,27 @@ use tonic::transport::{Identity, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 /// Capacity of the channels for new sessions and for outgoing frames.
-const WAITING_MAX: usize = 64;
+const CHANNEL_CAPACITY_MAX: usize = 64;
 /// Time after which an expected event fails the test.
-const NEVER: Duration = Duration::from_secs(20);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Awaits `future`, and panics with the description `what` on timeout.
-pub async fn comes<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let came = tokio::time::timeout(NEVER, future).await;
+pub async fn wait_for<T>(what: &str, future: impl Future<Output = T>) -> T {
+    let came = tokio::time::timeout(EVENT_TIMEOUT, future).await;
     came.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 /// A running mock broker. Dropping it closes all its connections.
-pub struct Server {
+pub struct MockBroker {
     pub url: String,
     ca: Option<String>,
     pub topology: Topology,
-    sessions: mpsc::Receiver<Session>,
+    sessions: mpsc::Receiver<MockSession>,
     runtime: Option<Runtime>,
 }
 
 /// The schema id and version of one request to the mock registry.
-type Asked = (u64, Option<u32>);
+type SchemaRequest = (u64, Option<u32>);
 
 /// The mock broker's lookup responses, required token and request records, shared with the test.
 #[derive(Clone, Default)]
@@ -53,43 +53,43 @@ pub struct Topology {
     /// The bearer token that clients must present. Empty disables authentication.
     pub token: Arc<Mutex<String>>,
     /// Broker URL for each topic that another broker serves.
-    pub elsewhere: Arc<Mutex<HashMap<String, String>>>,
+    pub moved_topics: Arc<Mutex<HashMap<String, String>>>,
     /// Whether lookup responses report the broker as standalone.
-    pub is_alone: Arc<AtomicBool>,
+    pub is_standalone: Arc<AtomicBool>,
     pub lookups: Arc<AtomicU32>,
     /// Partition names for each partitioned topic.
     pub partitions: Arc<Mutex<HashMap<String, Vec<String>>>>,
     /// The requests that the mock schema registry has received.
-    pub schemas_asked: Arc<Mutex<Vec<Asked>>>,
+    pub schema_requests: Arc<Mutex<Vec<SchemaRequest>>>,
 }
 
-impl Server {
-    pub async fn start() -> Server {
-        Server::start_at(&format!("{}:0", own_loopback_address())).await
+impl MockBroker {
+    pub async fn start() -> MockBroker {
+        MockBroker::start_at(&format!("{}:0", own_loopback_address())).await
     }
 
     /// Starts a mock broker that uses TLS with a self-signed certificate and requires `token`.
-    pub async fn secured(token: &str) -> Server {
+    pub async fn secured(token: &str) -> MockBroker {
         let address = own_loopback_address();
         let made = rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
         let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
-        let server = Server::start_with(&format!("{address}:0"), Some((certificate, key))).await;
+        let server = MockBroker::start_with(&format!("{address}:0"), Some((certificate, key))).await;
         token.clone_into(&mut server.topology.token.lock().expect("no panic"));
         server
     }
 
     /// Starts a mock broker at a given address, to simulate a restart.
-    pub async fn start_at(address: &str) -> Server {
-        Server::start_with(address, None).await
+    pub async fn start_at(address: &str) -> MockBroker {
+        MockBroker::start_with(address, None).await
     }
 
-    async fn start_with(address: &str, identity: Option<(String, String)>) -> Server {
+    async fn start_with(address: &str, identity: Option<(String, String)>) -> MockBroker {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build()
             .expect("a runtime");
-        let (begun, sessions) = mpsc::channel(WAITING_MAX);
+        let (begun, sessions) = mpsc::channel(CHANNEL_CAPACITY_MAX);
         let address = address.to_owned();
         let bound = runtime.spawn(async move {
             loop {
@@ -100,11 +100,11 @@ impl Server {
                 }
             }
         });
-        let listener = comes("a free address", bound).await.expect("no panic");
+        let listener = wait_for("a free address", bound).await.expect("no panic");
         let scheme = if identity.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}", listener.local_addr().expect("bound"));
         let topology = Topology::default();
-        let discovery = Lookup { url: url.clone(), topology: topology.clone() };
+        let discovery = MockDiscovery { url: url.clone(), topology: topology.clone() };
         let mut serving = tonic::transport::Server::builder();
         if let Some((certificate, key)) = &identity {
             let identity = Identity::from_pem(certificate, key);
@@ -112,13 +112,13 @@ impl Server {
             serving = serving.tls_config(tls).expect("a certificate");
         }
         let serving = serving
-            .add_service(SessionServer::new(Handler(begun, topology.token.clone()), 1 << 20))
-            .add_service(SchemasServer::new(Registry(topology.clone())))
+            .add_service(SessionServer::new(MockSessionService(begun, topology.token.clone()), 1 << 20))
+            .add_service(SchemasServer::new(MockRegistry(topology.clone())))
             .add_service(DiscoveryServer::new(discovery))
             .serve_with_incoming(TcpListenerStream::new(listener));
         runtime.spawn(serving);
         let ca = identity.map(|(certificate, _)| certificate);
-        Server { url, ca, topology, sessions, runtime: Some(runtime) }
+        MockBroker { url, ca, topology, sessions, runtime: Some(runtime) }
     }
 
     /// Returns the address without the `http://` prefix.
@@ -141,8 +141,8 @@ impl Server {
     }
 
     /// Waits for the next session that a client opens.
-    pub async fn session(&mut self) -> Session {
-        comes("a session", self.sessions.recv()).await.expect("the server runs")
+    pub async fn session(&mut self) -> MockSession {
+        wait_for("a session", self.sessions.recv()).await.expect("the server runs")
     }
 }
 
@@ -158,7 +158,7 @@ fn own_loopback_address() -> String {
     format!("127.{}.{}.{}", 1 + (process >> 8) % 250, process & 0xff, 1 + count % 250)
 }
 
-impl Drop for Server {
+impl Drop for MockBroker {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -167,51 +167,51 @@ impl Drop for Server {
 }
 
 #[derive(Clone)]
-struct Handler(mpsc::Sender<Session>, Arc<Mutex<String>>);
+struct MockSessionService(mpsc::Sender<MockSession>, Arc<Mutex<String>>);
 
-impl Serve for Handler {
+impl StreamHandler for MockSessionService {
     type Frames = ReceiverStream<Result<BrokerFrame, Status>>;
 
-    fn session(&self, asked: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {
-        let wanted = self.1.lock().expect("no panic");
-        let shown = asked.headers.get("authorization").map(|value| value.as_bytes());
-        if !wanted.is_empty() && shown != Some(format!("Bearer {wanted}").as_bytes()) {
+    fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<Self::Frames, Status> {
+        let required = self.1.lock().expect("no panic");
+        let shown = request.headers.get("authorization").map(|value| value.as_bytes());
+        if !required.is_empty() && shown != Some(format!("Bearer {required}").as_bytes()) {
             return Err(Status::unauthenticated("the token is not valid here"));
         }
-        let (answers, outgoing) = mpsc::channel(WAITING_MAX);
+        let (responses, outgoing) = mpsc::channel(CHANNEL_CAPACITY_MAX);
         let incoming = Mutex::new(incoming);
-        let session = Session { incoming, answers, heard: ClientFrame::default() };
+        let session = MockSession { incoming, responses, received: ClientFrame::default() };
         // If the test has ended, the session is dropped and its client sees the stream end.
         let _ = self.0.try_send(session);
         Ok(ReceiverStream::new(outgoing))
     }
 }
 
-struct Lookup {
+struct MockDiscovery {
     url: String,
     topology: Topology,
 }
 
 #[tonic::async_trait]
-impl Discovery for Lookup {
+impl Discovery for MockDiscovery {
     async fn topic_lookup(
         &self,
         request: Request<compatible::TopicLookupRequest>,
     ) -> Result<Response<compatible::TopicLookupResponse>, Status> {
         let topic = request.into_inner().topic;
-        let elsewhere = self.topology.elsewhere.lock().expect("no panic").get(&topic).cloned();
+        let elsewhere = self.topology.moved_topics.lock().expect("no panic").get(&topic).cloned();
         let url = elsewhere.unwrap_or_else(|| self.url.clone());
-        let mut answer = Response::new(compatible::TopicLookupResponse {
+        let mut response = Response::new(compatible::TopicLookupResponse {
             response_type: compatible::topic_lookup_response::LookupType::Connect.into(),
             connect_url: url.clone(),
             broker_url: url,
             ..Default::default()
         });
         self.topology.lookups.fetch_add(1, Ordering::Relaxed);
-        if self.topology.is_alone.load(Ordering::Relaxed) {
-            answer.metadata_mut().insert(danube_wire::peer::ALONE, 1.into());
+        if self.topology.is_standalone.load(Ordering::Relaxed) {
+            response.metadata_mut().insert(danube_wire::peer::ALONE, 1.into());
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn topic_partitions(
@@ -226,10 +226,10 @@ impl Discovery for Lookup {
 }
 
 /// A mock schema registry. Ids 3 and 8 are JSON schemas, and all others are the Avro schema `long`.
-struct Registry(Topology);
+struct MockRegistry(Topology);
 
 #[tonic::async_trait]
-impl Schemas for Registry {
+impl Schemas for MockRegistry {
     async fn get_schema(
         &self,
         request: Request<proto::GetSchemaRequest>,
@@ -238,7 +238,7 @@ impl Schemas for Registry {
         let Some(proto::get_schema_request::Which::SchemaId(schema_id)) = which else {
             return Err(Status::invalid_argument("these tests ask by id"));
         };
-        self.0.schemas_asked.lock().expect("no panic").push((schema_id, version));
+        self.0.schema_requests.lock().expect("no panic").push((schema_id, version));
         let (schema_type, definition) = match schema_id {
             3 | 8 => ("json_schema", "{}"),
             _ => ("avro", r#""long""#),
@@ -255,70 +255,70 @@ impl Schemas for Registry {
 }
 
 /// The broker's side of one session. Dropping it ends the session.
-pub struct Session {
+pub struct MockSession {
     /// Behind a mutex so that several test tasks can share the session to respond.
     incoming: Mutex<ClientFrames>,
-    answers: mpsc::Sender<Result<BrokerFrame, Status>>,
+    responses: mpsc::Sender<Result<BrokerFrame, Status>>,
     /// Requests received from the client that the test has not consumed yet.
-    pub heard: ClientFrame,
+    pub received: ClientFrame,
 }
 
 /// The requests that a consumer sends when it subscribes.
-pub struct Introduced {
+pub struct SubscribeRequests {
     pub open: proto::OpenConsumer,
     pub topics: Vec<String>,
     pub credit: proto::Credit,
 }
 
-impl Session {
+impl MockSession {
     /// Receives the next frame into `received`. Returns false if the stream has ended.
-    pub async fn hear(&mut self) -> bool {
-        let frame = comes("a frame", self.incoming.get_mut().expect("no panic").next())
+    pub async fn receive_frame(&mut self) -> bool {
+        let frame = wait_for("a frame", self.incoming.get_mut().expect("no panic").next())
             .await
             .ok()
             .flatten();
         let Some(ClientFrame { batches, rest }) = frame else { return false };
-        self.heard.batches.extend(batches);
-        let heard = &mut self.heard.rest;
-        heard.open_producers.extend(rest.open_producers);
-        heard.close_producers.extend(rest.close_producers);
-        heard.open_consumers.extend(rest.open_consumers);
-        heard.joins.extend(rest.joins);
-        heard.credits.extend(rest.credits);
-        heard.settles.extend(rest.settles);
-        heard.close_consumers.extend(rest.close_consumers);
+        self.received.batches.extend(batches);
+        let received = &mut self.received.rest;
+        received.open_producers.extend(rest.open_producers);
+        received.close_producers.extend(rest.close_producers);
+        received.open_consumers.extend(rest.open_consumers);
+        received.joins.extend(rest.joins);
+        received.credits.extend(rest.credits);
+        received.settles.extend(rest.settles);
+        received.close_consumers.extend(rest.close_consumers);
         true
     }
 
     /// Removes and returns the next request from the list that `of` selects, receiving frames until
     /// there is one.
     pub async fn next<T>(&mut self, of: impl Fn(&mut ClientFrame) -> &mut Vec<T>) -> T {
-        while of(&mut self.heard).is_empty() {
-            assert!(self.hear().await, "the session ended before the expected request");
+        while of(&mut self.received).is_empty() {
+            assert!(self.receive_frame().await, "the session ended before the expected request");
         }
-        of(&mut self.heard).remove(0)
+        of(&mut self.received).remove(0)
     }
 
     /// Waits until the client ends the session.
     pub async fn end(&mut self) {
-        while self.hear().await {}
+        while self.receive_frame().await {}
     }
 
-    pub async fn answer(&self, rest: proto::BrokerFrame) {
+    pub async fn respond(&self, rest: proto::BrokerFrame) {
         self.send(BrokerFrame { rest, ..BrokerFrame::default() }).await;
     }
 
     /// Ends the session with an error status.
     pub async fn fail(self, why: Status) {
-        self.answers.send(Err(why)).await.expect("the client listens");
+        self.responses.send(Err(why)).await.expect("the client listens");
     }
 
     async fn send(&self, frame: BrokerFrame) {
-        self.answers.send(Ok(frame)).await.expect("the client listens");
+        self.responses.send(Ok(frame)).await.expect("the client listens");
     }
 
     pub async fn batch(&mut self) -> Batch {
-        self.next(|heard| &mut heard.batches).await
+        self.next(|received| &mut received.batches).await
     }
 
     /// Waits for the next producer open request and accepts it with the default window.
@@ -327,23 +327,23 @@ impl Session {
     }
 
     pub async fn open_with(&mut self, opened: proto::ProducerOpened) -> proto::OpenProducer {
-        let open = self.asked_to_open().await;
+        let open = self.next_open_request().await;
         let opened = proto::ProducerOpened { producer: open.producer, ..opened };
-        self.answer(proto::BrokerFrame { producers_opened: vec![opened], ..Default::default() })
+        self.respond(proto::BrokerFrame { producers_opened: vec![opened], ..Default::default() })
             .await;
         open
     }
 
-    pub async fn asked_to_open(&mut self) -> proto::OpenProducer {
-        self.next(|heard| &mut heard.rest.open_producers).await
+    pub async fn next_open_request(&mut self) -> proto::OpenProducer {
+        self.next(|received| &mut received.rest.open_producers).await
     }
 
     /// Waits for the next producer close request and confirms it.
     pub async fn close(&mut self) -> u32 {
         let proto::CloseProducer { producer } =
-            self.next(|heard| &mut heard.rest.close_producers).await;
+            self.next(|received| &mut received.rest.close_producers).await;
         let closed = vec![proto::ProducerClosed { producer }];
-        self.answer(proto::BrokerFrame { producers_closed: closed, ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { producers_closed: closed, ..Default::default() }).await;
         producer
     }
 
@@ -360,7 +360,7 @@ impl Session {
         first_offset: u64,
     ) {
         let ack = proto::PublishAck { producer, first_sequence, first_offset, count };
-        self.answer(proto::BrokerFrame { acks: vec![ack], ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { acks: vec![ack], ..Default::default() }).await;
     }
 
     /// Refuses `count` messages from `first_sequence` on.
@@ -379,44 +379,44 @@ impl Session {
             reason: reason.to_owned(),
             retry_after_ms: 1,
         };
-        self.answer(proto::BrokerFrame { refusals: vec![refusal], ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { refusals: vec![refusal], ..Default::default() }).await;
     }
 
     /// Waits for the next consumer's open, credit and join requests.
-    pub async fn asked_to_join(&mut self) -> Introduced {
-        let open = self.next(|heard| &mut heard.rest.open_consumers).await;
-        let credit = self.next(|heard| &mut heard.rest.credits).await;
-        let topics = self.next(|heard| &mut heard.rest.joins).await.topics;
-        Introduced { open, topics, credit }
+    pub async fn next_subscribe(&mut self) -> SubscribeRequests {
+        let open = self.next(|received| &mut received.rest.open_consumers).await;
+        let credit = self.next(|received| &mut received.rest.credits).await;
+        let topics = self.next(|received| &mut received.rest.joins).await.topics;
+        SubscribeRequests { open, topics, credit }
     }
 
     /// Waits for the next consumer and confirms the join of its first topic as queue 1.
-    pub async fn join(&mut self) -> Introduced {
-        let introduced = self.asked_to_join().await;
-        self.joined(introduced.open.consumer, 1, &introduced.topics[0]).await;
-        introduced
+    pub async fn join(&mut self) -> SubscribeRequests {
+        let requests = self.next_subscribe().await;
+        self.joined(requests.open.consumer, 1, &requests.topics[0]).await;
+        requests
     }
 
     pub async fn joined(&self, consumer: u32, queue: u32, topic: &str) {
         let (topic, consumer_id) = (topic.to_owned(), 5);
         let joined = vec![proto::Joined { consumer, queue, topic, consumer_id, cursor: 0 }];
-        self.answer(proto::BrokerFrame { joined, ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { joined, ..Default::default() }).await;
     }
 
     /// Waits for the next consumer close request and returns the consumer's number.
-    pub async fn goodbye(&mut self) -> u32 {
-        self.next(|heard| &mut heard.rest.close_consumers).await.consumer
+    pub async fn next_consumer_close(&mut self) -> u32 {
+        self.next(|received| &mut received.rest.close_consumers).await.consumer
     }
 
     /// Confirms a consumer's close request.
-    pub async fn let_go(&self, consumer: u32) {
+    pub async fn confirm_consumer_close(&self, consumer: u32) {
         let closed = vec![proto::ConsumerClosed { consumer }];
-        self.answer(proto::BrokerFrame { consumers_closed: closed, ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { consumers_closed: closed, ..Default::default() }).await;
     }
 
     /// Waits for the next settlement request (acks, nacks and extensions).
-    pub async fn settling(&mut self) -> proto::Settle {
-        self.next(|heard| &mut heard.rest.settles).await
+    pub async fn next_settlement(&mut self) -> proto::Settle {
+        self.next(|received| &mut received.rest.settles).await
     }
 
     pub async fn deliver(&self, deliveries: Deliveries) {
@@ -431,7 +431,7 @@ impl Session {
 
     pub async fn settled(&self, settled: proto::Settled) {
         let settled = vec![settled];
-        self.answer(proto::BrokerFrame { settled, ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { settled, ..Default::default() }).await;
     }
 
     /// Confirms a settlement request without failures.
@@ -441,11 +441,11 @@ impl Session {
     }
 
     /// Detaches a consumer from `/default/t` with the given refusal.
-    pub async fn send_away(&self, consumer: u32, queue: u32, why: proto::Refusal, reason: &str) {
-        self.send_away_from("/default/t", (consumer, queue), why, reason).await;
+    pub async fn detach_consumer(&self, consumer: u32, queue: u32, why: proto::Refusal, reason: &str) {
+        self.detach_consumer_from("/default/t", (consumer, queue), why, reason).await;
     }
 
-    pub async fn send_away_from(
+    pub async fn detach_consumer_from(
         &self,
         topic: &str,
         (consumer, queue): (u32, u32),
@@ -460,7 +460,7 @@ impl Session {
             reason: reason.to_owned(),
             retry_after_ms: 1,
         };
-        self.answer(proto::BrokerFrame { left: vec![left], ..Default::default() }).await;
+        self.respond(proto::BrokerFrame { left: vec![left], ..Default::default() }).await;
     }
 }
 

@@ -2,12 +2,12 @@
 //! acknowledged only if the record of it was lost.
 
 use crate::{Ledger, Sight};
-use danube_core::delivery::Effect;
+use danube_core::delivery::EngineEffect;
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
     match sight {
-        Sight::Effect(Effect::Deliver { offset, .. } | Effect::DeadLetter { offset, .. })
+        Sight::Effect(EngineEffect::Deliver { offset, .. } | EngineEffect::DeadLetter { offset, .. })
             if ledger.acked.contains_key(&offset.0) =>
         {
             Err(format!("offset {offset} was acknowledged"))

@@ -4,7 +4,7 @@
 
 use crate::{Ledger, Sight};
 use danube_core::SubscriptionType;
-use danube_core::delivery::Why;
+use danube_core::delivery::WaitReason;
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
@@ -23,7 +23,7 @@ pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
     let held_up = if ledger.kind == SubscriptionType::KeyShared {
         // What waits behind its key may fill the look-ahead, and a key may want who is away.
         let others = ledger.unfinished.len() - delayed;
-        let is_away = matches!(engine.why(*now), Why::NoConsumerForKey { .. });
+        let is_away = matches!(engine.wait_reason(*now), WaitReason::NoConsumerForKey { .. });
         if is_away || others * 2 > engine.config().lookahead_max as usize {
             return Ok(());
         }

@@ -3,11 +3,11 @@
 
 use crate::{Ledger, Sight};
 use danube_core::SubscriptionType;
-use danube_core::delivery::Effect;
+use danube_core::delivery::EngineEffect;
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Effect(Effect::Deliver { offset, attempt, .. }) = sight else { return Ok(()) };
+    let Sight::Effect(EngineEffect::Deliver { offset, attempt, .. }) = sight else { return Ok(()) };
     if ledger.kind == SubscriptionType::KeyShared {
         let Some(Some(key)) = ledger.log.get(offset.0 as usize) else {
             return Err(format!("offset {offset} is not in the log"));

@@ -2,17 +2,17 @@
 //! have ended, everything gets finished.
 
 use crate::{Ledger, Sight};
-use danube_core::delivery::Why;
+use danube_core::delivery::WaitReason;
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
     match sight {
-        Sight::Stepped { engine, now, .. } => match (engine.stall(*now), engine.why(*now)) {
-            (Some(Why::Stalled), why) | (_, why @ Why::Stalled) => Err(format!("stalls: {why:?}")),
+        Sight::Stepped { engine, now, .. } => match (engine.stall(*now), engine.wait_reason(*now)) {
+            (Some(WaitReason::Stalled), why) | (_, why @ WaitReason::Stalled) => Err(format!("stalls: {why:?}")),
             _ => Ok(()),
         },
         Sight::Healed { engine, .. } if !ledger.unfinished.is_empty() => {
-            let why = engine.why(danube_core::Tick(u64::MAX));
+            let why = engine.wait_reason(danube_core::Tick(u64::MAX));
             Err(format!("{:?} are not finished: {why}", ledger.unfinished))
         }
         _ => Ok(()),

@@ -2,11 +2,11 @@
 //! copy, a policy that drops, a key that nobody wants, a hole in the log.
 
 use crate::{Ledger, Sight};
-use danube_core::delivery::{Effect, Step};
+use danube_core::delivery::{EngineEffect, ProgressStep};
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Effect(Effect::Record(Step::Finished { first, end })) = sight else {
+    let Sight::Effect(EngineEffect::Record(ProgressStep::Finished { first, end })) = sight else {
         return Ok(());
     };
     for offset in first.0..end.0 {

@@ -4,45 +4,45 @@
 //! million messages.
 
 use super::HEAP;
-use danube_core::delivery::{Config, Effect, Event, Item, Progress, Subscription};
-use danube_core::task::Task;
+use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
+use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
 use std::sync::Arc;
 
 const MILLION: u64 = 1_000_000;
 
 /// An engine that has taken in everything, with as much as its window out and drained.
-fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) -> Subscription {
-    let config = Config {
+fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) -> DeliveryEngine {
+    let config = EngineConfig {
         lookahead_max: u32::MAX,
         body_bytes_max: u64::MAX,
-        ..Config::new(kind, FailurePolicy::default(), window_max)
+        ..EngineConfig::new(kind, FailurePolicy::default(), window_max)
     };
-    let mut engine = Subscription::new(config, Progress::default(), Offset(total));
+    let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(total));
     // The first messages may have been out when the broker died; a seek lays that suspicion.
     let mut effects = Vec::new();
-    engine.step(Tick(0), Event::Seek { to: Offset(0) }, &mut effects);
+    engine.step(Tick(0), EngineEvent::Seek { to: Offset(0) }, &mut effects);
     let consumer = ConsumerId(1);
-    engine.step(Tick(0), Event::Opened { consumer, room: u32::MAX }, &mut effects);
+    engine.step(Tick(0), EngineEvent::Opened { consumer, capacity: u32::MAX }, &mut effects);
     let mut now = 0;
     while !effects.is_empty() {
         now += 7;
         let mut events = Vec::new();
         for effect in effects.drain(..) {
             match effect {
-                Effect::Fetch { from, max } => {
+                EngineEffect::Fetch { from, max } => {
                     let next = Offset((from.0 + u64::from(max)).min(total));
                     let key = |offset: u64| keys[(offset % keys.len() as u64) as usize].clone();
-                    let item = |offset| Item {
+                    let item = |offset| FetchedMessage {
                         offset: Offset(offset),
                         key: key(offset),
                         len: 1,
                         task: None,
                     };
                     let items = (from.0..next.0).map(item).collect();
-                    events.push(Event::Fetched { items, next });
+                    events.push(EngineEvent::Fetched { items, next });
                 }
-                Effect::Deliver { .. } => events.push(Event::Drained { consumer, count: 1 }),
+                EngineEffect::Deliver { .. } => events.push(EngineEvent::Drained { consumer, count: 1 }),
                 _ => {}
             }
         }
@@ -74,7 +74,7 @@ fn a_message_that_is_not_settled_weighs_less_than_64_bytes() {
     // Every second one is acknowledged: half a million are out, as many are holes.
     let mut effects = Vec::new();
     for offset in (1..MILLION).step_by(2) {
-        let event = Event::Acked { offset: Offset(offset), attempt: None };
+        let event = EngineEvent::Acked { offset: Offset(offset), attempt: None };
         engine.step(Tick(0), event, &mut effects);
         effects.clear();
     }
@@ -97,20 +97,20 @@ fn a_message_that_is_not_settled_weighs_less_than_64_bytes() {
     assert!(bytes < 40, "{bytes} bytes for a message that waits for its time");
 }
 
-fn a_million_delayed_and_one_that_is_not() -> Subscription {
-    let config = Config::new(SubscriptionType::Shared, FailurePolicy::default(), 64);
-    let mut engine = Subscription::new(config, Progress::default(), Offset(MILLION + 1));
+fn a_million_delayed_and_one_that_is_not() -> DeliveryEngine {
+    let config = EngineConfig::new(SubscriptionType::Shared, FailurePolicy::default(), 64);
+    let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(MILLION + 1));
     let mut effects = Vec::new();
-    engine.step(Tick(0), Event::Opened { consumer: ConsumerId(1), room: 64 }, &mut effects);
-    while let Some(Effect::Fetch { from, max }) = std::mem::take(&mut effects).pop() {
+    engine.step(Tick(0), EngineEvent::Opened { consumer: ConsumerId(1), capacity: 64 }, &mut effects);
+    while let Some(EngineEffect::Fetch { from, max }) = std::mem::take(&mut effects).pop() {
         let item = |offset| {
-            let task = Task { deliver_at: Some(WallMs(MILLION - offset)), ..Task::default() };
-            Item { offset: Offset(offset), key: Arc::default(), len: 1, task: Some(Box::new(task)) }
+            let task = TaskOptions { deliver_at: Some(WallMs(MILLION - offset)), ..TaskOptions::default() };
+            FetchedMessage { offset: Offset(offset), key: Arc::default(), len: 1, task: Some(Box::new(task)) }
         };
         let next = from.plus(max.into());
         engine.step(
             Tick(0),
-            Event::Fetched { items: (from.0..next.0).map(item).collect(), next },
+            EngineEvent::Fetched { items: (from.0..next.0).map(item).collect(), next },
             &mut effects,
         );
     }

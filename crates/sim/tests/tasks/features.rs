@@ -1,7 +1,7 @@
 //! Each thing that a queue can do, by itself and at the size that is promised.
 
 use super::{Driver, Held, LEASE_MS};
-use danube_core::delivery::{Answer, DEDUP_KEYS_MAX, Event, Park, Report};
+use danube_core::delivery::{EventOutcome, DEDUP_KEYS_MAX, EngineEvent, ParkOptions, TaskHeartbeat};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ impl Driver {
     /// Acknowledges up to so many deliveries; their offsets.
     fn work(&mut self, max: usize) -> Vec<u64> {
         let one = || {
-            self.delivered.pop_front().inspect(|held| assert_eq!(self.ack(*held), Answer::Taken))
+            self.delivered.pop_front().inspect(|held| assert_eq!(self.ack(*held), EventOutcome::Applied))
         };
         std::iter::from_fn(one).take(max).map(|(offset, _)| offset.0).collect()
     }
@@ -28,7 +28,7 @@ impl Driver {
     }
 
     fn why(&self) -> String {
-        self.engine.why(self.now()).to_string()
+        self.engine.wait_reason(self.now()).to_string()
     }
 }
 
@@ -46,9 +46,9 @@ fn a_task_of_twenty_minutes_runs_once_through_three_owners_that_die() {
             queue.wait(14_000);
             queue.join(1, 1);
         }
-        assert_eq!(queue.extend(held, LEASE_MS), Answer::Extended { for_ms: LEASE_MS });
+        assert_eq!(queue.extend(held, LEASE_MS), EventOutcome::Extended { for_ms: LEASE_MS });
     }
-    assert_eq!((queue.ack(held), queue.delivered.len()), (Answer::Taken, 0));
+    assert_eq!((queue.ack(held), queue.delivered.len()), (EventOutcome::Applied, 0));
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_restart_does_not_lift_the_cap_of_a_lease() {
     queue.publish("k", "", 1);
     let held = queue.next();
     queue.restart(49_999);
-    assert_eq!(queue.extend(held, LEASE_MS), Answer::Extended { for_ms: 10_000 });
+    assert_eq!(queue.extend(held, LEASE_MS), EventOutcome::Extended { for_ms: 10_000 });
 }
 
 #[test]
@@ -70,25 +70,25 @@ fn what_never_reached_a_worker_goes_again_at_once_and_uncounted() {
     queue.restart(0);
     queue.join(1, 2);
     queue.extend(held, LEASE_MS);
-    queue.tell([Event::Reclaimed { consumer: ConsumerId(1) }]);
+    queue.tell([EngineEvent::LeasesReclaimed { consumer: ConsumerId(1) }]);
     let again = queue.next();
     assert_eq!((again.0, again.1.number, queue.delivered.len()), (lost.0, 1, 0));
     assert_eq!(
         [lost, again, held].map(|it| queue.ack(it)),
-        [Answer::Stale, Answer::Taken, Answer::Taken]
+        [EventOutcome::Stale, EventOutcome::Applied, EventOutcome::Applied]
     );
 }
 
 #[test]
 fn a_client_that_is_no_worker_keeps_what_it_has_extended() {
     let mut queue = queue("");
-    let open = || [Event::Opened { consumer: ConsumerId(1), room: 9 }];
+    let open = || [EngineEvent::Opened { consumer: ConsumerId(1), capacity: 9 }];
     queue.tell(open());
     queue.publish("k", "", 2);
     queue.publish("k", "", 1);
     for (offset, by_ms) in [(2, 5_000), (1, 300_000)] {
-        let report = Box::new(Report { by_ms, ..Report::default() });
-        queue.tell([Event::Reported { offset: Offset(offset), attempt: None, report }]);
+        let report = Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() });
+        queue.tell([EngineEvent::Reported { offset: Offset(offset), attempt: None, report }]);
     }
     queue.delivered.clear();
     queue.restart(99_999);
@@ -254,14 +254,14 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
     queue.publish("k", "", 2);
     let (offset, attempt) = queue.next();
     let park =
-        Box::new(Park { timeout_ms: Some(3_600_000), default: (*b"no").into(), ..Park::default() });
-    queue.tell([Event::Parked { offset, attempt: Some(attempt), park }]);
+        Box::new(ParkOptions { timeout_ms: Some(3_600_000), default: (*b"no").into(), ..ParkOptions::default() });
+    queue.tell([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
     assert_eq!(
         (queue.work(9), &*queue.why()),
         (vec![1], "offset 0 is parked until it is resumed")
     );
     queue.restart(3_600_000);
-    assert_eq!(queue.tell([Event::Resumed { offset, answer: (*b"yes").into() }]), Answer::Stale);
+    assert_eq!(queue.tell([EngineEvent::Resumed { offset, answer: (*b"yes").into() }]), EventOutcome::Stale);
     queue.join(1, 1);
     assert_eq!(queue.next().1.number, 1);
     assert_eq!(queue.journal.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
@@ -271,9 +271,9 @@ impl Driver {
     fn join_officially(&mut self, consumer: u64) {
         let consumer = ConsumerId(consumer);
         self.tell([
-            Event::UsesLeases,
-            Event::Opened { consumer, room: 32 },
-            Event::ReadsAhead { consumer },
+            EngineEvent::UsesLeases,
+            EngineEvent::Opened { consumer, capacity: 32 },
+            EngineEvent::ReadsAhead { consumer },
         ]);
     }
 }
@@ -291,7 +291,7 @@ fn what_an_official_client_has_read_ahead_is_its_own_after_a_restart() {
             queue.join_officially(1);
         }
         queue.wait(LEASE_MS - 1);
-        assert_eq!(queue.tell([Event::Acked { offset, attempt: None }]), Answer::Taken);
+        assert_eq!(queue.tell([EngineEvent::Acked { offset, attempt: None }]), EventOutcome::Applied);
     }
     assert_eq!(queue.delivered, []);
 }
@@ -319,5 +319,5 @@ fn a_long_extension_of_a_worker_outlasts_a_restart() {
     queue.restart(LEASE_MS);
     queue.join(1, 1);
     queue.wait(8 * LEASE_MS);
-    assert_eq!(queue.ack(held), Answer::Taken);
+    assert_eq!(queue.ack(held), EventOutcome::Applied);
 }

@@ -3,8 +3,8 @@
 
 use super::model::{Entry, Model, State};
 use super::{Driver, LEASE_MS, RETRY_MS};
-use danube_core::delivery::records::Ending;
-use danube_core::delivery::{Answer, Event, Park, Progress, Step, Subscription, Why};
+use danube_core::delivery::records::EndReason;
+use danube_core::delivery::{EventOutcome, EngineEvent, ParkOptions, Progress, ProgressStep, DeliveryEngine, WaitReason};
 use danube_core::task::{Priority, QueuePolicy};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use proptest::prelude::*;
@@ -145,7 +145,7 @@ impl History {
                         entry.orphan(now, false)
                     }
                 }
-                self.driver.tell([Event::Closed { consumer: ConsumerId(worker), clean }]);
+                self.driver.tell([EngineEvent::Closed { consumer: ConsumerId(worker), clean }]);
             }
             Act::Leave(..) => {}
             Act::Say(back, word, lies) => self.say(back, word, lies)?,
@@ -158,7 +158,7 @@ impl History {
                 {
                     entry.give_back(State::Parked { until: u64::MAX });
                 }
-                self.driver.tell([Event::Parked {
+                self.driver.tell([EngineEvent::Parked {
                     offset: Offset(at as u64),
                     attempt: None,
                     park: Box::default(),
@@ -173,7 +173,7 @@ impl History {
                 {
                     entry.state = State::Waiting { from: 0 };
                 }
-                self.driver.tell([Event::Resumed { offset: Offset(at as u64), answer: [].into() }]);
+                self.driver.tell([EngineEvent::Resumed { offset: Offset(at as u64), answer: [].into() }]);
             }
             Act::Cancel(root) => self.cancel(root)?,
             Act::Wait(ms) => {
@@ -220,23 +220,23 @@ impl History {
         let Some(&(offset, mut by)) = self.model.given.iter().nth_back(back) else { return Ok(()) };
         by.consumer.0 += 10 * u64::from(lies);
         let attempt = Some(by).filter(|_| self.fault != Some(Fault::HearsAnybody));
-        let nack = Event::Nacked { offset, attempt, delay_ms: None, reason: None };
+        let nack = EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None };
         let (now, before) = (self.driver.wall, self.driver.journal.clone());
         let answer = self.driver.tell([match word {
-            Word::Ack => Event::Acked { offset, attempt },
+            Word::Ack => EngineEvent::Acked { offset, attempt },
             Word::Nack => nack,
-            Word::Extend => Event::Extended { offset, attempt, by_ms: LEASE_MS },
+            Word::Extend => EngineEvent::Extended { offset, attempt, by_ms: LEASE_MS },
             Word::Release if self.fault == Some(Fault::CountsReleases) => nack,
-            Word::Release => Event::Extended { offset, attempt, by_ms: 0 },
-            Word::Park(timeout_ms) => Event::Parked {
+            Word::Release => EngineEvent::Extended { offset, attempt, by_ms: 0 },
+            Word::Park(timeout_ms) => EngineEvent::Parked {
                 offset,
                 attempt,
-                park: Box::new(Park { timeout_ms, ..Park::default() }),
+                park: Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() }),
             },
         }]);
         let entry = &mut self.model.list[offset.0 as usize];
         if entry.holder() != Some(by) {
-            let is_unheard = answer == Answer::Stale && before == self.driver.journal;
+            let is_unheard = answer == EventOutcome::Stale && before == self.driver.journal;
             return is_unheard.then_some(()).ok_or("G2: a stale holder changes nothing");
         }
         match (word, &mut entry.state) {
@@ -250,7 +250,7 @@ impl History {
                 entry.give_back(State::Parked { until: ms.map_or(u64::MAX, |ms| now + ms) })
             }
         }
-        (answer != Answer::Stale).then_some(()).ok_or("a live worker keeps its task")
+        (answer != EventOutcome::Stale).then_some(()).ok_or("a live worker keeps its task")
     }
 
     fn cancel(&mut self, root: &str) -> Verdict {
@@ -287,7 +287,7 @@ impl History {
         let History { driver, model, .. } = self;
         model.pass_time(driver.wall);
         for (offset, _) in
-            driver.journal.tasks().endings.iter().filter(|(_, it)| **it == Ending::Duplicate)
+            driver.journal.tasks().end_reasons.iter().filter(|(_, it)| **it == EndReason::Duplicate)
         {
             let entry = &mut model.list[offset.0 as usize];
             if entry.task.dedup_key.is_none() || entry.attempts > 0 {
@@ -305,7 +305,7 @@ impl History {
         {
             return Err("nothing unfinished is forgotten");
         }
-        if driver.engine.why(driver.now()) == Why::Stalled {
+        if driver.engine.wait_reason(driver.now()) == WaitReason::Stalled {
             return Err("what waits has a reason");
         }
         if driver.is_slow { Ok(()) } else { model.rest(driver.wall, driver.now().0) }
@@ -320,7 +320,7 @@ impl History {
         while self.held_by(1).next().is_some() {
             self.act(&Act::Say(0, Word::Ack, false))?;
         }
-        let is_drained = self.driver.engine.why(self.driver.now()) == Why::Drained
+        let is_drained = self.driver.engine.wait_reason(self.driver.now()) == WaitReason::Drained
             && self.driver.bodies.is_empty();
         is_drained.then_some(()).ok_or("in the end all is finished")
     }
@@ -328,11 +328,11 @@ impl History {
 
 /// What the next owner finds is wrong.
 fn plant(driver: &mut Driver, fault: Fault) {
-    let mut steps = driver.journal.restate();
+    let mut steps = driver.journal.snapshot_steps();
     match fault {
-        Fault::ForgetsLeases => steps.retain(|step| !matches!(step, Step::Task(_))),
+        Fault::ForgetsLeases => steps.retain(|step| !matches!(step, ProgressStep::Task(_))),
         Fault::ForgetsAcks => {
-            steps.retain(|step| !matches!(step, Step::Finished { .. } | Step::Moved { .. }))
+            steps.retain(|step| !matches!(step, ProgressStep::Finished { .. } | ProgressStep::Moved { .. }))
         }
         Fault::ForgetsTombstones => driver.cancelled.clear(),
         Fault::ForgetsLimits => driver.config.queue = QueuePolicy::default().into(),
@@ -343,7 +343,7 @@ fn plant(driver: &mut Driver, fault: Fault) {
     }
     driver.journal = Progress::default();
     steps.iter().for_each(|step| driver.journal.apply(step));
-    driver.engine = Subscription::new(driver.config.clone(), driver.journal.clone(), Offset(0));
+    driver.engine = DeliveryEngine::new(driver.config.clone(), driver.journal.clone(), Offset(0));
 }
 
 proptest! {

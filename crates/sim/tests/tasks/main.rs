@@ -8,9 +8,9 @@ mod histories;
 mod model;
 
 use danube_core::delivery::{
-    Answer, AttemptId, Config, Effect, Event, Item, Progress, Subscription, Why,
+    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine, WaitReason,
 };
-use danube_core::task::{QueuePolicy, Task, attribute};
+use danube_core::task::{QueuePolicy, TaskOptions, attribute};
 use danube_core::{
     Backoff, ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, Tick, WallMs,
 };
@@ -25,19 +25,19 @@ const ATTEMPTS_MAX: u32 = 4;
 type Held = (Offset, AttemptId);
 
 struct Driver {
-    config: Config,
-    engine: Subscription,
+    config: EngineConfig,
+    engine: DeliveryEngine,
     /// The time of day; ticks count from `started`, as in a new process.
     wall: u64,
     started: u64,
-    log: Vec<(Arc<str>, Task)>,
+    log: Vec<(Arc<str>, TaskOptions)>,
     journal: Progress,
     cancelled: BTreeSet<Arc<str>>,
     reorders: bool,
     bodies: BTreeSet<Offset>,
     /// The disk does not answer for now.
     is_slow: bool,
-    reads: VecDeque<Effect>,
+    reads: VecDeque<EngineEffect>,
     delivered: VecDeque<Held>,
     revoked: Vec<Held>,
 }
@@ -56,14 +56,14 @@ impl Driver {
             ..FailurePolicy::default()
         };
         // Room for a few bodies, so that most are read twice.
-        let config = Config {
+        let config = EngineConfig {
             queue: queue.into(),
-            records_endings: true,
+            records_end_reasons: true,
             body_bytes_max: 2_000,
-            ..Config::new(kind, policy, 1_000)
+            ..EngineConfig::new(kind, policy, 1_000)
         };
         let mut driver = Driver {
-            engine: Subscription::new(config.clone(), Progress::default(), Offset(0)),
+            engine: DeliveryEngine::new(config.clone(), Progress::default(), Offset(0)),
             reorders: config.queue.reorders(),
             config,
             wall: 1_000_000,
@@ -89,53 +89,53 @@ impl Driver {
     fn restart(&mut self, outage_ms: u64) {
         assert_eq!(&self.journal, self.engine.progress(), "the journal says what the engine says");
         let mut copy = Progress::default();
-        self.journal.restate().iter().for_each(|step| copy.apply(step));
+        self.journal.snapshot_steps().iter().for_each(|step| copy.apply(step));
         assert_eq!(copy, self.journal, "a checkpoint has it all");
         self.wall += outage_ms + 1;
         (self.started, self.bodies, self.reads) = (self.wall, BTreeSet::new(), VecDeque::new());
-        self.engine = Subscription::new(self.config.clone(), copy, Offset(self.log.len() as u64));
-        self.tell(self.reorders.then_some(Event::Reorders));
+        self.engine = DeliveryEngine::new(self.config.clone(), copy, Offset(self.log.len() as u64));
+        self.tell(self.reorders.then_some(EngineEvent::Reorders));
     }
 
     /// `attributes` are `name=value …` without their prefix; `in` is a delay.
     fn publish(&mut self, key: &str, attributes: &str, times: usize) {
-        let mut task = Task { published: WallMs(self.wall), ..Task::default() };
+        let mut task = TaskOptions { published: WallMs(self.wall), ..TaskOptions::default() };
         for (name, value) in pairs(attributes) {
             let read = match name {
-                "in" => task.read(
+                "in" => task.apply_attribute(
                     attribute::DELIVER_AT,
                     &(self.wall + value.parse::<u64>().expect("ms")).to_string(),
                 ),
-                _ => task.read(&format!("{}{name}", attribute::PREFIX), value),
+                _ => task.apply_attribute(&format!("{}{name}", attribute::PREFIX), value),
             };
             read.expect("an attribute");
         }
         if task.reorders && !std::mem::replace(&mut self.reorders, true) {
-            self.tell([Event::Reorders]);
+            self.tell([EngineEvent::Reorders]);
         }
         self.log.extend(std::iter::repeat_n((key.into(), task), times));
-        self.tell([Event::Tail { next: Offset(self.log.len() as u64) }]);
+        self.tell([EngineEvent::Tail { next: Offset(self.log.len() as u64) }]);
     }
 
     fn join(&mut self, worker: u64, concurrency: u32) {
         let consumer = ConsumerId(worker);
         self.tell([
-            Event::Opened { consumer, room: 1_024 },
-            Event::Works { consumer, concurrency },
+            EngineEvent::Opened { consumer, capacity: 1_024 },
+            EngineEvent::WorkerOpened { consumer, concurrency },
         ]);
     }
 
-    fn ack(&mut self, (offset, attempt): Held) -> Answer {
-        self.tell([Event::Acked { offset, attempt: Some(attempt) }])
+    fn ack(&mut self, (offset, attempt): Held) -> EventOutcome {
+        self.tell([EngineEvent::Acked { offset, attempt: Some(attempt) }])
     }
 
-    fn extend(&mut self, (offset, attempt): Held, by_ms: u64) -> Answer {
-        self.tell([Event::Extended { offset, attempt: Some(attempt), by_ms }])
+    fn extend(&mut self, (offset, attempt): Held, by_ms: u64) -> EventOutcome {
+        self.tell([EngineEvent::Extended { offset, attempt: Some(attempt), by_ms }])
     }
 
     fn cancel(&mut self, root: &str) {
         self.cancelled.insert(root.into());
-        self.tell([Event::Cancelled { root: root.into(), offset: None }]);
+        self.tell([EngineEvent::Cancelled { root: root.into(), offset: None }]);
     }
 
     /// Moves the clock to the next timer, or to `end`; whether it was a timer.
@@ -144,7 +144,7 @@ impl Driver {
             self.engine.next_deadline().map(|at| at.0 + self.started).filter(|at| *at <= end);
         self.wall = next.unwrap_or(end).max(self.wall);
         if next.is_some() {
-            self.tell([Event::Deadline]);
+            self.tell([EngineEvent::Deadline]);
             assert!(
                 self.engine.next_deadline().is_none_or(|at| self.now() < at),
                 "a timer that is due stays"
@@ -159,49 +159,49 @@ impl Driver {
     }
 
     /// One step, and all that follow from it.
-    fn tell(&mut self, events: impl IntoIterator<Item = Event>) -> Answer {
+    fn tell(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> EventOutcome {
         let answer = self.step(events.into_iter().collect());
         while let Some(read) = self.reads.pop_front_if(|_| !self.is_slow) {
-            let (Effect::Fetch { from, max } | Effect::Refetch { from, max }) = read else {
+            let (EngineEffect::Fetch { from, max } | EngineEffect::Refetch { from, max }) = read else {
                 continue;
             };
             let next = from.plus(max.into());
             let items = (from.0..next.0).map(|offset| self.read(Offset(offset))).collect();
             self.step(vec![match read {
-                Effect::Fetch { .. } => Event::Fetched { items, next },
-                _ => Event::Refetched { from, items, next },
+                EngineEffect::Fetch { .. } => EngineEvent::Fetched { items, next },
+                _ => EngineEvent::Refetched { from, items, next },
             }]);
         }
-        assert_ne!(self.engine.stall(self.now()), Some(Why::Stalled));
+        assert_ne!(self.engine.stall(self.now()), Some(WaitReason::Stalled));
         answer
     }
 
-    fn read(&mut self, offset: Offset) -> Item {
+    fn read(&mut self, offset: Offset) -> FetchedMessage {
         let (key, mut task) = self.log[offset.0 as usize].clone();
         task.is_cancelled = task.root.as_ref().is_some_and(|root| self.cancelled.contains(root));
         self.bodies.insert(offset);
-        Item { offset, key, len: 100, task: Some(Box::new(task)) }
+        FetchedMessage { offset, key, len: 100, task: Some(Box::new(task)) }
     }
 
-    fn step(&mut self, events: Vec<Event>) -> Answer {
-        let (mut answer, mut effects, mut taken) = (Answer::Taken, Vec::new(), Vec::new());
+    fn step(&mut self, events: Vec<EngineEvent>) -> EventOutcome {
+        let (mut answer, mut effects, mut taken) = (EventOutcome::Applied, Vec::new(), Vec::new());
         self.engine.set_clock(self.now(), WallMs(self.wall));
         self.engine.step_all(self.now(), events, |it| answer = it, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Deliver { consumer, offset, attempt: number, .. } => {
+                EngineEffect::Deliver { consumer, offset, attempt: number, .. } => {
                     assert!(self.bodies.contains(&offset), "what is delivered has a body");
                     let epoch = self.journal.tasks().leases.get(&offset).map_or(0, |it| it.epoch);
                     self.delivered.push_back((offset, AttemptId { number, consumer, epoch }));
-                    taken.push(Event::Drained { consumer, count: 1 });
+                    taken.push(EngineEvent::Drained { consumer, count: 1 });
                 }
-                Effect::Fetch { .. } | Effect::Refetch { .. } => self.reads.push_back(effect),
-                Effect::Release { offset } | Effect::Evict { offset } => {
+                EngineEffect::Fetch { .. } | EngineEffect::Refetch { .. } => self.reads.push_back(effect),
+                EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                     self.bodies.remove(&offset);
                 }
-                Effect::Revoke { offset, attempt } => self.revoked.push((offset, attempt)),
-                Effect::Record(step) => self.journal.apply(&step),
-                Effect::Void { .. } | Effect::DeadLetter { .. } | Effect::Note(_) => {}
+                EngineEffect::Revoke { offset, attempt } => self.revoked.push((offset, attempt)),
+                EngineEffect::Record(step) => self.journal.apply(&step),
+                EngineEffect::CancelQueued { .. } | EngineEffect::DeadLetter { .. } | EngineEffect::Note(_) => {}
             }
         }
         if !taken.is_empty() {

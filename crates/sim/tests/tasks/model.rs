@@ -2,8 +2,8 @@
 //! which of several duplicates was dropped, and to whom a task went.
 
 use super::{ATTEMPTS_MAX, Held, LEASE_MS, RETRY_MS};
-use danube_core::delivery::{AWAY_MS_MAX, AttemptId};
-use danube_core::task::Task;
+use danube_core::delivery::{RECONNECT_GRACE_MS_MAX, AttemptId};
+use danube_core::task::TaskOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) key: Arc<str>,
-    pub(super) task: Task,
+    pub(super) task: TaskOptions,
     pub(super) state: State,
     pub(super) attempts: u32,
     /// It has been ready while the engine had time to read it.
@@ -60,7 +60,7 @@ impl Entry {
     /// Its holder has no stream.
     pub(super) fn orphan(&mut self, now: u64, is_restart: bool) {
         if let State::Running { until, is_away, .. } = &mut self.state {
-            *until = if is_restart { u64::MAX } else { *until }.min(now + AWAY_MS_MAX);
+            *until = if is_restart { u64::MAX } else { *until }.min(now + RECONNECT_GRACE_MS_MAX);
             *is_away = true;
         }
     }

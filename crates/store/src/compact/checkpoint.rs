@@ -8,9 +8,9 @@
 mod codec;
 
 use crate::disk::is_full;
-use crate::disk::{Disk, put_whole, read_available};
+use crate::disk::{Disk, write_atomically, read_available};
 use crate::error::OpenError;
-use crate::format::directory::Directory;
+use crate::format::directory::TopicDirectory;
 use crate::format::header::file_number;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -38,13 +38,13 @@ pub(crate) struct Checkpoint {
     pub journal_lsn: u64,
     /// Maps each segment that is in use to the message bytes it held when it was sealed.
     pub files: BTreeMap<u64, u64>,
-    pub topics: Directory,
+    pub topics: TopicDirectory,
 }
 
 impl Checkpoint {
     /// Returns the numbers of the files that must be kept: those with live messages, and those in
     /// which a topic's damage was found.
-    pub(crate) fn needed(&self) -> BTreeSet<u64> {
+    pub(crate) fn referenced_files(&self) -> BTreeSet<u64> {
         let mut needed = BTreeSet::new();
         for point in self.topics.values() {
             needed.extend(point.extents.iter().map(|extent| extent.file));
@@ -72,7 +72,7 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
 
 /// Writes a checkpoint like [`store`]. If the disk is full, deletes the reserve file and retries
 /// once.
-pub(crate) fn store_tight(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
+pub(crate) fn store_using_reserve(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
     store(disk, dir, checkpoint).or_else(|error| {
         if !is_full(&error) {
             return Err(error);
@@ -102,7 +102,7 @@ pub(crate) fn keep_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) {
 pub(crate) fn store(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
     let bytes = encode(checkpoint);
     for copy in 0..COPIES {
-        put_whole(disk, &path(dir, copy), &new_path(dir, copy), &bytes)?;
+        write_atomically(disk, &path(dir, copy), &new_path(dir, copy), &bytes)?;
         disk.sync_dir(dir)?;
     }
     Ok(bytes.len() as u64)
@@ -110,7 +110,7 @@ pub(crate) fn store(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io:
 
 /// The result of reading both checkpoint copies.
 #[derive(Debug, Default)]
-pub(crate) struct Copies {
+pub(crate) struct CheckpointCopies {
     /// The newest valid checkpoint, if either copy is valid.
     pub newest: Option<Checkpoint>,
     /// The lower checkpoint id of the two copies; 0 unless both are valid.
@@ -120,8 +120,8 @@ pub(crate) struct Copies {
 }
 
 /// Reads and validates both checkpoint copies.
-pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Copies, OpenError> {
-    let mut copies = Copies::default();
+pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<CheckpointCopies, OpenError> {
+    let mut copies = CheckpointCopies::default();
     let mut ids = [0; COPIES as usize];
     for copy in 0..COPIES {
         let path = path(dir, copy);

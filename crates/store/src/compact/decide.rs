@@ -10,15 +10,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Number of files of one compaction level that are merged into one of the next level.
-const MERGE: usize = 8;
+const MERGE_FAN_IN: usize = 8;
 /// A segment is rewritten to reclaim space when less than 1/n of its messages are live.
-const THIN_SHARE: u64 = 2;
+const LIVE_FRACTION_DIVISOR: u64 = 2;
 /// An extent counts as large if it is at least this many times the large-frame threshold.
 const LARGE_EXTENT_FRAMES: u64 = 8;
 
 /// How much of a sealed segment is still live; the input of compaction planning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct FileUse {
+pub(super) struct SegmentUsage {
     pub file: u64,
     /// Message bytes that the segment held when it was sealed.
     pub written: u64,
@@ -29,14 +29,14 @@ pub(super) struct FileUse {
     /// Number of extents with live messages.
     pub extents: u64,
     /// Whether an extent in the segment lacks its index, which makes seeking slow.
-    pub is_bare: bool,
+    pub lacks_index: bool,
     /// Whether the segment must not be compacted because it, or a topic in it, is damaged.
-    pub stays: bool,
+    pub is_damaged: bool,
 }
 
 /// Settings and disk state that compaction planning depends on.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rules {
+pub(super) struct CompactionRules {
     /// Journal files from this sequence number on are too recent to compact.
     pub keep_from: u64,
     /// Size in bytes from which a frame counts as large.
@@ -50,7 +50,7 @@ pub(super) struct Rules {
 
 /// A set of segments to merge into one compacted file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Group {
+pub(super) struct CompactionGroup {
     pub files: BTreeSet<u64>,
     /// Compaction level of the output file.
     pub level: u8,
@@ -58,9 +58,9 @@ pub(super) struct Group {
     pub bytes: u64,
 }
 
-impl FileUse {
-    fn is_thin(&self) -> bool {
-        self.live < self.written / THIN_SHARE
+impl SegmentUsage {
+    fn is_mostly_dead(&self) -> bool {
+        self.live < self.written / LIVE_FRACTION_DIVISOR
     }
 
     /// Returns whether the segment's average extent size is at least `bytes`.
@@ -68,60 +68,60 @@ impl FileUse {
         self.live >= self.extents.saturating_mul(bytes)
     }
 
-    fn lies_well(&self, large_frame: u64) -> bool {
+    fn has_good_layout(&self, large_frame: u64) -> bool {
         let large_frames = self.live >= self.frames.saturating_mul(large_frame);
         let large_extents = self.has_extents_of(large_frame.saturating_mul(LARGE_EXTENT_FRAMES));
-        large_frames && large_extents && !self.is_bare && !self.is_thin()
+        large_frames && large_extents && !self.lacks_index && !self.is_mostly_dead()
     }
 
-    fn alone(&self, level: u8) -> Group {
-        Group { files: BTreeSet::from([self.file]), level, bytes: self.live }
+    fn single_group(&self, level: u8) -> CompactionGroup {
+        CompactionGroup { files: BTreeSet::from([self.file]), level, bytes: self.live }
     }
 }
 
 /// Plans compaction for `files`, which must be sorted by file number. Returns the groups to merge,
 /// and the journal files that await compaction or are too recent for it.
-pub(super) fn decide(files: &[FileUse], rules: &Rules) -> (Vec<Group>, BTreeSet<u64>) {
+pub(super) fn plan_compaction(files: &[SegmentUsage], rules: &CompactionRules) -> (Vec<CompactionGroup>, BTreeSet<u64>) {
     let used = files.iter().filter(|file| file.extents > 0);
-    let (journal, compacted): (Vec<&FileUse>, Vec<&FileUse>) =
+    let (journal, compacted): (Vec<&SegmentUsage>, Vec<&SegmentUsage>) =
         used.partition(|file| is_journal(file.file));
     let (old, new) = journal.split_at(journal.partition_point(|file| file.file < rules.keep_from));
     let mut waiting: BTreeSet<u64> = new.iter().map(|file| file.file).collect();
-    let due = |file: &&&FileUse| !file.stays && !file.lies_well(rules.large_frame);
-    let due: Vec<&FileUse> = old.iter().filter(due).copied().collect();
+    let due = |file: &&&SegmentUsage| !file.is_damaged && !file.has_good_layout(rules.large_frame);
+    let due: Vec<&SegmentUsage> = old.iter().filter(due).copied().collect();
     waiting.extend(due.iter().map(|file| file.file));
-    let level = |file: &FileUse| level_and_count(file.file).0;
+    let level = |file: &SegmentUsage| level_and_count(file.file).0;
     if rules.is_full {
-        let gives_room = |file: &&&FileUse| !file.stays && file.is_thin();
-        let mut thin: Vec<&FileUse> = files.iter().filter(|file| file.extents > 0).collect();
-        thin.retain(|file| gives_room(&file));
+        let frees_space = |file: &&&SegmentUsage| !file.is_damaged && file.is_mostly_dead();
+        let mut thin: Vec<&SegmentUsage> = files.iter().filter(|file| file.extents > 0).collect();
+        thin.retain(|file| frees_space(&file));
         thin.sort_by_key(|file| Reverse(file.written - file.live));
-        return (thin.iter().map(|file| file.alone(level(file).max(1))).collect(), waiting);
+        return (thin.iter().map(|file| file.single_group(level(file).max(1))).collect(), waiting);
     }
-    let mut groups: Vec<Group> = Vec::new();
+    let mut groups: Vec<CompactionGroup> = Vec::new();
     for file in due {
         match groups.last_mut().filter(|last| last.bytes + file.live <= rules.group_max) {
             Some(last) => {
                 last.files.insert(file.file);
                 last.bytes += file.live;
             }
-            None => groups.push(file.alone(1)),
+            None => groups.push(file.single_group(1)),
         }
     }
     let small = rules.large_frame.saturating_mul(LARGE_EXTENT_FRAMES);
-    let mut by_level: BTreeMap<u8, Vec<&FileUse>> = BTreeMap::new();
-    for file in compacted.into_iter().filter(|file| !file.stays) {
-        if file.is_thin() {
-            groups.push(file.alone(level(file).max(1)));
+    let mut by_level: BTreeMap<u8, Vec<&SegmentUsage>> = BTreeMap::new();
+    for file in compacted.into_iter().filter(|file| !file.is_damaged) {
+        if file.is_mostly_dead() {
+            groups.push(file.single_group(level(file).max(1)));
         } else if !file.has_extents_of(small) && level(file) < LEVEL_MAX {
             by_level.entry(level(file)).or_default().push(file);
         }
     }
     for (level, files) in by_level {
-        for files in files.chunks_exact(MERGE) {
+        for files in files.chunks_exact(MERGE_FAN_IN) {
             let bytes = files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.live));
             let files = files.iter().map(|file| file.file).collect();
-            groups.push(Group { files, level: level + 1, bytes });
+            groups.push(CompactionGroup { files, level: level + 1, bytes });
         }
     }
     (groups, waiting)
@@ -133,30 +133,30 @@ mod tests {
     use crate::format::header::compacted_number;
 
     const MIB: u64 = 1 << 20;
-    const RULES: Rules =
-        Rules { keep_from: 0, large_frame: 32 << 10, group_max: 128 * MIB, is_full: false };
+    const RULES: CompactionRules =
+        CompactionRules { keep_from: 0, large_frame: 32 << 10, group_max: 128 * MIB, is_full: false };
 
     /// Returns a full 64 MiB journal file with `live` MiB retained in `extents` extents, in frames
     /// of `frame` bytes.
-    fn journal(file: u64, live: u64, extents: u64, frame: u64) -> FileUse {
+    fn journal(file: u64, live: u64, extents: u64, frame: u64) -> SegmentUsage {
         let (live, written) = (live * MIB, 64 * MIB);
-        FileUse { file, written, live, frames: live / frame, extents, ..FileUse::default() }
+        SegmentUsage { file, written, live, frames: live / frame, extents, ..SegmentUsage::default() }
     }
 
-    fn compacted(level: u8, count: u64, live: u64, extents: u64) -> FileUse {
+    fn compacted(level: u8, count: u64, live: u64, extents: u64) -> SegmentUsage {
         let file = compacted_number(level, count);
-        FileUse { written: live * MIB, ..journal(file, live, extents, 1000) }
+        SegmentUsage { written: live * MIB, ..journal(file, live, extents, 1000) }
     }
 
     /// The expected input files and output level of each compaction group.
     type Expected<'a> = &'a [(&'a [u64], u8)];
 
-    fn groups(files: &[FileUse], rules: &Rules) -> Vec<(Vec<u64>, u8)> {
+    fn groups(files: &[SegmentUsage], rules: &CompactionRules) -> Vec<(Vec<u64>, u8)> {
         // The newest two journal files are not compacted.
         let newest = files.iter().map(|file| file.file).filter(|file| is_journal(*file)).max();
         let keep_from =
             if rules.is_full { u64::MAX } else { newest.unwrap_or(0).saturating_sub(1) };
-        let groups = decide(files, &Rules { keep_from, ..*rules }).0.into_iter();
+        let groups = plan_compaction(files, &CompactionRules { keep_from, ..*rules }).0.into_iter();
         groups.map(|group| (group.files.into_iter().collect(), group.level)).collect()
     }
 
@@ -165,7 +165,7 @@ mod tests {
         let small = |file| journal(file, 60, 3, 1000);
         let large = |file, live| journal(file, live, 3, 100_000);
         let none = journal(7, 0, 0, 1000);
-        let table: [(&str, &[FileUse], Expected<'_>); 8] = [
+        let table: [(&str, &[SegmentUsage], Expected<'_>); 8] = [
             ("the newest two stay", &[small(1), small(2)], &[]),
             ("the older one is compacted", &[small(1), small(2), small(3)], &[(&[1], 1)]),
             (
@@ -183,7 +183,7 @@ mod tests {
             ),
             (
                 "what has no index gets one",
-                &[FileUse { is_bare: true, ..large(1, 60) }, small(2), small(3)],
+                &[SegmentUsage { lacks_index: true, ..large(1, 60) }, small(2), small(3)],
                 &[(&[1], 1)],
             ),
         ];
@@ -192,50 +192,50 @@ mod tests {
                 expected.iter().map(|(files, level)| (files.to_vec(), *level)).collect();
             assert_eq!(groups(files, &RULES), expected, "{what}");
         }
-        let damaged = [FileUse { stays: true, ..small(1) }, small(2), small(3)];
+        let damaged = [SegmentUsage { is_damaged: true, ..small(1) }, small(2), small(3)];
         assert_eq!(groups(&damaged, &RULES), []);
-        let rules = Rules { keep_from: 3, ..RULES };
-        let (_, waiting) = decide(&[large(1, 60), small(2), small(3), small(4)], &rules);
+        let rules = CompactionRules { keep_from: 3, ..RULES };
+        let (_, waiting) = plan_compaction(&[large(1, 60), small(2), small(3), small(4)], &rules);
         assert_eq!(waiting, BTreeSet::from([2, 3, 4]));
     }
 
     #[test]
     fn eight_files_with_little_of_each_topic_become_one_of_the_next_level() {
         let many = |level, count| compacted(level, count, 60, 20_000);
-        let mut files: Vec<FileUse> = (1..=7).map(|count| many(1, count)).collect();
+        let mut files: Vec<SegmentUsage> = (1..=7).map(|count| many(1, count)).collect();
         files.push(many(2, 1));
         assert_eq!(groups(&files, &RULES), [], "seven of one level, one of the next");
         files.insert(7, many(1, 8));
         let numbers: Vec<u64> = files[..8].iter().map(|file| file.file).collect();
         assert_eq!(groups(&files, &RULES), [(numbers, 2)]);
-        let sorted: Vec<FileUse> = (1..=8).map(|count| compacted(1, count, 60, 200)).collect();
+        let sorted: Vec<SegmentUsage> = (1..=8).map(|count| compacted(1, count, 60, 200)).collect();
         assert_eq!(groups(&sorted, &RULES), [], "they have much of each topic");
-        let thin = FileUse { live: 29 * MIB, ..many(3, 1) };
+        let thin = SegmentUsage { live: 29 * MIB, ..many(3, 1) };
         assert_eq!(groups(&[thin], &RULES), [(vec![thin.file], 3)]);
     }
 
     #[test]
     fn on_a_full_disk_what_frees_most_comes_first_and_what_frees_little_not_at_all() {
-        let rules = Rules { is_full: true, ..RULES };
+        let rules = CompactionRules { is_full: true, ..RULES };
         let files = [journal(1, 30, 1, 1000), journal(2, 60, 1, 1000), journal(3, 2, 1, 1000)];
         assert_eq!(groups(&files, &rules), [(vec![3], 1), (vec![1], 1)]);
     }
 
     #[test]
-    fn no_numbers_make_it_overflow() {
+    fn extreme_sizes_do_not_overflow() {
         for live in [0, 1, u64::MAX] {
-            let file = FileUse {
+            let file = SegmentUsage {
                 file: 1,
                 written: u64::MAX,
                 live,
                 frames: live,
                 extents: live,
-                ..FileUse::default()
+                ..SegmentUsage::default()
             };
             for keep_from in [0, u64::MAX] {
                 let is_full = keep_from == 0;
-                let rules = Rules { keep_from, large_frame: u64::MAX, group_max: 0, is_full };
-                assert!(decide(&[file, file], &rules).0.len() <= 2);
+                let rules = CompactionRules { keep_from, large_frame: u64::MAX, group_max: 0, is_full };
+                assert!(plan_compaction(&[file, file], &rules).0.len() <= 2);
             }
         }
     }

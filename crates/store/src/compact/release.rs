@@ -3,28 +3,28 @@
 //! Invariant: a file is deleted only after a checkpoint that does not list it is durable, and is
 //! recycled only after its rename is durable.
 
-use super::pace::flush;
+use super::throttle::flush;
 use super::{Compactor, remove};
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::is_full;
-use crate::error::TendError;
-use crate::format::directory::Directory;
+use crate::error::MaintenanceError;
+use crate::format::directory::TopicDirectory;
 use crate::format::header::is_journal;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Compactor {
     /// Writes a checkpoint of the current state, then deletes or recycles the files that it no
     /// longer lists.
-    pub(super) fn checkpoint(&mut self) -> Result<Checkpoint, TendError> {
-        let Shared { disk, options, counters, files, .. } = &*self.shared;
+    pub(super) fn checkpoint(&mut self) -> Result<Checkpoint, MaintenanceError> {
+        let SharedLog { disk, options, counters, files, .. } = &*self.shared;
         let from = self.sealed_below;
-        let points = self.shared.each_topic().into_iter().filter_map(|topic| {
-            let point = topic.state.lock().point()?;
+        let points = self.shared.all_topics().into_iter().filter_map(|topic| {
+            let point = topic.state.lock().snapshot()?;
             Some((topic.id, point))
         });
-        let topics: Directory = points.collect();
+        let topics: TopicDirectory = points.collect();
         // Sync first: the checkpoint must not be ahead of the journal that survives a power loss.
         let next_lsn = flush(&self.shared)?;
         // If journal file `from` does not exist yet, it will start at `next_lsn`.
@@ -38,14 +38,14 @@ impl Compactor {
             files: BTreeMap::new(),
             topics,
         };
-        let needed = checkpoint.needed();
+        let needed = checkpoint.referenced_files();
         let sealed = self.sealed.iter().filter(|(file, _)| needed.contains(file));
         checkpoint.files = sealed.map(|(file, written)| (*file, *written)).collect();
         let dir = &options.dir;
-        let stored = checkpoint::store_tight(&**disk, dir, &checkpoint);
+        let stored = checkpoint::store_using_reserve(&**disk, dir, &checkpoint);
         let stored = stored.map_err(|error| {
-            self.no_room = is_full(&error);
-            TendError::io("write the checkpoint into", dir, &error)
+            self.out_of_space = is_full(&error);
+            MaintenanceError::io("write the checkpoint into", dir, &error)
         })?;
         counters.checkpoint.store(checkpoint.id, Relaxed);
         self.checkpoint_bytes = stored;
@@ -54,23 +54,23 @@ impl Compactor {
         let rest = files.split_off(&from);
         *files = rest;
         drop(files);
-        let needless = self.sealed.extract_if(.., |file, _| !needed.contains(file));
-        let needless: Vec<u64> = needless.map(|(file, _)| file).collect();
-        self.release(needless);
+        let obsolete = self.sealed.extract_if(.., |file, _| !needed.contains(file));
+        let obsolete: Vec<u64> = obsolete.map(|(file, _)| file).collect();
+        self.release(obsolete);
         Ok(checkpoint)
     }
 
     /// Deletes obsolete files, or keeps them as spare journal files.
-    fn release(&mut self, needless: Vec<u64>) {
-        if needless.is_empty() {
+    fn release(&mut self, obsolete: Vec<u64>) {
+        if obsolete.is_empty() {
             return;
         }
         let mut spared = Vec::new();
-        for number in needless {
-            self.files.forget(number);
+        for number in obsolete {
+            self.files.evict(number);
             let path = self.shared.path(number);
             let spare =
-                is_journal(number).then(|| self.spare(&path, number, spared.len())).flatten();
+                is_journal(number).then(|| self.recycle(&path, number, spared.len())).flatten();
             match spare {
                 Some(spare) => spared.push(spare),
                 None => remove(&self.shared, vec![path]),
@@ -78,7 +78,7 @@ impl Compactor {
         }
         // Sync the rename first: a recycled file must not reappear under its old name after a power
         // loss.
-        let Shared { disk, options, spares, .. } = &*self.shared;
+        let SharedLog { disk, options, spares, .. } = &*self.shared;
         match disk.sync_dir(&options.dir) {
             Ok(()) => spares.lock().extend(spared),
             Err(error) => {

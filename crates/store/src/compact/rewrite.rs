@@ -4,17 +4,17 @@
 //! topic keeps its old extents until the new file is durable under its final name.
 
 use super::Compactor;
-use super::decide::Group;
-use super::kept::Kept;
+use super::decide::CompactionGroup;
+use super::retained::RetainedOffsets;
 use crate::disk::is_full;
-use crate::error::TendError;
-use crate::format::directory::Directory;
+use crate::error::MaintenanceError;
+use crate::format::directory::TopicDirectory;
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
-use crate::read::{Failure, explain};
-use crate::segment::{FileWriter, Messages, OpenExtent, Piece};
-use crate::shared::Shared;
-use crate::topic::{Stretch, Topic, TopicState};
+use crate::read::{ReadFailure, classify_failure};
+use crate::segment::{SegmentWriter, FrameMessages, ExtentReader, ExtentItem};
+use crate::shared::SharedLog;
+use crate::topic::{ReadRange, Topic, TopicState};
 use danube_core::WallMs;
 use std::io;
 use std::path::Path;
@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Consecutive extents of a topic, and the index of the extent that replaces them in the compacted
 /// file.
-struct Swap {
+struct ExtentReplacement {
     topic: Arc<Topic>,
     from: Vec<Extent>,
     to: Option<usize>,
@@ -31,15 +31,15 @@ struct Swap {
 
 impl Compactor {
     /// Merges the segments of `group` into one compacted file.
-    pub(super) fn rewrite(&mut self, group: &Group, now: WallMs) -> Result<(), TendError> {
+    pub(super) fn rewrite(&mut self, group: &CompactionGroup, now: WallMs) -> Result<(), MaintenanceError> {
         self.count += 1;
         let number = compacted_number(group.level, self.count);
         let shared = Arc::clone(&self.shared);
-        let Shared { disk, options, counters, .. } = &*shared;
+        let SharedLog { disk, options, counters, .. } = &*shared;
         let path = shared.path(number);
         let begun =
-            FileWriter::begin(&**disk, &options.dir, number, options.incarnation, group.bytes);
-        let mut writer = begun.map_err(|error| self.refused(&path, &error))?;
+            SegmentWriter::begin(&**disk, &options.dir, number, options.incarnation, group.bytes);
+        let mut writer = begun.map_err(|error| self.write_failed(&path, &error))?;
         let swaps = match self.copy(&mut writer, group, now) {
             Ok(swaps) => swaps,
             Err(error) => {
@@ -54,33 +54,33 @@ impl Compactor {
             Vec::new()
         };
         let written: u64 = extents.iter().map(|extent| extent.bytes).sum();
-        for Swap { topic, from, to } in swaps {
+        for ExtentReplacement { topic, from, to } in swaps {
             topic.state.lock().replace(&from, to.and_then(|at| extents.get(at)).copied());
         }
         if written > 0 {
             self.sealed.insert(number, written);
             counters.files_compacted.fetch_add(1, Relaxed);
         }
-        self.waiting.retain(|file| !group.files.contains(file));
+        self.pending_compaction.retain(|file| !group.files.contains(file));
         self.dirty = true;
         Ok(())
     }
 
-    fn refused(&mut self, path: &Path, error: &io::Error) -> TendError {
-        self.no_room |= is_full(error);
-        TendError::io("write", path, error)
+    fn write_failed(&mut self, path: &Path, error: &io::Error) -> MaintenanceError {
+        self.out_of_space |= is_full(error);
+        MaintenanceError::io("write", path, error)
     }
 
     /// Copies the retained messages of `group` to `writer`. Returns the extent replacements to
     /// apply.
     fn copy(
         &mut self,
-        writer: &mut FileWriter,
-        group: &Group,
+        writer: &mut SegmentWriter,
+        group: &CompactionGroup,
         now: WallMs,
-    ) -> Result<Vec<Swap>, TendError> {
+    ) -> Result<Vec<ExtentReplacement>, MaintenanceError> {
         let mut swaps = Vec::new();
-        for topic in self.shared.each_topic() {
+        for topic in self.shared.all_topics() {
             let state = topic.state.lock();
             if state.damage.is_some() {
                 continue;
@@ -96,13 +96,13 @@ impl Compactor {
             if runs.is_empty() {
                 continue;
             }
-            let (kept, epoch) = (Kept::of(&state, now), state.epoch);
+            let (kept, epoch) = (RetainedOffsets::of(&state, now), state.epoch);
             drop(state);
             for from in runs {
-                writer.begin_extent(topic.whose(), epoch);
+                writer.begin_extent(topic.ancestry(), epoch);
                 if self.copy_extents(writer, &topic, &from, &kept)? {
                     let to = writer.end_extent();
-                    swaps.push(Swap { topic: Arc::clone(&topic), from, to });
+                    swaps.push(ExtentReplacement { topic: Arc::clone(&topic), from, to });
                 } else {
                     writer.abandon_extent();
                 }
@@ -120,41 +120,41 @@ impl Compactor {
     /// exist.
     fn copy_extents(
         &mut self,
-        writer: &mut FileWriter,
+        writer: &mut SegmentWriter,
         topic: &Topic,
         extents: &[Extent],
-        kept: &Kept,
-    ) -> Result<bool, TendError> {
+        kept: &RetainedOffsets,
+    ) -> Result<bool, MaintenanceError> {
         for extent in extents {
-            let stretch = Stretch { extent: *extent, index: None };
+            let stretch = ReadRange { extent: *extent, index: None };
             let from = kept.next(extent.base);
             if from >= extent.end {
                 continue;
             }
-            let (mut refused, mut lost) = (Ok(()), None);
+            let (mut written, mut lost) = (Ok(()), None);
             let file = self.files.get(extent.file);
-            let opened = file.and_then(|file| OpenExtent::open(file, topic.whose(), *extent, None));
+            let opened = file.and_then(|file| ExtentReader::open(file, topic.ancestry(), *extent, None));
             let read = opened.and_then(|(mut open, _)| {
                 open.read(from, &mut |piece| match piece {
-                    Piece::Messages(messages) => {
-                        refused = self.copy_messages(writer, &messages, kept);
-                        refused.is_ok()
+                    ExtentItem::Messages(messages) => {
+                        written = self.copy_messages(writer, &messages, kept);
+                        written.is_ok()
                     }
-                    Piece::Lost(flaw) => {
-                        lost = Some(Failure::damage(&stretch, from, &flaw));
+                    ExtentItem::Lost(flaw) => {
+                        lost = Some(ReadFailure::damage(&stretch, from, &flaw));
                         false
                     }
                 })
             });
-            refused.map_err(|error| self.refused(&self.shared.options.dir.clone(), &error))?;
-            let failure = read.err().map(|error| Failure::io(&stretch, from, error)).or(lost);
+            written.map_err(|error| self.write_failed(&self.shared.options.dir.clone(), &error))?;
+            let failure = read.err().map(|error| ReadFailure::io(&stretch, from, error)).or(lost);
             let Some(failure) = failure else { continue };
-            self.files.forget(extent.file);
-            let meant = |state: &TopicState| state.extents.contains(extent);
+            self.files.evict(extent.file);
+            let is_current = |state: &TopicState| state.extents.contains(extent);
             // An I/O error is retried by a later pass; corruption stops the topic.
-            return match explain(&self.shared, topic, failure, &meant) {
+            return match classify_failure(&self.shared, topic, failure, &is_current) {
                 Some(crate::ReadError::Io { path, error, .. }) => {
-                    Err(TendError::io("read", &path, &io::Error::other(error)))
+                    Err(MaintenanceError::io("read", &path, &io::Error::other(error)))
                 }
                 _ => Ok(false),
             };
@@ -165,41 +165,41 @@ impl Compactor {
     /// Copies the retained records of one frame, one contiguous run at a time.
     fn copy_messages(
         &mut self,
-        writer: &mut FileWriter,
-        messages: &Messages,
-        kept: &Kept,
+        writer: &mut SegmentWriter,
+        messages: &FrameMessages,
+        kept: &RetainedOffsets,
     ) -> io::Result<()> {
-        let Messages { first, time, batch, .. } = messages;
+        let FrameMessages { first, time, batch, .. } = messages;
         let end = first + batch.len() as u64;
         let mut from = kept.next(*first);
         while from < end {
             let until = kept.until(from, end);
             let before = writer.len();
-            writer.write_from(self.pace.unit());
+            writer.set_flush_threshold(self.throttle.step_bytes());
             let range = (from - first) as usize..(until - first) as usize;
             writer.push(from, *time, batch, range)?;
-            self.pace.copied(writer.len().saturating_sub(before));
+            self.throttle.record_copied(writer.len().saturating_sub(before));
             from = kept.next(until);
         }
         Ok(())
     }
 
     /// Syncs the compacted file and renames it to its final name.
-    fn finish(&mut self, writer: FileWriter, path: &Path) -> Result<Vec<Extent>, TendError> {
+    fn finish(&mut self, writer: SegmentWriter, path: &Path) -> Result<Vec<Extent>, MaintenanceError> {
         let shared = Arc::clone(&self.shared);
-        let known = shared.topics.read();
+        let all_topics = shared.topics.read();
         let topics = writer.topics().filter_map(|id| {
-            let point = known.get(&id)?.state.lock().point()?;
+            let point = all_topics.get(&id)?.state.lock().snapshot()?;
             Some((id, point))
         });
-        let topics: Directory = topics.collect();
-        drop(known);
+        let topics: TopicDirectory = topics.collect();
+        drop(all_topics);
         let finished = writer.finish(&*shared.disk, self.lsn(), topics);
-        let extents = finished.map_err(|error| self.refused(path, &error))?;
+        let extents = finished.map_err(|error| self.write_failed(path, &error))?;
         let dir = &shared.options.dir;
         if let Err(error) = shared.disk.sync_dir(dir) {
             shared.obsolete.lock().push(path.to_path_buf());
-            return Err(TendError::io("sync", dir, &error));
+            return Err(MaintenanceError::io("sync", dir, &error));
         }
         Ok(extents)
     }

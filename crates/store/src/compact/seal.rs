@@ -8,26 +8,26 @@
 //! extents.
 
 use super::Compactor;
-use super::kept::Kept;
-use crate::error::TendError;
-use crate::format::directory::{Directory, TopicPoint};
-use crate::format::extent::Part;
+use super::retained::RetainedOffsets;
+use crate::error::MaintenanceError;
+use crate::format::directory::{TopicDirectory, TopicSnapshot};
+use crate::format::extent::ExtentBuilder;
 use crate::segment;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use danube_core::{TopicId, WallMs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 impl Compactor {
     /// Seals up to `files_max` full journal files, oldest first.
-    pub(super) fn seal(&mut self, files_max: usize, now: WallMs) -> Result<(), TendError> {
+    pub(super) fn seal(&mut self, files_max: usize, now: WallMs) -> Result<(), MaintenanceError> {
         let due = self.full_files();
         due.into_iter().take(files_max).try_for_each(|file| self.seal_file(file, now))
     }
 
     /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
-        let Shared { full_below, shipped_below, disk_full, options, .. } = &*self.shared;
+        let SharedLog { full_below, uploaded_below: shipped_below, disk_full, options, .. } = &*self.shared;
         let files = self.shared.files.lock();
         let stays = files.len() <= options.journal_files_held_max && !disk_full.load(Relaxed);
         let shipped_below = if stays { shipped_below.load(Acquire) } else { u64::MAX };
@@ -42,52 +42,52 @@ impl Compactor {
         self.lsn
     }
 
-    fn seal_file(&mut self, number: u64, now: WallMs) -> Result<(), TendError> {
+    fn seal_file(&mut self, number: u64, now: WallMs) -> Result<(), MaintenanceError> {
         let shared = Arc::clone(&self.shared);
-        let Shared { disk, counters, .. } = &*shared;
-        let (mut written, mut topics) = (0, Directory::new());
-        let (mut parts, mut gone): (Vec<(TopicId, Part)>, _) = (Vec::new(), Vec::new());
-        for topic in shared.each_topic() {
+        let SharedLog { disk, counters, .. } = &*shared;
+        let (mut written, mut topics) = (0, TopicDirectory::new());
+        let (mut parts, mut gone): (Vec<(TopicId, ExtentBuilder)>, _) = (Vec::new(), Vec::new());
+        for topic in shared.all_topics() {
             let state = topic.state.lock();
             let due = state.index.partition_point(|batch| batch.file <= number);
-            let Some(mut part) = Part::of(state.index.range(..due)) else { continue };
+            let Some(mut part) = ExtentBuilder::of(state.index.range(..due)) else { continue };
             if state.damage.is_some() {
                 // Count every offset as a record, so that missing ones are reported as lost, not as
                 // dropped by retention.
                 part.extent.records = part.extent.end - part.extent.base;
             }
             written += part.extent.bytes;
-            if Kept::of(&state, now).lets_go(&part.extent) {
+            if RetainedOffsets::of(&state, now).can_drop(&part.extent) {
                 gone.push(topic.id);
             } else {
                 let sealed = part.extent.end;
-                let point = state.point().map(|point| TopicPoint { sealed, ..point });
+                let point = state.snapshot().map(|point| TopicSnapshot { sealed, ..point });
                 topics.extend(point.map(|point| (topic.id, point)));
                 parts.push((topic.id, part));
             }
         }
         if !parts.is_empty() {
             let lsn = self.lsn();
-            let pace = &mut self.pace;
+            let pace = &mut self.throttle;
             let sealed = disk.open(&shared.path(number)).and_then(|file| {
-                let wrote = &mut |bytes| pace.copied(bytes);
+                let wrote = &mut |bytes| pace.record_copied(bytes);
                 segment::seal(&*file, number, lsn, &mut parts, topics, wrote)
             });
             if let Err(error) = sealed {
                 // The file stays readable without an index, only slower, until it is compacted.
                 let path = shared.path(number);
                 tracing::warn!(path = %path.display(), %error, "cannot seal a journal file");
-                parts.iter_mut().for_each(|(_, part)| part.extent = part.bare());
+                parts.iter_mut().for_each(|(_, part)| part.extent = part.without_index());
             }
         }
-        let known = shared.topics.read();
+        let all_topics = shared.topics.read();
         let extents = parts.into_iter().map(|(topic, part)| (topic, Some(part.extent)));
         for (topic, extent) in extents.chain(gone.into_iter().map(|topic| (topic, None))) {
-            if let Some(topic) = known.get(&topic) {
+            if let Some(topic) = all_topics.get(&topic) {
                 topic.state.lock().seal(number, extent);
             }
         }
-        drop(known);
+        drop(all_topics);
         self.sealed.insert(number, written);
         (self.sealed_below, self.dirty) = (number + 1, true);
         counters.files_sealed.fetch_add(1, Relaxed);

@@ -12,30 +12,30 @@ use super::{Compactor, remove};
 use crate::disk::aligned::AlignedBuffer;
 use crate::disk::{DIRECT_ALIGN, DiskFile};
 use crate::format::header::spare_path;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Time without writes after which surplus spare journal files are deleted, in milliseconds.
-const SPARES_MS: u64 = 30_000;
+const SPARE_IDLE_MS: u64 = 30_000;
 /// Bytes of zeros per write. Small, because journal fsyncs may queue behind it.
-const PIECE: usize = 128 << 10;
+const WRITE_BYTES: usize = 128 << 10;
 
 impl Compactor {
     /// Deletes surplus spare journal files once the log has been idle for a while.
     pub(super) fn trim_spares(&mut self) {
-        let Shared { options, counters, spares, .. } = &*self.shared;
+        let SharedLog { options, counters, spares, .. } = &*self.shared;
         let (now, written) = (options.clock.tick(), counters.bytes.load(Relaxed));
-        if std::mem::replace(&mut self.seen.0, written) != written {
-            self.seen.1 = now;
-        } else if now >= self.seen.1.after_ms(SPARES_MS) {
+        if std::mem::replace(&mut self.last_write.0, written) != written {
+            self.last_write.1 = now;
+        } else if now >= self.last_write.1.after_ms(SPARE_IDLE_MS) {
             let mut spares = spares.lock();
             let keep = options.spare_files_max.min(spares.len());
-            let needless = spares.split_off(keep);
+            let surplus = spares.split_off(keep);
             drop(spares);
-            remove(&self.shared, needless);
+            remove(&self.shared, surplus);
         }
     }
 
@@ -43,8 +43,8 @@ impl Compactor {
     /// enough spares (`others` counts those not yet listed). Under load, spares and journal files
     /// together may reach `journal_files_max`, because reusing a file also reuses its page cache,
     /// which is cheaper than allocating new pages.
-    pub(super) fn spare(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
-        let Shared { disk, options, spares, files, lent, .. } = &*self.shared;
+    pub(super) fn recycle(&self, path: &Path, sequence: u64, others: usize) -> Option<PathBuf> {
+        let SharedLog { disk, options, spares, files, pinned_segments: lent, .. } = &*self.shared;
         let most = match options.spare_files_max {
             0 => 0,
             least => least.max(options.journal_files_max.saturating_sub(files.lock().len())),
@@ -63,8 +63,8 @@ impl Compactor {
     /// for an fsync.
     pub(super) fn prepare_spares(&mut self) {
         let shared = Arc::clone(&self.shared);
-        let Shared { disk, options, spares, waits_for_syncs, .. } = &*shared;
-        if self.has_zeros || !waits_for_syncs.load(Relaxed) {
+        let SharedLog { disk, options, spares, waits_for_syncs, .. } = &*shared;
+        if self.spares_prepared || !waits_for_syncs.load(Relaxed) {
             return;
         }
         let ready = spares.lock().clone();
@@ -81,28 +81,28 @@ impl Compactor {
             spares.lock().push(path);
         }
         // Do not retry after a failure; recycled files will become available later.
-        self.has_zeros = true;
+        self.spares_prepared = true;
     }
 
     /// Fills a new file with zeros, throttled while clients write.
     fn write_zeros(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         let len = self.shared.tuned.file_bytes_max();
         file.preallocate(len)?;
-        let mut piece = AlignedBuffer::with_capacity(PIECE);
-        piece.push(&[0; PIECE]);
+        let mut piece = AlignedBuffer::with_capacity(WRITE_BYTES);
+        piece.push(&[0; WRITE_BYTES]);
         let zeros = piece.all();
-        for at in (0..len).step_by(PIECE) {
+        for at in (0..len).step_by(WRITE_BYTES) {
             if self.shared.wake.is_closed() {
                 return Err(io::Error::other("the log is closing"));
             }
-            let left = usize::try_from(len - at).map_or(PIECE, |left| left.min(PIECE));
+            let left = usize::try_from(len - at).map_or(WRITE_BYTES, |left| left.min(WRITE_BYTES));
             let bytes = IoSlice::new(&zeros[..left]);
             if left % DIRECT_ALIGN == 0 {
                 file.write_direct_at(at, bytes)?;
             } else {
                 file.write_at(at, &mut [bytes])?;
             }
-            self.pace.copied(left as u64);
+            self.throttle.record_copied(left as u64);
         }
         file.sync_data()
     }

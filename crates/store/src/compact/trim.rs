@@ -11,11 +11,11 @@ use danube_core::{Offset, Retention, WallMs};
 /// ones.
 const SPARSE_MAX: u64 = 1024;
 /// An extent is sparse only if at most 1/n of its messages are unacknowledged.
-const SPARSE_SHARE: u64 = 4;
+const SPARSE_FRACTION_DIVISOR: u64 = 4;
 
 /// The unit of retention: the messages of one topic in one file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct RetentionSpan {
     /// Offset of the first message.
     pub base: u64,
     pub end: u64,
@@ -24,28 +24,28 @@ pub(super) struct Span {
     pub last_time: u64,
 }
 
-impl Span {
-    pub(super) fn of(extent: &Extent) -> Span {
+impl RetentionSpan {
+    pub(super) fn of(extent: &Extent) -> RetentionSpan {
         let Extent { base, end, bytes, last_time, .. } = *extent;
-        Span { base, end, bytes, last_time }
+        RetentionSpan { base, end, bytes, last_time }
     }
 }
 
 /// The acknowledgement progress of all subscriptions of a topic.
 #[derive(Debug, Clone)]
-pub(super) struct Finished {
+pub(super) struct AckedOffsets {
     subscriptions: Vec<Progress>,
 }
 
-impl Finished {
-    pub(super) fn new(subscriptions: Vec<Progress>) -> Finished {
-        Finished { subscriptions }
+impl AckedOffsets {
+    pub(super) fn new(subscriptions: Vec<Progress>) -> AckedOffsets {
+        AckedOffsets { subscriptions }
     }
 
     /// Returns the first offset at or after `from` that some subscription has not acknowledged, or
     /// `from` if there is no subscription.
     pub(super) fn next_unfinished(&self, from: u64) -> u64 {
-        let unfinished = self.subscriptions.iter().map(|it| it.first_unfinished(Offset(from)).0);
+        let unfinished = self.subscriptions.iter().map(|progress| progress.first_unfinished(Offset(from)).0);
         unfinished.min().unwrap_or(from)
     }
 
@@ -59,8 +59,8 @@ impl Finished {
 /// ordered oldest first; only whole extents are dropped.
 pub(super) fn keep_from(
     retention: &Retention,
-    extents: &[Span],
-    finished: &Finished,
+    extents: &[RetentionSpan],
+    finished: &AckedOffsets,
     now: WallMs,
 ) -> u64 {
     let mut left: u64 = extents.iter().map(|extent| extent.bytes).sum();
@@ -80,7 +80,7 @@ pub(super) fn keep_from(
 }
 
 /// Returns whether `extent` can be dropped because every subscription has acknowledged all of it.
-pub(super) fn is_done(retention: &Retention, extent: &Span, finished: &Finished) -> bool {
+pub(super) fn is_fully_acked(retention: &Retention, extent: &RetentionSpan, finished: &AckedOffsets) -> bool {
     retention.drop_finished && finished.next_unfinished(extent.base) >= extent.end
 }
 
@@ -88,11 +88,11 @@ pub(super) fn is_done(retention: &Retention, extent: &Span, finished: &Finished)
 /// it is worthwhile.
 pub(super) fn is_sparse(
     retention: &Retention,
-    extent: &Span,
+    extent: &RetentionSpan,
     records: u64,
-    finished: &Finished,
+    finished: &AckedOffsets,
 ) -> bool {
-    let most = SPARSE_MAX.min(records / SPARSE_SHARE);
+    let most = SPARSE_MAX.min(records / SPARSE_FRACTION_DIVISOR);
     let mut next = extent.base;
     let mut unfinished = 0;
     while retention.drop_finished && unfinished <= most {
@@ -108,15 +108,15 @@ pub(super) fn is_sparse(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::delivery::progress::Step;
+    use danube_core::delivery::progress::ProgressStep;
 
-    fn extents() -> Vec<Span> {
-        let extent = |base, last_time| Span { base, end: base + 10, bytes: 100, last_time };
+    fn extents() -> Vec<RetentionSpan> {
+        let extent = |base, last_time| RetentionSpan { base, end: base + 10, bytes: 100, last_time };
         vec![extent(0, 1_000), extent(10, 2_000), extent(20, 3_000), extent(30, 4_000)]
     }
 
-    fn at(cursors: &[u64]) -> Finished {
-        Finished::new(cursors.iter().map(|cursor| Progress::at(Offset(*cursor))).collect())
+    fn at(cursors: &[u64]) -> AckedOffsets {
+        AckedOffsets::new(cursors.iter().map(|cursor| Progress::at(Offset(*cursor))).collect())
     }
 
     #[test]
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_has_not_finished_stays_unless_the_policy_says_so() {
+    fn unacked_messages_stay_unless_the_policy_allows_deletion() {
         let retention = Retention { bytes: Some(0), ..Retention::FOREVER };
         let past = Retention { past_unfinished: true, ..retention };
         for (cursors, from) in [(&[25, 40][..], 20), (&[20], 20), (&[0, 40], 0), (&[99], 40)] {
@@ -157,19 +157,19 @@ mod tests {
     }
 
     #[test]
-    fn what_all_have_finished_may_go_from_the_middle_too() {
+    fn fully_acked_extents_are_dropped_from_the_middle_too() {
         let retention = Retention { drop_finished: true, ..Retention::FOREVER };
         let mut stuck = Progress::at(Offset(7));
-        stuck.apply(&Step::Finished { first: Offset(8), end: Offset(30) });
-        let finished = Finished::new(vec![stuck, Progress::at(Offset(35))]);
-        let done = |retention: &Retention, finished: &Finished| -> Vec<bool> {
-            extents().iter().map(|extent| is_done(retention, extent, finished)).collect()
+        stuck.apply(&ProgressStep::Finished { first: Offset(8), end: Offset(30) });
+        let finished = AckedOffsets::new(vec![stuck, Progress::at(Offset(35))]);
+        let done = |retention: &Retention, finished: &AckedOffsets| -> Vec<bool> {
+            extents().iter().map(|extent| is_fully_acked(retention, extent, finished)).collect()
         };
         assert_eq!(done(&retention, &finished), [false, true, true, false]);
         assert_eq!(done(&Retention::FOREVER, &finished), [false; 4]);
         assert_eq!(done(&retention, &at(&[])), [false; 4], "kept while there is no subscription");
         assert_eq!(finished.next_unfinished(8), 30);
-        let sparse = |records, finished: &Finished| -> Vec<bool> {
+        let sparse = |records, finished: &AckedOffsets| -> Vec<bool> {
             let each = extents().into_iter();
             each.map(|extent| is_sparse(&retention, &extent, records, finished)).collect()
         };

@@ -37,7 +37,7 @@ impl AlignedBuffer {
     }
 
     /// Overwrites previously pushed data at position `at` with `bytes`.
-    pub(crate) fn amend(&mut self, at: usize, bytes: &[u8]) {
+    pub(crate) fn overwrite(&mut self, at: usize, bytes: &[u8]) {
         let at = self.start + at;
         self.bytes[at..at + bytes.len()].copy_from_slice(bytes);
     }
@@ -50,13 +50,13 @@ impl AlignedBuffer {
     }
 
     /// Returns the complete blocks at the front of the buffer.
-    pub(crate) fn whole(&self) -> IoSlice<'_> {
+    pub(crate) fn full_blocks(&self) -> IoSlice<'_> {
         let len = self.len() - self.len() % DIRECT_ALIGN;
         IoSlice::new(&self.bytes[self.start..self.start + len])
     }
 
     /// Removes the complete blocks at the front of the buffer and returns their size in bytes.
-    pub(crate) fn clear_whole(&mut self) -> usize {
+    pub(crate) fn clear_full_blocks(&mut self) -> usize {
         let whole = self.len() - self.len() % DIRECT_ALIGN;
         self.bytes.copy_within(self.start + whole.., self.start);
         self.bytes.truncate(self.bytes.len() - whole);
@@ -92,18 +92,18 @@ mod tests {
             let (mut written, mut expected) = (Vec::new(), Vec::new());
             for (len, byte) in parts {
                 let at = buffer.push(&vec![0; len]);
-                buffer.amend(at, &vec![byte; len]);
+                buffer.overwrite(at, &vec![byte; len]);
                 expected.extend(vec![byte; len]);
-                let whole = buffer.whole();
+                let whole = buffer.full_blocks();
                 prop_assert_eq!(whole.as_ptr().addr() % DIRECT_ALIGN, 0);
                 prop_assert_eq!(whole.len() % DIRECT_ALIGN, 0);
                 written.extend_from_slice(&whole);
-                buffer.clear_whole();
+                buffer.clear_full_blocks();
                 prop_assert!(buffer.len() < DIRECT_ALIGN);
             }
             buffer.pad();
-            written.extend_from_slice(&buffer.whole());
-            buffer.clear_whole();
+            written.extend_from_slice(&buffer.full_blocks());
+            buffer.clear_full_blocks();
             prop_assert_eq!(buffer.len(), 0);
             prop_assert_eq!(written.len(), expected.len().next_multiple_of(DIRECT_ALIGN));
             prop_assert_eq!(&written[..expected.len()], &expected);

@@ -95,7 +95,7 @@ impl UncachedFile for OsUncachedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::large::{LARGE_BYTES, Large};
+    use crate::disk::huge_page::{HUGE_PAGE_BYTES, HugePageBuffer};
     use crate::disk::{Disk, OsDisk};
     use std::fs;
 
@@ -110,8 +110,8 @@ mod tests {
             "the temporary directory's file system has direct reads; if not, set TMPDIR to one that has",
         );
         assert!(file.is_in_cache(0), "it was just written");
-        let mut memory = Large::new().expect("memory");
-        let into = memory.bytes_mut(LARGE_BYTES);
+        let mut memory = HugePageBuffer::new().expect("memory");
+        let into = memory.bytes_mut(HUGE_PAGE_BYTES);
         let filled = file.read_at(DIRECT_ALIGN as u64, into).expect("reads");
         assert_eq!(filled, 2 * DIRECT_ALIGN + 5);
         assert!(into[..filled] == bytes[DIRECT_ALIGN..]);

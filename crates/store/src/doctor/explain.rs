@@ -1,6 +1,6 @@
 //! Describes each file in a log directory for the `danube doctor` report.
 
-use super::{FileNote, Problem};
+use super::{FileSummary, LogProblem};
 use crate::compact::checkpoint::{self, COPIES};
 use crate::disk::{Disk, DiskFile, read_available};
 use crate::error::OpenError;
@@ -10,7 +10,7 @@ use crate::format::header::{
 use crate::migrate::{SEGMENT_DIR, STAGING_DIR};
 use crate::recover::lock::LOCK_FILE;
 use crate::segment::read_directory;
-use crate::segment::scan::{Scan, Seen};
+use crate::segment::scan::{FrameScanner, ScanResult};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 pub(crate) const QUARANTINE_DIR: &str = "quarantine";
 
 /// Returns a description of every file in `dir`.
-pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileNote>, OpenError> {
+pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileSummary>, OpenError> {
     let mut paths = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let folders = [QUARANTINE_DIR, SEGMENT_DIR, STAGING_DIR].map(|name| dir.join(name));
     paths.retain(|path| !folders.contains(path));
@@ -27,18 +27,18 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileNote>, OpenEr
         let file = disk.open(&path);
         let bytes = file.as_ref().ok().and_then(|file| file.len().ok()).unwrap_or(0);
         let what = match &file {
-            Ok(file) => what(&**file, &path, dir).unwrap_or_else(|error| unreadable(&error)),
+            Ok(file) => describe_file(&**file, &path, dir).unwrap_or_else(|error| unreadable(&error)),
             Err(error) => unreadable(error),
         };
         // The scan takes ownership of the file handle.
         let what = match (file_number(&path), file) {
             (Some(sequence), Ok(file)) => {
-                let frames = Scan::new(file, sequence).and_then(frames);
+                let frames = FrameScanner::new(file, sequence).and_then(frames);
                 format!("{what}{}", frames.unwrap_or_else(|error| unreadable(&error)))
             }
             _ => what,
         };
-        FileNote { path, bytes, what }
+        FileSummary { path, bytes, what }
     };
     Ok(paths.into_iter().map(explain).collect())
 }
@@ -47,7 +47,7 @@ fn unreadable(error: &io::Error) -> String {
     format!("cannot be read: {error}")
 }
 
-fn what(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<String> {
+fn describe_file(file: &dyn DiskFile, path: &Path, dir: &Path) -> io::Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name == LOCK_FILE {
         return Ok("lock file; its presence does not mean that the log is in use".into());
@@ -118,21 +118,21 @@ fn bytes(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
 }
 
 /// Scans a file and describes its number of intact frames and the last log sequence number.
-fn frames(mut scan: Scan) -> io::Result<String> {
+fn frames(mut scan: FrameScanner) -> io::Result<String> {
     let (mut position, mut count, mut last) = (FILE_HEADER_LEN as u64, 0_u64, None);
     loop {
-        let next = match scan.see(position)? {
-            Seen::Frame(header, _) => {
+        let next = match scan.read_frame(position)? {
+            ScanResult::Frame(header, _) => {
                 count += 1;
                 last = Some(header.lsn);
                 position + header.frame_len()
             }
-            Seen::BadPayload(header) => position + header.frame_len(),
-            Seen::Unreadable => match scan.next_frame(position)? {
+            ScanResult::BadPayload(header) => position + header.frame_len(),
+            ScanResult::Unreadable => match scan.next_frame(position)? {
                 Some(next) => next,
                 None => break,
             },
-            Seen::End => break,
+            ScanResult::End => break,
         };
         position = next;
     }
@@ -144,7 +144,7 @@ fn frames(mut scan: Scan) -> io::Result<String> {
 
 /// Reports corrupt checkpoint copies. Recovery only logs a warning for these if the other copy is
 /// valid.
-pub(crate) fn odd_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<Problem>, OpenError> {
+pub(crate) fn damaged_checkpoints(disk: &dyn Disk, dir: &Path) -> Result<Vec<LogProblem>, OpenError> {
     let mut problems = Vec::new();
     for copy in 0..COPIES {
         let path = checkpoint::path(dir, copy);
@@ -156,11 +156,11 @@ pub(crate) fn odd_files(disk: &dyn Disk, dir: &Path) -> Result<Vec<Problem>, Ope
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             Err(error) => return Err(OpenError::io("read", &path, &error)),
         };
-        problems.push(Problem {
+        problems.push(LogProblem {
             path,
             position: Some(0),
             what: what.into(),
-            means: "no data is affected while the other copy is valid; a repair rewrites this one"
+            impact: "no data is affected while the other copy is valid; a repair rewrites this one"
                 .into(),
             lost: Vec::new(),
             is_damage: true,

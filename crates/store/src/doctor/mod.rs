@@ -5,7 +5,7 @@
 //! `quarantine/`, and lost messages are reported by topic.
 
 mod explain;
-mod look;
+mod read_only;
 mod repair;
 mod unmigrated;
 
@@ -13,11 +13,11 @@ use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
 use crate::format::extent::Extent;
 use crate::format::header::file_path;
-use crate::format::lineage::Whose;
+use crate::format::lineage::TopicAncestry;
 use crate::migrate::{LogFormat, detect};
 use crate::recover::lock::DirLock;
-use crate::recover::{Recovered, recover};
-use crate::segment::{Flaw, OpenExtent};
+use crate::recover::{RecoveredLog, recover};
+use crate::segment::{Corruption, ExtentReader};
 use crate::topic::TopicState;
 use danube_core::TopicId;
 use std::collections::BTreeMap;
@@ -26,23 +26,23 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use look::LookOnly;
-pub use repair::{Repaired, repair};
+use read_only::ReadOnlyDisk;
+pub use repair::{RepairOutcome, repair};
 
 /// The result of inspecting a log directory.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
+pub struct DoctorReport {
     /// Every file in the directory, sorted by path.
-    pub files: Vec<FileNote>,
+    pub files: Vec<FileSummary>,
     /// Every topic that has data in the log, sorted by id.
-    pub topics: Vec<TopicNote>,
+    pub topics: Vec<LogTopicSummary>,
     /// The problems found; empty for an intact log.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<LogProblem>,
 }
 
 /// Description of one file in the log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileNote {
+pub struct FileSummary {
     pub path: PathBuf,
     pub bytes: u64,
     /// A short description of the file's role.
@@ -51,7 +51,7 @@ pub struct FileNote {
 
 /// Summary of one topic in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicNote {
+pub struct LogTopicSummary {
     pub id: TopicId,
     /// First readable offset.
     pub start: u64,
@@ -67,16 +67,16 @@ pub struct TopicNote {
 
 /// A problem found in a log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct LogProblem {
     pub path: PathBuf,
     /// Byte offset of the problem in the file, if it has one.
     pub position: Option<u64>,
     /// Description of the problem.
     pub what: String,
     /// The consequences of the problem, and which topics it affects.
-    pub means: String,
+    pub impact: String,
     /// The messages that are known to be lost because of the problem.
-    pub lost: Vec<Lost>,
+    pub lost: Vec<LostRange>,
     /// Whether data that was guaranteed durable is affected. False for a torn write at the end of
     /// the journal.
     pub is_damage: bool,
@@ -84,7 +84,7 @@ pub struct Problem {
 
 /// A range of offsets whose messages are no longer readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lost {
+pub struct LostRange {
     pub topic: TopicId,
     /// First lost offset.
     pub first: u64,
@@ -92,7 +92,7 @@ pub struct Lost {
     pub end: u64,
 }
 
-impl Report {
+impl DoctorReport {
     /// Returns whether all data that was guaranteed durable is intact.
     pub fn is_healthy(&self) -> bool {
         !self.problems.iter().any(|problem| problem.is_damage)
@@ -104,38 +104,38 @@ impl Report {
 /// # Errors
 /// Returns [`OpenError::Locked`] if a process has the log open, and [`OpenError::Io`] if it cannot
 /// be read. Other reasons why the log would not open are reported as a [`LogProblem`].
-pub fn examine(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, OpenError> {
+pub fn examine(disk: &Arc<dyn Disk>, dir: &Path) -> Result<DoctorReport, OpenError> {
     // Fail on a missing directory before the lock can create anything.
     disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let _lock = DirLock::take(&**disk, dir)?;
-    look_at(disk, dir).map(|findings| findings.report)
+    inspect_log(disk, dir).map(|findings| findings.report)
 }
 
 /// The inspection report, plus the recovered state that a repair starts from.
-struct Findings {
-    report: Report,
+struct Inspection {
+    report: DoctorReport,
     /// The state that a broker start would recover; `None` if the log would not open.
-    recovered: Option<Recovered>,
+    recovered: Option<RecoveredLog>,
     /// The intact parts of each topic's extents in sealed segments.
-    whole: BTreeMap<TopicId, Vec<Extent>>,
+    intact_extents: BTreeMap<TopicId, Vec<Extent>>,
 }
 
-impl Findings {
+impl Inspection {
     /// Findings that a repair cannot continue from.
-    fn unrecovered(report: Report) -> Findings {
-        Findings { report, recovered: None, whole: BTreeMap::new() }
+    fn unrecovered(report: DoctorReport) -> Inspection {
+        Inspection { report, recovered: None, intact_extents: BTreeMap::new() }
     }
 }
 
-fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
-    let look = LookOnly(Arc::clone(disk));
-    let mut report = Report { files: explain::files(&look, dir)?, ..Report::default() };
-    report.problems.extend(explain::odd_files(&look, dir)?);
-    let findings = match detect(&look, dir)? {
-        LogFormat::Format3 => unmigrated::examine_format3(&look, dir, report.clone()),
+fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError> {
+    let read_only = ReadOnlyDisk(Arc::clone(disk));
+    let mut report = DoctorReport { files: explain::files(&read_only, dir)?, ..DoctorReport::default() };
+    report.problems.extend(explain::damaged_checkpoints(&read_only, dir)?);
+    let findings = match detect(&read_only, dir)? {
+        LogFormat::Format3 => unmigrated::examine_format3(&read_only, dir, report.clone()),
         LogFormat::Committed => return Ok(unmigrated::examine_committed(dir, report)),
-        LogFormat::Current => recover(&look, dir, &mut |_| {})
-            .and_then(|recovered| recovery_findings(&look, dir, recovered, report.clone())),
+        LogFormat::Current => recover(&read_only, dir, &mut |_| {})
+            .and_then(|recovered| recovery_findings(&read_only, dir, recovered, report.clone())),
     };
     match findings {
         Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
@@ -143,7 +143,7 @@ fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
             let means = "the log cannot be opened; all topics are unavailable".to_owned();
             let (path, what) = (path_of(&error, dir), error.to_string());
             report.problems.push(damage(path, None, what, means, Vec::new()));
-            Ok(Findings::unrecovered(report))
+            Ok(Inspection::unrecovered(report))
         }
     }
 }
@@ -152,34 +152,34 @@ fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
 fn recovery_findings(
     disk: &dyn Disk,
     dir: &Path,
-    recovered: Recovered,
-    mut report: Report,
-) -> Result<Findings, OpenError> {
-    let mut whole = BTreeMap::new();
+    recovered: RecoveredLog,
+    mut report: DoctorReport,
+) -> Result<Inspection, OpenError> {
+    let mut intact = BTreeMap::new();
     for (id, state) in &recovered.topics {
-        let known = report.problems.len();
+        let problems_before = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {
-            let whose = Whose { topic: *id, lineage: state.lineage.clone() };
-            let (flaws, holds) = salvage(disk, dir, whose, extent)?;
+            let ancestry = TopicAncestry { topic: *id, lineage: state.lineage.clone() };
+            let (flaws, intact) = salvage(disk, dir, ancestry, extent)?;
             let path = file_path(dir, extent.file);
             report.problems.extend(flaws.into_iter().map(|flaw| problem(&path, *id, flaw)));
-            extents.extend(holds);
+            extents.extend(intact);
         }
-        whole.insert(*id, extents);
+        intact.insert(*id, extents);
         // No problem in its segments, so the topic was stopped by journal damage or in an earlier
         // run.
-        if let Some(stopped) = state.damage.as_ref().filter(|_| report.problems.len() == known) {
+        if let Some(stopped) = state.damage.as_ref().filter(|_| report.problems.len() == problems_before) {
             let lost = recovered.lost.iter().filter(|(topic, _)| topic == id);
             let lost =
-                lost.map(|(_, Range { start, end })| Lost { topic: *id, first: *start, end: *end });
+                lost.map(|(_, Range { start, end })| LostRange { topic: *id, first: *start, end: *end });
             let means = format!("topic {id} is stopped; other topics are not affected");
             let Damage { file, position, what, .. } = stopped.clone();
             report.problems.push(damage(file, Some(position), what, means, lost.collect()));
         }
     }
     if let Some(Damage { file, position, what, .. }) =
-        recovered.lost_progress.clone().or_else(|| recovered.unknown.clone())
+        recovered.lost_progress.clone().or_else(|| recovered.unattributed_damage.clone())
     {
         let means = "acknowledged messages of any topic may be redelivered".to_owned();
         report.problems.push(damage(file, Some(position), what, means, Vec::new()));
@@ -188,12 +188,12 @@ fn recovery_findings(
         let what = format!("a torn write: {bytes} bytes at the end of the journal");
         let means = "the write was never guaranteed durable; the next start discards it".to_owned();
         let torn = damage(path, Some(position), what, means, Vec::new());
-        report.problems.push(Problem { is_damage: false, ..torn });
+        report.problems.push(LogProblem { is_damage: false, ..torn });
     }
-    report.topics = recovered.topics.iter().map(|(id, state)| note(*id, state)).collect();
+    report.topics = recovered.topics.iter().map(|(id, state)| summarize_topic(*id, state)).collect();
     report.topics.sort_by_key(|topic| topic.id);
     report.problems.sort_by(|a, b| (&a.path, a.position).cmp(&(&b.path, b.position)));
-    Ok(Findings { report, recovered: Some(recovered), whole })
+    Ok(Inspection { report, recovered: Some(recovered), intact_extents: intact })
 }
 
 fn damage(
@@ -201,13 +201,13 @@ fn damage(
     position: Option<u64>,
     what: String,
     means: String,
-    lost: Vec<Lost>,
-) -> Problem {
-    Problem { path, position, what, means, lost, is_damage: true }
+    lost: Vec<LostRange>,
+) -> LogProblem {
+    LogProblem { path, position, what, impact: means, lost, is_damage: true }
 }
 
-fn note(id: TopicId, state: &TopicState) -> TopicNote {
-    TopicNote {
+fn summarize_topic(id: TopicId, state: &TopicState) -> LogTopicSummary {
+    LogTopicSummary {
         id,
         start: state.start(),
         next: state.committed_end,
@@ -236,38 +236,38 @@ fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
 fn salvage(
     disk: &dyn Disk,
     dir: &Path,
-    whose: Whose,
+    ancestry: TopicAncestry,
     extent: &Extent,
-) -> Result<(Vec<Flaw>, Vec<Extent>), OpenError> {
+) -> Result<(Vec<Corruption>, Vec<Extent>), OpenError> {
     let path = file_path(dir, extent.file);
     let fail = |error: io::Error| OpenError::io("read", &path, &error);
     let file = match disk.open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let lost = extent.base..extent.end;
-            let flaw = Flaw { position: 0, what: "the file is missing", lost };
+            let flaw = Corruption { position: 0, what: "the file is missing", lost };
             return Ok((vec![flaw], Vec::new()));
         }
         Err(error) => return Err(fail(error)),
     };
-    let (mut open, flaw) = OpenExtent::open(file, whose, *extent, None).map_err(fail)?;
-    let (mut flaws, whole) = open.salvage().map_err(fail)?;
+    let (mut open, flaw) = ExtentReader::open(file, ancestry, *extent, None).map_err(fail)?;
+    let (mut flaws, intact) = open.salvage().map_err(fail)?;
     if flaws.is_empty() && flaw.is_none() {
         return Ok((flaws, vec![*extent]));
     }
     flaws.extend(flaw);
-    Ok((flaws, whole))
+    Ok((flaws, intact))
 }
 
-fn problem(path: &Path, topic: TopicId, flaw: Flaw) -> Problem {
-    let Flaw { position, what, lost } = flaw;
+fn problem(path: &Path, topic: TopicId, flaw: Corruption) -> LogProblem {
+    let Corruption { position, what, lost } = flaw;
     let (means, lost) = if lost.is_empty() {
         (format!("no messages of topic {topic} are lost because of this"), Vec::new())
     } else {
         let Range { start: first, end } = lost;
         let means =
             format!("these messages of topic {topic} are unreadable; a repair keeps the others");
-        (means, vec![Lost { topic, first, end }])
+        (means, vec![LostRange { topic, first, end }])
     };
     damage(path.to_path_buf(), Some(position), what.to_owned(), means, lost)
 }

@@ -5,15 +5,15 @@
 //! restarts after it. Every damaged file is copied to `quarantine/`. Whatever cannot be repaired
 //! safely is left alone and reported.
 
-use super::{Findings, Report, look_at};
+use super::{Inspection, DoctorReport, inspect_log};
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::Disk;
 use crate::error::OpenError;
-use crate::format::directory::Directory;
-use crate::format::extent::{Batch, Part};
+use crate::format::directory::TopicDirectory;
+use crate::format::extent::{BatchLocation, ExtentBuilder};
 use crate::format::header::file_path;
 use crate::migrate::{LogFormat, OnDamage, detect, migrate_locked};
-use crate::recover::Recovered;
+use crate::recover::RecoveredLog;
 use crate::recover::lock::DirLock;
 use std::collections::BTreeMap;
 use std::io;
@@ -25,15 +25,15 @@ mod rebuild;
 
 /// The result of repairing a log directory.
 #[derive(Debug, Clone, Default)]
-pub struct Repaired {
+pub struct RepairOutcome {
     /// The inspection report from before the repair.
-    pub before: Report,
+    pub before: DoctorReport,
     /// Descriptions of the repair steps that were performed.
     pub done: Vec<String>,
     /// Descriptions of the problems that could not be repaired.
-    pub left: Vec<String>,
+    pub unrepaired: Vec<String>,
     /// The inspection report from after the repair.
-    pub after: Report,
+    pub after: DoctorReport,
 }
 
 /// Repairs the log in `dir`, which must not be in use.
@@ -41,53 +41,53 @@ pub struct Repaired {
 /// # Errors
 /// Fails like [`examine`](super::examine), or if a write fails. The completed steps are consistent,
 /// and running the repair again continues from them.
-pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Repaired, OpenError> {
+pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RepairOutcome, OpenError> {
     disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let _lock = DirLock::take(&**disk, dir)?;
-    let mut findings = look_at(disk, dir)?;
+    let mut findings = inspect_log(disk, dir)?;
     let mut before = findings.report.clone();
     let (done, left, kept) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut surgery = Surgery { disk: &**disk, dir, done, left, kept, checkpoint: 0 };
-    let operated = (|| {
+    let mut repairer = Repairer { disk: &**disk, dir, done, left, quarantined: kept, checkpoint: 0 };
+    let result = (|| {
         match detect(&**disk, dir)? {
             LogFormat::Current => {}
             // The next start migrates it. Until then the release that wrote it can be started again.
             LogFormat::Format3 if before.is_healthy() => return Ok(()),
             LogFormat::Format3 | LogFormat::Committed => {
-                surgery.migrate(&before)?;
-                findings = look_at(disk, dir)?;
+                repairer.migrate(&before)?;
+                findings = inspect_log(disk, dir)?;
             }
         }
-        if surgery.checkpoints(&findings.report)? {
+        if repairer.repair_checkpoints(&findings.report)? {
             // The files that the new checkpoint lists could not be inspected before.
-            findings = look_at(disk, dir)?;
+            findings = inspect_log(disk, dir)?;
             let known = before.problems.clone();
             let news = findings.report.problems.iter().filter(|problem| !known.contains(problem));
             before.problems.extend(news.cloned());
         }
-        surgery.topics(findings)
+        repairer.repair_topics(findings)
     })();
-    if let Err(error) = operated {
-        surgery.undo();
+    if let Err(error) = result {
+        repairer.undo();
         return Err(error);
     }
-    let Surgery { done, left, .. } = surgery;
-    let after = look_at(disk, dir)?.report;
-    Ok(Repaired { before, done, left, after })
+    let Repairer { done, left, .. } = repairer;
+    let after = inspect_log(disk, dir)?.report;
+    Ok(RepairOutcome { before, done, unrepaired: left, after })
 }
 
-struct Surgery<'a> {
+struct Repairer<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     done: Vec<String>,
     left: Vec<String>,
     /// Maps each file that was copied to quarantine to the path of its copy.
-    kept: BTreeMap<PathBuf, PathBuf>,
+    quarantined: BTreeMap<PathBuf, PathBuf>,
     /// Id of the last checkpoint that this repair tried to write; 0 if none.
     checkpoint: u64,
 }
 
-impl Surgery<'_> {
+impl Repairer<'_> {
     fn fail(&self, action: &'static str, path: &Path, error: &io::Error) -> OpenError {
         OpenError::io(action, path, error)
     }
@@ -101,14 +101,14 @@ impl Surgery<'_> {
     }
 
     /// Quarantines the damaged files of a format 3 log, and migrates everything that is readable.
-    fn migrate(&mut self, report: &Report) -> Result<(), OpenError> {
+    fn migrate(&mut self, report: &DoctorReport) -> Result<(), OpenError> {
         for problem in report.problems.iter().filter(|problem| problem.is_damage) {
-            if problem.path != self.dir && self.is_there(&problem.path)? {
-                self.keep(&problem.path)?;
+            if problem.path != self.dir && self.exists(&problem.path)? {
+                self.copy_to_quarantine(&problem.path)?;
             }
         }
         // The migration deletes the originals, so a later failure must not take these copies back.
-        self.kept.clear();
+        self.quarantined.clear();
         migrate_locked(self.disk, self.dir, OnDamage::Salvage, &mut |_| {})?;
         self.done.push("migrated all readable messages from format 3".to_owned());
         Ok(())
@@ -116,8 +116,8 @@ impl Surgery<'_> {
 
     /// Writes a checkpoint that lists only the intact messages of each topic, which makes stopped
     /// topics usable again.
-    fn topics(&mut self, findings: Findings) -> Result<(), OpenError> {
-        let Findings { report, recovered, mut whole } = findings;
+    fn repair_topics(&mut self, findings: Inspection) -> Result<(), OpenError> {
+        let Inspection { report, recovered, intact_extents: mut whole } = findings;
         if report.problems.is_empty() {
             return Ok(());
         }
@@ -127,32 +127,32 @@ impl Surgery<'_> {
         };
         let mut damaged: Vec<PathBuf> = Vec::new();
         for problem in report.problems {
-            if !damaged.contains(&problem.path) && self.is_there(&problem.path)? {
-                self.keep(&problem.path)?;
+            if !damaged.contains(&problem.path) && self.exists(&problem.path)? {
+                self.copy_to_quarantine(&problem.path)?;
                 damaged.push(problem.path.clone());
             }
             let (path, what) = (problem.path.display(), problem.what);
             self.done.push(format!("skipped the damaged part of {path}: {what}"));
         }
-        for unsecured in std::mem::take(&mut recovered.unsecured) {
-            unsecured.secure(self.disk, self.dir)?;
+        for unsecured in std::mem::take(&mut recovered.unsynced_files) {
+            unsecured.make_durable(self.disk, self.dir)?;
         }
-        let Recovered { topics, next_sequence, tip, incarnation, sealed, .. } = recovered;
-        let (mut directory, mut files) = (Directory::new(), sealed.files);
+        let RecoveredLog { topics, next_sequence, tip, incarnation, sealed, .. } = recovered;
+        let (mut directory, mut files) = (TopicDirectory::new(), sealed.files);
         for (id, mut state) in topics {
             let mut extents = whole.remove(&id).unwrap_or_default();
             // The journal restarts, so turn its batches into extents, split where offsets are
             // missing.
-            let batches: Vec<Batch> = state.index.drain(..).collect();
-            let follows = |a: &Batch, b: &Batch| a.file == b.file && a.end() == b.first;
+            let batches: Vec<BatchLocation> = state.index.drain(..).collect();
+            let follows = |a: &BatchLocation, b: &BatchLocation| a.file == b.file && a.end() == b.first;
             for batches in batches.chunk_by(follows) {
-                let extent = Part::of(batches).map(|part| part.bare());
+                let extent = ExtentBuilder::of(batches).map(|part| part.without_index());
                 extents.extend(extent);
                 *files.entry(batches[0].file).or_default() += extent.map_or(0, |it| it.bytes);
             }
             (state.extents, state.sealed, state.damage) =
                 (extents.into(), state.committed_end, None);
-            directory.extend(state.point().map(|point| (id, point)));
+            directory.extend(state.snapshot().map(|point| (id, point)));
         }
         let mut checkpoint = Checkpoint {
             id: sealed.checkpoint + 1,
@@ -162,19 +162,19 @@ impl Surgery<'_> {
             files,
             topics: directory,
         };
-        let needed = checkpoint.needed();
+        let needed = checkpoint.referenced_files();
         checkpoint.files.retain(|file, _| needed.contains(file));
         self.store(&checkpoint)?;
         // The next start would delete damaged files that the checkpoint does not list.
         let needed: Vec<PathBuf> = needed.iter().map(|file| file_path(self.dir, *file)).collect();
         for path in damaged.iter().filter(|path| !needed.contains(path)) {
-            let place = self.take_out(path)?;
-            self.done.push(format!("moved {} to {}", path.display(), place.display()));
+            let target = self.move_to_quarantine(path)?;
+            self.done.push(format!("moved {} to {}", path.display(), target.display()));
         }
         Ok(())
     }
 
-    fn is_there(&self, path: &Path) -> Result<bool, OpenError> {
+    fn exists(&self, path: &Path) -> Result<bool, OpenError> {
         match self.disk.open(path) {
             Ok(_) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

@@ -23,20 +23,20 @@ fn open(dir: &Path, start: u32) -> Store {
 }
 
 fn put(log: &TopicLog, text: &str) -> Result<u64, String> {
-    let (tell, answer) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     log.append(vec![Bytes::copy_from_slice(text.as_bytes())], WalSyncMode::FsyncBatch, move |it| {
-        tell.send(it).expect("the receiver is alive");
+        tx.send(it).expect("the receiver is alive");
     });
-    answer.recv().expect("answers").map(|it| it.first.0).map_err(|error| error.to_string())
+    rx.recv().expect("answers").map(|it| it.first.0).map_err(|error| error.to_string())
 }
 
 fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
     let (mut from, mut all) = (Offset(0), Vec::new());
     loop {
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         let limit = crate::ReadLimit { records_max: 100, bytes_max: 1 << 20 };
-        log.read(from, limit, move |it| tell.send(it).expect("the receiver is alive"));
-        let batch = answer.recv().expect("answers").map_err(|error| error.to_string())?;
+        log.read(from, limit, move |it| tx.send(it).expect("the receiver is alive"));
+        let batch = rx.recv().expect("answers").map_err(|error| error.to_string())?;
         if batch.records.is_empty() {
             return Ok(all);
         }
@@ -48,14 +48,14 @@ fn texts(log: &TopicLog) -> Result<Vec<(u64, String)>, String> {
 
 /// A log directory left by a crash: topic 1 has records 0 to 9, and topic 2 has one record among
 /// them. `begins` has the byte offset of each frame of topic 1.
-struct Case {
+struct CrashedLog {
     dir: tempfile::TempDir,
     begins: Vec<usize>,
 }
 
 /// The kind of file that holds the messages of a [`CrashedLog`].
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum In {
+enum StoredIn {
     Journal,
     /// A compacted file.
     Compacted,
@@ -63,23 +63,23 @@ enum In {
     Sealed,
 }
 
-impl Case {
-    fn new() -> Case {
-        Case::with(In::Journal)
+impl CrashedLog {
+    fn new() -> CrashedLog {
+        CrashedLog::with(StoredIn::Journal)
     }
 
-    fn with(place: In) -> Case {
+    fn with(place: StoredIn) -> CrashedLog {
         let dir = tempfile::tempdir().expect("directory");
         let options = StoreOptions {
             background: false,
             journal_files_keep: 0,
             spare_files_max: 0,
             file_bytes_max: match place {
-                In::Journal => 1 << 20,
-                In::Compacted => 300,
-                In::Sealed => 1400,
+                StoredIn::Journal => 1 << 20,
+                StoredIn::Compacted => 300,
+                StoredIn::Sealed => 1400,
             },
-            large_frame_bytes_min: if place == In::Sealed { 0 } else { 32 << 10 },
+            large_frame_bytes_min: if place == StoredIn::Sealed { 0 } else { 32 << 10 },
             ..StoreOptions::new(dir.path(), Incarnation(1))
         };
         let store = Store::open(options, &mut |_| {}).expect("opens");
@@ -87,22 +87,22 @@ impl Case {
         let mut begins = Vec::new();
         for at in 0..RECORDS {
             begins.push(64 + store.stats().bytes as usize);
-            let rest = if place == In::Sealed { 200 } else { 0 };
+            let rest = if place == StoredIn::Sealed { 200 } else { 0 };
             put(&one, &format!("record {at}{}", "x".repeat(rest))).expect("appends");
             if at == 5 {
                 put(&two, "another topic").expect("appends");
             }
         }
-        if place != In::Journal {
-            store.tend().expect("tends");
+        if place != StoredIn::Journal {
+            store.run_maintenance().expect("tends");
         }
-        assert_eq!(store.stats().files_compacted > 0, place == In::Compacted);
-        assert_eq!(store.stats().files_sealed > 0, place != In::Journal);
+        assert_eq!(store.stats().files_compacted > 0, place == StoredIn::Compacted);
+        assert_eq!(store.stats().files_sealed > 0, place != StoredIn::Journal);
         // Copy the open log to simulate a kill: no close marker, no truncation.
         let copy = tempfile::tempdir().expect("directory");
         copy_dir(dir.path(), copy.path());
         drop(store);
-        Case { dir: copy, begins }
+        CrashedLog { dir: copy, begins }
     }
 
     fn path(&self) -> &Path {
@@ -119,7 +119,7 @@ impl Case {
         fs::write(self.journal(), bytes).expect("writes");
     }
 
-    fn examine(&self) -> Report {
+    fn examine(&self) -> DoctorReport {
         examine(&disk(), self.path()).expect("can be looked at")
     }
 }
@@ -137,12 +137,12 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-fn everything(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+fn read_all_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir).expect("lists") {
         let path = entry.expect("entry").path();
         if path.is_dir() {
-            all.extend(everything(&path));
+            all.extend(read_all_files(&path));
         } else {
             all.push((path.clone(), fs::read(path).expect("reads")));
         }
@@ -153,17 +153,17 @@ fn everything(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn a_whole_directory_is_healthy_and_every_file_is_explained() {
-    for place in [In::Journal, In::Compacted, In::Sealed] {
-        let case = Case::with(place);
-        let before = everything(case.path());
+    for place in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
+        let case = CrashedLog::with(place);
+        let before = read_all_files(case.path());
         let report = case.examine();
         assert!(report.problems.is_empty() && report.is_healthy(), "{:?}", report.problems);
         assert!(report.files.iter().all(|file| file.what != "not a file of the log"), "{report:?}");
         let (one, two) = (&report.topics[0], &report.topics[1]);
         assert_eq!((one.id, one.start, one.next), (TopicId(1), 0, RECORDS));
         assert_eq!((two.id, two.start, two.next), (TopicId(2), 0, 1));
-        assert_eq!(one.segments > 0, place != In::Journal);
-        let after = everything(case.path());
+        assert_eq!(one.segments > 0, place != StoredIn::Journal);
+        let after = read_all_files(case.path());
         let lock = |(path, _): &&(PathBuf, Vec<u8>)| !path.ends_with("LOCK");
         assert!(
             before.iter().filter(lock).eq(after.iter().filter(lock)),
@@ -176,8 +176,8 @@ fn a_whole_directory_is_healthy_and_every_file_is_explained() {
 type Change = fn(&mut Vec<u8>, usize);
 
 #[test]
-fn a_torn_end_is_no_damage_and_is_cut() {
-    let last = |case: &Case| case.begins[9];
+fn a_torn_write_is_not_damage_and_is_truncated() {
+    let last = |case: &CrashedLog| case.begins[9];
     let table: [(&str, Change, u64); 5] = [
         ("a: within the length", |bytes, last| bytes.truncate(last + 13), 9),
         ("b: within the header", |bytes, last| bytes.truncate(last + 30), 9),
@@ -186,7 +186,7 @@ fn a_torn_end_is_no_damage_and_is_cut() {
         ("e: zeros behind", |bytes, _| bytes.extend([0; 4096]), 10),
     ];
     for (what, change, left) in table {
-        let case = Case::new();
+        let case = CrashedLog::new();
         let at = last(&case);
         case.change(|bytes| change(bytes, at));
         let report = case.examine();
@@ -203,10 +203,10 @@ fn a_torn_end_is_no_damage_and_is_cut() {
 }
 
 #[test]
-fn a_flipped_byte_is_named_and_its_topic_goes_on_after_a_repair() {
+fn a_flipped_byte_is_reported_and_repair_restarts_its_topic() {
     // In the payload, and in the header.
     for within in [70, 20] {
-        let case = Case::new();
+        let case = CrashedLog::new();
         let at = case.begins[4];
         case.change(|bytes| bytes[at + within] ^= 0x40);
         let report = case.examine();
@@ -217,13 +217,13 @@ fn a_flipped_byte_is_named_and_its_topic_goes_on_after_a_repair() {
             (Some(at as u64), &case.journal()),
             "{report:?}"
         );
-        assert_eq!(problem.lost, [Lost { topic: TopicId(1), first: 4, end: 5 }], "{report:?}");
+        assert_eq!(problem.lost, [LostRange { topic: TopicId(1), first: 4, end: 5 }], "{report:?}");
         assert!(report.topics[0].stopped.is_some() && report.topics[1].stopped.is_none());
 
         let original = fs::read(case.journal()).expect("reads");
         let repaired = repair(&disk(), case.path()).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-        assert!(repaired.left.is_empty(), "{:?}", repaired.left);
+        assert!(repaired.unrepaired.is_empty(), "{:?}", repaired.unrepaired);
         let kept = case.path().join("quarantine").join(case.journal().file_name().expect("name"));
         assert_eq!(fs::read(kept).expect("kept"), original);
         let store = open(case.path(), 2);
@@ -238,10 +238,10 @@ fn a_flipped_byte_is_named_and_its_topic_goes_on_after_a_repair() {
 #[test]
 fn a_lost_checkpoint_is_written_again_or_rebuilt() {
     for (copies, place) in
-        [(1, In::Compacted), (2, In::Compacted), (1, In::Sealed), (2, In::Sealed)]
+        [(1, StoredIn::Compacted), (2, StoredIn::Compacted), (1, StoredIn::Sealed), (2, StoredIn::Sealed)]
     {
         for how in ["removed", "zeros", "flipped"] {
-            let case = Case::with(place);
+            let case = CrashedLog::with(place);
             for copy in 0..copies {
                 let path = crate::compact::checkpoint::path(case.path(), copy);
                 let mut bytes = fs::read(&path).expect("reads");
@@ -256,7 +256,7 @@ fn a_lost_checkpoint_is_written_again_or_rebuilt() {
             }
             let report = case.examine();
             // If nothing was compacted, the journal is complete without a checkpoint.
-            let noticed = how != "removed" || (copies == 2 && place == In::Compacted);
+            let noticed = how != "removed" || (copies == 2 && place == StoredIn::Compacted);
             assert_eq!(report.is_healthy(), !noticed, "{copies} {how}: {:?}", report.problems);
             let repaired = repair(&disk(), case.path()).expect("repairs");
             assert!(repaired.after.problems.is_empty(), "{how}: {:?}", repaired.after.problems);
@@ -271,7 +271,7 @@ fn a_lost_checkpoint_is_written_again_or_rebuilt() {
 
 #[test]
 fn a_directory_in_use_is_refused_and_one_that_is_not_there_is_not_made() {
-    let case = Case::new();
+    let case = CrashedLog::new();
     let store = open(case.path(), 2);
     let error = examine(&disk(), case.path()).map(|_| ()).expect_err("is locked");
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
@@ -282,10 +282,10 @@ fn a_directory_in_use_is_refused_and_one_that_is_not_there_is_not_made() {
 }
 
 #[test]
-fn hostile_bytes_never_make_it_panic() {
-    for place in [In::Journal, In::Compacted, In::Sealed] {
-        let case = Case::with(place);
-        let files = everything(case.path());
+fn corrupt_files_never_cause_a_panic() {
+    for place in [StoredIn::Journal, StoredIn::Compacted, StoredIn::Sealed] {
+        let case = CrashedLog::with(place);
+        let files = read_all_files(case.path());
         for (number, (path, bytes)) in files.iter().enumerate() {
             for round in 0..16_usize {
                 let mut hostile = bytes.clone();

@@ -1,18 +1,18 @@
 //! Inspects a log that is still in format 3, or whose migration was interrupted.
 
-use super::{Findings, Problem, Report, problem, recovery_findings};
+use super::{Inspection, LogProblem, DoctorReport, problem, recovery_findings};
 use crate::disk::Disk;
 use crate::error::OpenError;
-use crate::migrate::{OldLog, SegmentFlaw};
+use crate::migrate::{Format3Log, SegmentFlaw};
 use std::path::Path;
 
 /// Examines the journal and every segment of a format 3 log. `disk` must be read-only.
 pub(super) fn examine_format3(
     disk: &dyn Disk,
     dir: &Path,
-    mut report: Report,
-) -> Result<Findings, OpenError> {
-    let old = OldLog::open(disk, dir)?;
+    mut report: DoctorReport,
+) -> Result<Inspection, OpenError> {
+    let old = Format3Log::open(disk, dir)?;
     let needed = old.bytes().div_ceil(1 << 20);
     let means = format!("the next start migrates it, which needs about {needed} MiB of free space");
     report.problems.push(note(dir, "the log has format 3", means));
@@ -29,18 +29,18 @@ pub(super) fn examine_format3(
             report.topics[at].segments = segments.len();
         }
     }
-    Ok(Findings::unrecovered(report))
+    Ok(Inspection::unrecovered(report))
 }
 
 /// Reports a committed migration whose files are not all in place.
-pub(super) fn examine_committed(dir: &Path, mut report: Report) -> Findings {
+pub(super) fn examine_committed(dir: &Path, mut report: DoctorReport) -> Inspection {
     let means =
         "the next start completes it; until then the messages cannot be examined".to_owned();
     report.problems.push(note(dir, "a migration from format 3 was interrupted", means));
-    Findings::unrecovered(report)
+    Inspection::unrecovered(report)
 }
 
-fn note(dir: &Path, what: &str, means: String) -> Problem {
+fn note(dir: &Path, what: &str, means: String) -> LogProblem {
     let (path, what) = (dir.to_path_buf(), what.to_owned());
-    Problem { path, position: None, what, means, lost: Vec::new(), is_damage: false }
+    LogProblem { path, position: None, what, impact: means, lost: Vec::new(), is_damage: false }
 }

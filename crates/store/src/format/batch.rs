@@ -9,11 +9,11 @@
 //!           ◀front▶              ▲ starts[0]  ▲ starts[1]
 //! ```
 
-use crate::format::extras::Extras;
+use crate::format::extras::FrameExtras;
 use crate::format::frame::RECORD_LEN_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
-use danube_core::prefetch::Lines;
-use danube_core::sequence::Origin;
+use danube_core::prefetch::CacheLines;
+use danube_core::sequence::BatchOrigin;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -21,48 +21,48 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub struct RecordBatchBuilder {
     payload: BytesMut,
-    front: usize,
+    extras_len: usize,
     starts: Vec<u32>,
     count: u32,
-    origin: Option<Origin>,
+    origin: Option<BatchOrigin>,
 }
 
 /// The encoded records of one append; never empty. Clones share the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordBatch(Arc<Laid>);
+pub struct RecordBatch(Arc<EncodedBatch>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Laid {
+struct EncodedBatch {
     payload: Bytes,
     /// Length in bytes of the frame extras that precede the first record.
-    front: usize,
+    extras_len: usize,
     /// Byte offset in the payload of each record except the first.
     starts: Vec<u32>,
     /// CRC-32C of the payload.
     crc: u32,
-    origin: Option<Origin>,
+    origin: Option<BatchOrigin>,
 }
 
 impl RecordBatchBuilder {
     /// Creates a builder with capacity for `records` records totalling `bytes` bytes.
     pub fn with_capacity(records: usize, bytes: usize) -> RecordBatchBuilder {
-        RecordBatchBuilder::begin(&Extras::default(), records, bytes)
+        RecordBatchBuilder::begin(&FrameExtras::default(), records, bytes)
     }
 
     /// Creates a builder for a batch from an idempotent producer. The log deduplicates the batch by
     /// `origin`.
-    pub fn numbered(origin: Origin, records: usize, bytes: usize) -> RecordBatchBuilder {
-        let extras = Extras { origin: Some(origin), also: Vec::new() };
+    pub fn with_origin(origin: BatchOrigin, records: usize, bytes: usize) -> RecordBatchBuilder {
+        let extras = FrameExtras { origin: Some(origin), attached: Vec::new() };
         RecordBatchBuilder::begin(&extras, records, bytes)
     }
 
     /// Creates a builder whose payload starts with the encoded `extras`.
-    pub(crate) fn begin(extras: &Extras, records: usize, bytes: usize) -> RecordBatchBuilder {
+    pub(crate) fn begin(extras: &FrameExtras, records: usize, bytes: usize) -> RecordBatchBuilder {
         let mut payload =
-            BytesMut::with_capacity(Extras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
+            BytesMut::with_capacity(FrameExtras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
         extras.encode(&mut payload);
         RecordBatchBuilder {
-            front: payload.len(),
+            extras_len: payload.len(),
             payload,
             starts: Vec::with_capacity(records.saturating_sub(1)),
             count: 0,
@@ -103,14 +103,14 @@ impl RecordBatchBuilder {
 
     /// Finishes the batch. Returns `None` if no record was added.
     pub fn build(self) -> Option<RecordBatch> {
-        let RecordBatchBuilder { payload, front, starts, count, origin } = self;
+        let RecordBatchBuilder { payload, extras_len: front, starts, count, origin } = self;
         if count == 0 {
             return None;
         }
         // Compute the checksum while the bytes are in the CPU cache.
         let crc = crc32c::crc32c(&payload);
         let payload = payload.freeze();
-        Some(RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin })))
+        Some(RecordBatch(Arc::new(EncodedBatch { payload, extras_len: front, starts, crc, origin })))
     }
 }
 
@@ -133,7 +133,7 @@ impl RecordBatch {
             at = at.checked_add(RECORD_LEN_BYTES)?.checked_add(len as usize)?;
         }
         let whole = at == payload.len();
-        whole.then(|| RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin: None })))
+        whole.then(|| RecordBatch(Arc::new(EncodedBatch { payload, extras_len: front, starts, crc, origin: None })))
     }
 
     /// Returns the number of records.
@@ -149,23 +149,23 @@ impl RecordBatch {
 
     /// Truncates the batch to its first `count` records, keeping at least one.
     pub(crate) fn first(self, count: usize) -> RecordBatch {
-        let Laid { payload, front, starts, .. } = &*self.0;
+        let EncodedBatch { payload, extras_len: front, starts, .. } = &*self.0;
         if count >= self.len() {
             return self;
         }
         let payload = payload.slice(..self.start(count.max(1)));
         let starts = starts[..count.saturating_sub(1)].to_vec();
         let crc = crc32c::crc32c(&payload);
-        RecordBatch(Arc::new(Laid { payload, front: *front, starts, crc, origin: None }))
+        RecordBatch(Arc::new(EncodedBatch { payload, extras_len: *front, starts, crc, origin: None }))
     }
 
     /// Returns the cache lines of the batch's metadata, for prefetching.
-    pub(crate) fn lines(&self) -> Lines {
-        Lines::shared(&self.0)
+    pub(crate) fn lines(&self) -> CacheLines {
+        CacheLines::shared(&self.0)
     }
 
     /// Returns the producer id and sequence number, if the batch is from an idempotent producer.
-    pub fn origin(&self) -> Option<&Origin> {
+    pub fn origin(&self) -> Option<&BatchOrigin> {
         self.0.origin.as_ref()
     }
 
@@ -185,12 +185,12 @@ impl RecordBatch {
     }
 
     /// Returns the encoded records in `range`, including their length prefixes.
-    pub(crate) fn run(&self, range: Range<usize>) -> Bytes {
+    pub(crate) fn encoded_range(&self, range: Range<usize>) -> Bytes {
         self.0.payload.slice(self.start(range.start)..self.start(range.end))
     }
 
     /// Returns how many records, starting at index `at`, fit in `bytes`; at least one.
-    pub(crate) fn within(&self, at: usize, bytes: usize) -> usize {
+    pub(crate) fn count_fitting(&self, at: usize, bytes: usize) -> usize {
         let end = self.start(at) + bytes;
         let starts = &self.0.starts[at.min(self.0.starts.len())..];
         let whole = starts.partition_point(|start| *start as usize <= end);
@@ -204,7 +204,7 @@ impl RecordBatch {
     }
 
     pub(crate) fn has_extras(&self) -> bool {
-        self.0.front > 0
+        self.0.extras_len > 0
     }
 
     /// CRC-32C of [`payload`](Self::payload).
@@ -213,7 +213,7 @@ impl RecordBatch {
     }
 
     /// Returns the heap size in bytes of the table of record positions.
-    pub(crate) fn places_len(&self) -> usize {
+    pub(crate) fn index_bytes(&self) -> usize {
         size_of_val(self.0.starts.as_slice())
     }
 
@@ -221,7 +221,7 @@ impl RecordBatch {
     /// record.
     fn start(&self, at: usize) -> usize {
         match at.checked_sub(1) {
-            None => self.0.front,
+            None => self.0.extras_len,
             Some(before) => {
                 let next = self.0.starts.get(before).map(|start| *start as usize);
                 next.unwrap_or(self.0.payload.len())
@@ -233,7 +233,7 @@ impl RecordBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::frame::messages_are_whole;
+    use crate::format::frame::records_are_well_formed;
     use danube_core::ProducerId;
     use proptest::prelude::*;
 
@@ -245,25 +245,25 @@ mod tests {
 
     #[test]
     fn records_come_back_as_they_were_written_whatever_is_before_them() {
-        let origin = Origin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
+        let origin = BatchOrigin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
         let records: [&[u8]; 3] = [b"one", b"", b"three"];
         let plain = batch(RecordBatchBuilder::with_capacity(3, 8), &records);
         assert_eq!((plain.len(), plain.byte_len()), (3, 8 + 3 * RECORD_LEN_BYTES));
-        let numbered = batch(RecordBatchBuilder::numbered(origin, 3, 8), &records);
+        let numbered = batch(RecordBatchBuilder::with_origin(origin, 3, 8), &records);
         assert_eq!(numbered.origin(), Some(&origin));
         for batch in [plain, numbered] {
             assert_eq!(batch.records().collect::<Vec<_>>(), ["one", "", "three"]);
             assert_eq!(batch.record_len(2), 5);
             assert_eq!(batch.crc(), crc32c::crc32c(batch.payload()));
-            assert_eq!(batch.run(1..3), &b"\0\0\0\0\x05\0\0\0three"[..]);
-            let within = [0, 7, 10, 11, 19, 20, 99].map(|bytes| batch.within(0, bytes));
+            assert_eq!(batch.encoded_range(1..3), &b"\0\0\0\0\x05\0\0\0three"[..]);
+            let within = [0, 7, 10, 11, 19, 20, 99].map(|bytes| batch.count_fitting(0, bytes));
             assert_eq!(within, [1, 1, 1, 2, 2, 3, 3]);
-            assert_eq!((batch.within(2, 0), batch.within(2, 99)), (1, 1));
+            assert_eq!((batch.count_fitting(2, 0), batch.count_fitting(2, 99)), (1, 1));
             let first = batch.clone().first(2);
             assert_eq!(first.records().collect::<Vec<_>>(), ["one", ""]);
             assert_eq!((first.crc(), batch.first(3).len()), (crc32c::crc32c(first.payload()), 3));
         }
-        assert_eq!(RecordBatchBuilder::numbered(origin, 0, 0).build(), None);
+        assert_eq!(RecordBatchBuilder::with_origin(origin, 0, 0).build(), None);
     }
 
     proptest! {
@@ -274,11 +274,11 @@ mod tests {
             count in prop_oneof![0_u32..5, any::<u32>()],
         ) {
             let parsed = RecordBatch::parse(Bytes::from(payload.clone()), front, count, 0);
-            let whole = payload.get(front..).is_some_and(|rest| messages_are_whole(rest, count));
+            let whole = payload.get(front..).is_some_and(|rest| records_are_well_formed(rest, count));
             prop_assert_eq!(parsed.is_some(), whole);
             if let Some(batch) = parsed {
                 prop_assert_eq!(batch.records().count(), count as usize);
-                prop_assert_eq!(batch.run(0..batch.len()), &payload[front..]);
+                prop_assert_eq!(batch.encoded_range(0..batch.len()), &payload[front..]);
             }
         }
     }

@@ -4,11 +4,11 @@
 //! Decoding never panics, and its memory use is proportional to the input.
 
 use crate::format::extent::Extent;
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 use crate::format::lineage::Lineage;
 use crate::format::step;
 use danube_core::delivery::progress::{Progress, ProgressRecord};
-use danube_core::sequence::{Run, Sequences};
+use danube_core::sequence::{SequenceRun, ProducerSequences};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ const BRANCHED: u8 = 8;
 
 /// The recorded progress of one subscription.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Tracked {
+pub(crate) struct RecordedProgress {
     pub progress: Progress,
     /// Whether the cursor was ever set explicitly by a seek record. If not, offsets below the
     /// subscription's start count as acknowledged.
@@ -27,13 +27,13 @@ pub(crate) struct Tracked {
 }
 
 /// The persisted metadata of a set of topics, by topic id.
-pub(crate) type Directory = BTreeMap<TopicId, TopicPoint>;
+pub(crate) type TopicDirectory = BTreeMap<TopicId, TopicSnapshot>;
 
 /// The persisted metadata of one topic; the fields mirror those of
 /// [`TopicState`](crate::topic::TopicState). Subscription progress may be ahead of the journal
 /// position, which is safe because replaying progress records is idempotent.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct TopicPoint {
+pub(crate) struct TopicSnapshot {
     pub epoch: u32,
     pub sealed: u64,
     pub offset_min: u64,
@@ -43,47 +43,47 @@ pub(crate) struct TopicPoint {
     pub extents: Vec<Extent>,
     pub gaps: Vec<(u64, u64)>,
     pub lineage: Lineage,
-    pub progress: Vec<(SubscriptionId, Tracked)>,
-    pub sequences: Sequences,
+    pub progress: Vec<(SubscriptionId, RecordedProgress)>,
+    pub sequences: ProducerSequences,
     /// The damage that stopped the topic: file name, byte offset and description.
     pub damage: Option<(String, u64, String)>,
 }
 
-pub(crate) fn encode(directory: &Directory) -> Vec<u8> {
+pub(crate) fn encode(directory: &TopicDirectory) -> Vec<u8> {
     let mut out = Vec::new();
-    directory.iter().for_each(|(id, point)| encode_topic(&mut out, *id, point));
+    directory.iter().for_each(|(id, snapshot)| encode_topic(&mut out, *id, snapshot));
     out
 }
 
-fn encode_topic(out: &mut Vec<u8>, id: TopicId, point: &TopicPoint) {
+fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
     let flags = [
-        (point.tail_lost, TAIL_LOST),
-        (point.synced_mode, SYNCED_MODE),
-        (point.damage.is_some(), DAMAGED),
-        (!point.lineage.is_empty(), BRANCHED),
+        (snapshot.tail_lost, TAIL_LOST),
+        (snapshot.synced_mode, SYNCED_MODE),
+        (snapshot.damage.is_some(), DAMAGED),
+        (!snapshot.lineage.is_empty(), BRANCHED),
     ];
     let flags = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum();
     out.extend(id.0.to_le_bytes());
-    out.extend(point.epoch.to_le_bytes());
-    out.extend([point.sealed, point.offset_min, point.time].map(u64::to_le_bytes).concat());
+    out.extend(snapshot.epoch.to_le_bytes());
+    out.extend([snapshot.sealed, snapshot.offset_min, snapshot.time].map(u64::to_le_bytes).concat());
     out.push(flags);
-    if let Some((file, position, what)) = &point.damage {
+    if let Some((file, position, what)) = &snapshot.damage {
         text(out, file);
         out.extend(position.to_le_bytes());
         text(out, what);
     }
-    if !point.lineage.is_empty() {
-        point.lineage.encode(out);
+    if !snapshot.lineage.is_empty() {
+        snapshot.lineage.encode(out);
     }
-    out.extend((point.extents.len() as u32).to_le_bytes());
-    point.extents.iter().for_each(|extent| extent.encode(out));
-    out.extend((point.gaps.len() as u32).to_le_bytes());
-    for (first, end) in &point.gaps {
+    out.extend((snapshot.extents.len() as u32).to_le_bytes());
+    snapshot.extents.iter().for_each(|extent| extent.encode(out));
+    out.extend((snapshot.gaps.len() as u32).to_le_bytes());
+    for (first, end) in &snapshot.gaps {
         out.extend([*first, *end].map(u64::to_le_bytes).concat());
     }
-    out.extend((point.progress.len() as u32).to_le_bytes());
-    for (subscription, tracked) in &point.progress {
-        let steps = tracked.progress.restate().into_iter();
+    out.extend((snapshot.progress.len() as u32).to_le_bytes());
+    for (subscription, tracked) in &snapshot.progress {
+        let steps = tracked.progress.snapshot_steps().into_iter();
         let steps: Vec<_> =
             steps.map(|step| ProgressRecord { subscription: *subscription, step }).collect();
         let payload = step::encode(&steps);
@@ -93,12 +93,12 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, point: &TopicPoint) {
         out.extend((payload.len() as u32).to_le_bytes());
         out.extend(payload);
     }
-    out.extend((point.sequences.len() as u32).to_le_bytes());
-    for (producer, epoch, last, runs) in point.sequences.export() {
-        let runs: Vec<Run> = runs.collect();
+    out.extend((snapshot.sequences.len() as u32).to_le_bytes());
+    for (producer, epoch, last, runs) in snapshot.sequences.export() {
+        let runs: Vec<SequenceRun> = runs.collect();
         let numbers = [producer.0, epoch.into(), last, runs.len() as u64];
         out.extend(numbers.map(u64::to_le_bytes).concat());
-        for Run { first_sequence, first_offset, count } in runs {
+        for SequenceRun { first_sequence, first_offset, count } in runs {
             out.extend([first_sequence, first_offset.0, count].map(u64::to_le_bytes).concat());
         }
     }
@@ -111,17 +111,17 @@ fn text(out: &mut Vec<u8>, text: &str) {
 
 /// Decodes a directory of `count` topics. Returns `None` if `bytes` is malformed or has trailing
 /// data.
-pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<Directory> {
-    let mut input = Input(bytes);
+pub(crate) fn decode(bytes: &[u8], count: u32) -> Option<TopicDirectory> {
+    let mut input = ByteReader(bytes);
     let mut topics = BTreeMap::new();
     for _ in 0..count {
-        let (id, point) = decode_topic(&mut input)?;
-        topics.insert(id, point);
+        let (id, snapshot) = decode_topic(&mut input)?;
+        topics.insert(id, snapshot);
     }
     (input.0.is_empty() && topics.len() == count as usize).then_some(topics)
 }
 
-fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
+fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> {
     let (id, epoch) = (TopicId(input.u32()?), input.u32()?);
     let (sealed, offset_min, time) = (input.u64()?, input.u64()?, input.u64()?);
     let flags = input.u8()?;
@@ -133,15 +133,15 @@ fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
     for _ in 0..input.u32()? {
         extents.push(Extent::decode(input)?);
     }
-    let rises = extents.is_sorted_by(|a, b| a.end <= b.base);
+    let is_sorted = extents.is_sorted_by(|a, b| a.end <= b.base);
     let mut gaps = Vec::new();
     for _ in 0..input.u32()? {
         gaps.push((input.u64()?, input.u64()?));
     }
-    let rises = rises && gaps.iter().all(|(first, end)| first < end);
+    let is_sorted = is_sorted && gaps.iter().all(|(first, end)| first < end);
     let (progress, sequences) = (decode_progress(input)?, decode_sequences(input)?);
     let (tail_lost, synced_mode) = (flags & TAIL_LOST != 0, flags & SYNCED_MODE != 0);
-    let point = TopicPoint {
+    let snapshot = TopicSnapshot {
         epoch,
         sealed,
         offset_min,
@@ -155,17 +155,17 @@ fn decode_topic(input: &mut Input<'_>) -> Option<(TopicId, TopicPoint)> {
         sequences,
         damage,
     };
-    rises.then_some((id, point))
+    is_sorted.then_some((id, snapshot))
 }
 
 /// Decodes the progress of a topic's subscriptions.
-pub(crate) fn decode_progress(input: &mut Input<'_>) -> Option<Vec<(SubscriptionId, Tracked)>> {
+pub(crate) fn decode_progress(input: &mut ByteReader<'_>) -> Option<Vec<(SubscriptionId, RecordedProgress)>> {
     let mut progress = BTreeMap::new();
     for _ in 0..input.u32()? {
         let (subscription, anchored) = (SubscriptionId(input.u32()?), input.flag()?);
         let (count, len) = (input.u32()?, input.u32()?);
         let records = step::decode(input.bytes(len as usize)?, count)?;
-        let mut tracked = Tracked { progress: Progress::default(), anchored };
+        let mut tracked = RecordedProgress { progress: Progress::default(), anchored };
         records.iter().for_each(|record| tracked.progress.apply(&record.step));
         progress.insert(subscription, tracked);
     }
@@ -173,15 +173,15 @@ pub(crate) fn decode_progress(input: &mut Input<'_>) -> Option<Vec<(Subscription
 }
 
 /// Decodes the sequence numbers of a topic's producers.
-pub(crate) fn decode_sequences(input: &mut Input<'_>) -> Option<Sequences> {
-    let mut sequences = Sequences::default();
+pub(crate) fn decode_sequences(input: &mut ByteReader<'_>) -> Option<ProducerSequences> {
+    let mut sequences = ProducerSequences::default();
     for _ in 0..input.u32()? {
         let producer = ProducerId(input.u64()?);
         let (epoch, last) = (u32::try_from(input.u64()?).ok()?, input.u64()?);
         let mut runs = Vec::new();
         for _ in 0..input.u64()? {
             let (first_sequence, first_offset) = (input.u64()?, Offset(input.u64()?));
-            runs.push(Run { first_sequence, first_offset, count: input.u64()? });
+            runs.push(SequenceRun { first_sequence, first_offset, count: input.u64()? });
         }
         sequences.import(producer, epoch, last, runs);
     }

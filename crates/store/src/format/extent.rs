@@ -3,7 +3,7 @@
 
 use crate::format::frame::FRAME_HEADER_LEN;
 use crate::format::header::FILE_HEADER_LEN;
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 
 /// Maximum span in bytes of the frames that share one sparse index entry.
 const INDEX_STEP: u64 = 64 << 10;
@@ -16,7 +16,7 @@ const INDEX_HEADER_LEN: usize = 4;
 /// The file position of one batch of messages. Kept small, because one is held in memory per append
 /// until the file is sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Batch {
+pub(crate) struct BatchLocation {
     /// First offset.
     pub first: u64,
     pub file: u64,
@@ -29,7 +29,7 @@ pub(crate) struct Batch {
     pub payload_len: u32,
 }
 
-impl Batch {
+impl BatchLocation {
     /// Returns one past the last offset of the batch.
     pub(crate) fn end(&self) -> u64 {
         self.first.saturating_add(u64::from(self.count))
@@ -85,28 +85,28 @@ pub(crate) struct IndexEntry {
 
 /// Accumulates consecutive batches into an extent and its sparse index.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct ExtentBuilder {
     pub extent: Extent,
     pub index: Vec<IndexEntry>,
 }
 
-impl Part {
+impl ExtentBuilder {
     /// Builds an extent from `batches`, which must be in order and in one file. Returns `None` if
     /// there are none.
-    pub(crate) fn of<'a>(batches: impl IntoIterator<Item = &'a Batch>) -> Option<Part> {
-        let mut part: Option<Part> = None;
+    pub(crate) fn of<'a>(batches: impl IntoIterator<Item = &'a BatchLocation>) -> Option<ExtentBuilder> {
+        let mut part: Option<ExtentBuilder> = None;
         for batch in batches {
             match &mut part {
                 Some(part) => part.add(batch),
-                None => part = Some(Part::begin(batch)),
+                None => part = Some(ExtentBuilder::begin(batch)),
             }
         }
         part
     }
 
     /// Starts an extent with `batch` as its first batch.
-    pub(crate) fn begin(batch: &Batch) -> Part {
-        let Batch { file, first, position, .. } = *batch;
+    pub(crate) fn begin(batch: &BatchLocation) -> ExtentBuilder {
+        let BatchLocation { file, first, position, .. } = *batch;
         let extent = Extent {
             file,
             base: first,
@@ -120,14 +120,14 @@ impl Part {
             entries: 0,
             frames: 0,
         };
-        let mut part = Part { extent, index: Vec::new() };
+        let mut part = ExtentBuilder { extent, index: Vec::new() };
         part.add(batch);
         part
     }
 
     /// Extends the extent with the next batch.
-    pub(crate) fn add(&mut self, batch: &Batch) {
-        let Batch { first, time, position: from, .. } = *batch;
+    pub(crate) fn add(&mut self, batch: &BatchLocation) {
+        let BatchLocation { first, time, position: from, .. } = *batch;
         let to = from.saturating_add(batch.frame_len());
         match self.index.last_mut() {
             Some(last)
@@ -148,7 +148,7 @@ impl Part {
     }
 
     /// Returns the extent as it must be described if its index is not written to disk.
-    pub(crate) fn bare(&self) -> Extent {
+    pub(crate) fn without_index(&self) -> Extent {
         let entries = u32::from(self.index.len() == 1);
         Extent { index: 0, entries, ..self.extent }
     }
@@ -163,7 +163,7 @@ impl Extent {
     }
 
     /// Decodes an extent. Returns `None` if the input is truncated or the fields are inconsistent.
-    pub(crate) fn decode(input: &mut Input<'_>) -> Option<Extent> {
+    pub(crate) fn decode(input: &mut ByteReader<'_>) -> Option<Extent> {
         let extent = Extent {
             file: input.u64()?,
             base: input.u64()?,
@@ -177,15 +177,15 @@ impl Extent {
             entries: input.u32()?,
             frames: input.u32()?,
         };
-        let is_one = extent.base < extent.end
+        let is_valid = extent.base < extent.end
             && extent.from >= FILE_HEADER_LEN as u64
             && extent.from < extent.to
             && (extent.index == 0) == (extent.entries < 2);
-        is_one.then_some(extent)
+        is_valid.then_some(extent)
     }
 
     /// Returns one index entry that spans the whole extent, for reading without an index.
-    pub(crate) fn whole(&self) -> IndexEntry {
+    pub(crate) fn spanning_entry(&self) -> IndexEntry {
         IndexEntry { first: self.base, time: 0, from: self.from, to: self.to }
     }
 
@@ -212,7 +212,7 @@ fn index_crc(file: u64, bytes: &[u8]) -> u32 {
 
 /// Decodes a sparse index of file `file`. Returns `None` if it is corrupt.
 pub(crate) fn decode_index(file: u64, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
-    let mut input = Input(bytes);
+    let mut input = ByteReader(bytes);
     if input.u32()? != index_crc(file, bytes) {
         return None;
     }
@@ -221,9 +221,9 @@ pub(crate) fn decode_index(file: u64, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
         let (first, time, from, to) = (input.u64()?, input.u64()?, input.u64()?, input.u64()?);
         index.push(IndexEntry { first, time, from, to });
     }
-    let rises = index.is_sorted_by(|a, b| a.first < b.first && a.to <= b.from);
-    let whole = !index.is_empty() && rises && index.iter().all(|entry| entry.from < entry.to);
-    whole.then_some(index)
+    let is_sorted = index.is_sorted_by(|a, b| a.first < b.first && a.to <= b.from);
+    let is_valid = !index.is_empty() && is_sorted && index.iter().all(|entry| entry.from < entry.to);
+    is_valid.then_some(index)
 }
 
 #[cfg(test)]
@@ -231,8 +231,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn batch(first: u64, position: u64, payload_len: u32) -> Batch {
-        Batch { first, file: 7, position, time: first, count: 2, payload_len }
+    fn batch(first: u64, position: u64, payload_len: u32) -> BatchLocation {
+        BatchLocation { first, file: 7, position, time: first, count: 2, payload_len }
     }
 
     #[test]
@@ -240,14 +240,14 @@ mod tests {
         let near = batch(2, 64 + 164 + GAP_MAX - 1, 100);
         let far = batch(9, near.position + 164 + GAP_MAX, 100);
         let large = batch(11, far.position + 164, 1 << 20);
-        let part = Part::of(&[batch(0, 64, 100), near, far, large]).expect("has batches");
+        let part = ExtentBuilder::of(&[batch(0, 64, 100), near, far, large]).expect("has batches");
         let places: Vec<_> = part.index.iter().map(|entry| (entry.first, entry.from)).collect();
         assert_eq!(places, [(0, 64), (9, far.position), (11, large.position)]);
         let Extent { base, end, records, frames, last_time, bytes, .. } = part.extent;
         assert_eq!((base, end, records, frames, last_time), (0, 13, 8, 4, 11));
         assert_eq!(bytes, 3 * 164 + 64 + (1 << 20));
-        assert_eq!((part.bare().entries, Part::of(&[near]).expect("one").bare().entries), (0, 1));
-        assert_eq!(Part::of(&[]), None);
+        assert_eq!((part.without_index().entries, ExtentBuilder::of(&[near]).expect("one").without_index().entries), (0, 1));
+        assert_eq!(ExtentBuilder::of(&[]), None);
     }
 
     proptest! {
@@ -261,7 +261,7 @@ mod tests {
                 batches.push(batch(2 * at, position + gap, len));
                 position += gap + 64 + u64::from(len);
             }
-            let part = Part::of(&batches).expect("has batches");
+            let part = ExtentBuilder::of(&batches).expect("has batches");
             let mut bytes = encode_index(7, &part.index);
             prop_assert_eq!(bytes.len() as u64, part.extent.index_len());
             prop_assert_eq!(decode_index(7, &bytes), Some(part.index.clone()));
@@ -273,12 +273,12 @@ mod tests {
             let extent = Extent { index, ..part.extent };
             let mut bytes = Vec::new();
             extent.encode(&mut bytes);
-            prop_assert_eq!(Extent::decode(&mut Input(&bytes)), Some(extent));
+            prop_assert_eq!(Extent::decode(&mut ByteReader(&bytes)), Some(extent));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..99), file in any::<u64>()) {
-            let _ = (Extent::decode(&mut Input(&bytes)), decode_index(file, &bytes));
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..99), file in any::<u64>()) {
+            let _ = (Extent::decode(&mut ByteReader(&bytes)), decode_index(file, &bytes));
         }
     }
 }

@@ -4,11 +4,11 @@
 //! Extras precede the messages in the same frame, so either both are stored or neither is.
 //! `docs/formats/journal.md` has the layout.
 
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 use crate::format::step;
 use bytes::{BufMut, BytesMut};
 use danube_core::delivery::progress::ProgressRecord;
-use danube_core::sequence::Origin;
+use danube_core::sequence::BatchOrigin;
 use danube_core::{ProducerId, TopicId};
 
 /// Size of the length prefix of the frame extras.
@@ -18,7 +18,7 @@ const PROGRESS: u8 = 2;
 
 /// Subscription progress of some topic, committed in the same frame as a batch of messages.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Also {
+pub(crate) struct AttachedProgress {
     pub topic: TopicId,
     /// The topic's epoch at the time of the write.
     pub epoch: u32,
@@ -27,31 +27,31 @@ pub(crate) struct Also {
 
 /// Optional metadata at the start of a message frame's payload.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Extras {
+pub(crate) struct FrameExtras {
     /// Producer id, epoch and sequence number, if the producer is idempotent.
-    pub origin: Option<Origin>,
+    pub origin: Option<BatchOrigin>,
     /// Subscription progress that is committed atomically with the messages.
-    pub also: Vec<Also>,
+    pub attached: Vec<AttachedProgress>,
 }
 
-impl Extras {
+impl FrameExtras {
     /// Encoded size of extras that hold only the producer identity, including the length prefix.
     pub(crate) const ORIGIN_LEN: usize = LEN_BYTES + 1 + 3 * size_of::<u64>();
 
     /// Appends the length-prefixed extras to `out`. Writes nothing if they are empty.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        if *self == Extras::default() {
+        if *self == FrameExtras::default() {
             return;
         }
         let begin = out.len();
         out.put_u32_le(0);
-        if let Some(Origin { producer, epoch, first_sequence, .. }) = self.origin {
+        if let Some(BatchOrigin { producer, epoch, first_sequence, .. }) = self.origin {
             out.put_u8(ORIGIN);
             [producer.0, epoch.into(), first_sequence]
                 .into_iter()
                 .for_each(|it| out.put_u64_le(it));
         }
-        for Also { topic, epoch, records } in &self.also {
+        for AttachedProgress { topic, epoch, records } in &self.attached {
             let payload = step::encode(records);
             out.put_u8(PROGRESS);
             // A frame's limit keeps count and length far below 2^32.
@@ -64,30 +64,30 @@ impl Extras {
     }
 
     /// Decodes extras without their length prefix. Returns `None` if they are malformed or empty.
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Extras> {
-        let mut input = Input(bytes);
-        let mut extras = Extras::default();
+    pub(crate) fn decode(bytes: &[u8]) -> Option<FrameExtras> {
+        let mut input = ByteReader(bytes);
+        let mut extras = FrameExtras::default();
         while !input.0.is_empty() {
             match input.u8()? {
-                ORIGIN if extras == Extras::default() => {
+                ORIGIN if extras == FrameExtras::default() => {
                     let producer = ProducerId(input.u64()?);
                     let epoch = u32::try_from(input.u64()?).ok()?;
                     let first_sequence = input.u64()?;
                     // `after` is not stored, because only the sequence check at append time needs
                     // it.
                     let after = first_sequence.saturating_sub(1);
-                    extras.origin = Some(Origin { producer, epoch, after, first_sequence });
+                    extras.origin = Some(BatchOrigin { producer, epoch, after, first_sequence });
                 }
                 PROGRESS => {
                     let (topic, epoch) = (TopicId(input.u32()?), input.u32()?);
                     let (count, len) = (input.u32()?, input.u32()?);
                     let records = step::decode(input.bytes(len as usize)?, count)?;
-                    extras.also.push(Also { topic, epoch, records });
+                    extras.attached.push(AttachedProgress { topic, epoch, records });
                 }
                 _ => return None,
             }
         }
-        (extras != Extras::default()).then_some(extras)
+        (extras != FrameExtras::default()).then_some(extras)
     }
 }
 
@@ -98,34 +98,34 @@ pub(crate) fn split(payload: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Returns the size of the extras at the start of `payload`, including the length prefix.
-pub(crate) fn front_len(payload: &[u8]) -> Option<usize> {
+pub(crate) fn encoded_len(payload: &[u8]) -> Option<usize> {
     split(payload).map(|(extras, _)| LEN_BYTES + extras.len())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use danube_core::delivery::progress::Step;
+    use danube_core::delivery::progress::ProgressStep;
     use danube_core::{Offset, SubscriptionId};
     use proptest::prelude::*;
 
-    fn extras() -> impl Strategy<Value = Extras> {
+    fn extras() -> impl Strategy<Value = FrameExtras> {
         let origin = any::<(u64, u32, u64)>().prop_map(|(producer, epoch, first_sequence)| {
             let after = first_sequence.saturating_sub(1);
-            Origin { producer: ProducerId(producer), epoch, after, first_sequence }
+            BatchOrigin { producer: ProducerId(producer), epoch, after, first_sequence }
         });
         let record = any::<(u32, u64)>().prop_map(|(subscription, cursor)| ProgressRecord {
             subscription: SubscriptionId(subscription),
-            step: Step::Moved { cursor: Offset(cursor) },
+            step: ProgressStep::Moved { cursor: Offset(cursor) },
         });
         let records = prop::collection::vec(record, 0..3);
-        let also = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| Also {
+        let also = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| AttachedProgress {
             topic: TopicId(topic),
             epoch,
             records,
         });
         (prop::option::of(origin), prop::collection::vec(also, 0..3))
-            .prop_map(|(origin, also)| Extras { origin, also })
+            .prop_map(|(origin, also)| FrameExtras { origin, attached: also })
     }
 
     proptest! {
@@ -133,20 +133,20 @@ mod tests {
         fn what_is_encoded_decodes_to_the_same_and_the_messages_follow(extras in extras()) {
             let mut payload = BytesMut::new();
             extras.encode(&mut payload);
-            if extras == Extras::default() {
+            if extras == FrameExtras::default() {
                 prop_assert!(payload.is_empty());
                 return Ok(());
             }
             payload.extend(b"messages");
             let (bytes, messages) = split(&payload).expect("is whole");
-            prop_assert_eq!(Extras::decode(bytes), Some(extras));
+            prop_assert_eq!(FrameExtras::decode(bytes), Some(extras));
             prop_assert_eq!(messages, b"messages");
-            prop_assert_eq!(front_len(&payload), Some(payload.len() - messages.len()));
+            prop_assert_eq!(encoded_len(&payload), Some(payload.len() - messages.len()));
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
-            let _ = split(&bytes).map(|(extras, _)| Extras::decode(extras));
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..90)) {
+            let _ = split(&bytes).map(|(extras, _)| FrameExtras::decode(extras));
         }
     }
 }

@@ -126,8 +126,8 @@ impl FrameHeader {
         if bytes[..4] != FRAME_MAGIC || u32_at(4) != header_crc(bytes, file) {
             return None;
         }
-        let known = bytes[50] == FRAME_VERSION && bytes[49] <= 15 && bytes[51] == 0;
-        if !known || u32_at(12) as usize > FRAME_PAYLOAD_MAX {
+        let is_supported = bytes[50] == FRAME_VERSION && bytes[49] <= 15 && bytes[51] == 0;
+        if !is_supported || u32_at(12) as usize > FRAME_PAYLOAD_MAX {
             return None;
         }
         Some(FrameHeader {
@@ -161,14 +161,14 @@ impl FrameHeader {
     }
 
     /// Returns whether `payload` matches the length and checksum in this header.
-    pub(crate) fn holds(&self, payload: &[u8]) -> bool {
+    pub(crate) fn matches_payload(&self, payload: &[u8]) -> bool {
         payload.len() == self.payload_len as usize && crc32c::crc32c(payload) == self.payload_crc
     }
 }
 
 /// The end of the journal: what the writer needs to know to append the next frame.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Tip {
+pub(crate) struct JournalTip {
     /// Log sequence number of the next frame.
     pub lsn: u64,
     /// Topic of the last valid frame.
@@ -177,22 +177,22 @@ pub(crate) struct Tip {
     pub extras: bool,
 }
 
-impl Tip {
+impl JournalTip {
     /// Returns the end of the journal as it was just before the frame `header` was appended.
-    pub(crate) fn before(header: &FrameHeader) -> Tip {
-        Tip { lsn: header.lsn, topic: header.previous, extras: header.previous_extras }
+    pub(crate) fn before(header: &FrameHeader) -> JournalTip {
+        JournalTip { lsn: header.lsn, topic: header.previous, extras: header.previous_extras }
     }
 }
 
-impl Default for Tip {
-    fn default() -> Tip {
-        Tip { lsn: 0, topic: NO_TOPIC, extras: false }
+impl Default for JournalTip {
+    fn default() -> JournalTip {
+        JournalTip { lsn: 0, topic: NO_TOPIC, extras: false }
     }
 }
 
 /// Returns the header of a marker frame that declares everything before `tip` durable. `lost`
 /// records that a power loss may have erased acknowledged messages before it.
-pub(crate) fn mark(tip: Tip, lost: bool) -> FrameHeader {
+pub(crate) fn mark(tip: JournalTip, lost: bool) -> FrameHeader {
     FrameHeader {
         payload_crc: 0,
         payload_len: 0,
@@ -217,7 +217,7 @@ fn header_crc(bytes: &[u8; FRAME_HEADER_LEN], file: u64) -> u32 {
 }
 
 /// Returns whether `payload` consists of exactly `count` length-prefixed records, and at least one.
-pub(crate) fn messages_are_whole(mut payload: &[u8], count: u32) -> bool {
+pub(crate) fn records_are_well_formed(mut payload: &[u8], count: u32) -> bool {
     for _ in 0..count {
         let Some((len, rest)) = payload.split_first_chunk::<RECORD_LEN_BYTES>() else {
             return false;

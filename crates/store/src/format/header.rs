@@ -68,9 +68,9 @@ impl FileHeader {
     pub(crate) fn decode(bytes: &[u8; FILE_HEADER_LEN]) -> Option<FileHeader> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-        let whole = &bytes[..8] == MAGIC && u32_at(8) == crc32c::crc32c(&bytes[12..]);
-        let whole = whole && bytes[15] == u8::from(!is_journal(u64_at(16)));
-        whole.then(|| FileHeader {
+        let is_valid = &bytes[..8] == MAGIC && u32_at(8) == crc32c::crc32c(&bytes[12..]);
+        let is_valid = is_valid && bytes[15] == u8::from(!is_journal(u64_at(16)));
+        is_valid.then(|| FileHeader {
             version: u16::from_le_bytes([bytes[12], bytes[13]]),
             sequence: u64_at(16),
             start_lsn: u64_at(24),
@@ -90,8 +90,8 @@ pub(crate) const fn compacted_number(level: u8, count: u64) -> u64 {
 
 /// Returns the local number for segment `number` adopted from another log. Its tag is derived from
 /// the counter `count`.
-pub(crate) fn inherited_number(number: u64, count: u64) -> u64 {
-    COMPACTED | written_as(number) | (count % TAG_MAX + 1) << TAG_SHIFT
+pub(crate) fn adopted_number(number: u64, count: u64) -> u64 {
+    COMPACTED | original_number(number) | (count % TAG_MAX + 1) << TAG_SHIFT
 }
 
 fn tag(number: u64) -> u64 {
@@ -99,16 +99,16 @@ fn tag(number: u64) -> u64 {
 }
 
 /// Returns whether file `number` was adopted from another log.
-pub(crate) fn is_inherited(number: u64) -> bool {
+pub(crate) fn is_adopted(number: u64) -> bool {
     tag(number) > 0
 }
 
 /// Returns the number under which a file was originally written, which seeds its checksums. It
 /// differs from `number` only for adopted segments.
-pub(crate) fn written_as(number: u64) -> u64 {
+pub(crate) fn original_number(number: u64) -> u64 {
     let untagged = number & !(TAG_MAX << TAG_SHIFT);
     match level_and_count(untagged) {
-        _ if !is_inherited(number) => number,
+        _ if !is_adopted(number) => number,
         (0, sequence) => sequence,
         _ => untagged,
     }
@@ -122,7 +122,7 @@ pub(crate) fn is_journal(number: u64) -> bool {
 /// Splits a file number into its compaction level and its counter.
 pub(crate) fn level_and_count(number: u64) -> (u8, u64) {
     let level = if is_journal(number) { 0 } else { (number >> LEVEL_SHIFT) as u8 & LEVEL_MAX };
-    (level, if is_inherited(number) { tag(number) } else { number & ((1 << LEVEL_SHIFT) - 1) })
+    (level, if is_adopted(number) { tag(number) } else { number & ((1 << LEVEL_SHIFT) - 1) })
 }
 
 pub(crate) fn file_path(dir: &Path, number: u64) -> PathBuf {
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_and_its_number_belong_together() {
+    fn file_names_and_numbers_round_trip() {
         let dir = Path::new("/d");
         let compacted = [compacted_number(1, 0), compacted_number(LEVEL_MAX, u64::MAX)];
         for number in [0, 7, COMPACTED - 1].into_iter().chain(compacted) {
@@ -188,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_keeps_the_number_of_its_checksums_through_all_its_heirs() {
+    fn repeated_adoption_preserves_the_original_file_number() {
         for first in [0, 7, compacted_number(3, 7)] {
-            let second = inherited_number(first, 0);
-            let third = inherited_number(second, TAG_MAX - 1);
-            assert_eq!([first, second, third].map(written_as), [first; 3]);
-            assert_eq!([first, second, third].map(is_inherited), [false, true, true]);
+            let second = adopted_number(first, 0);
+            let third = adopted_number(second, TAG_MAX - 1);
+            assert_eq!([first, second, third].map(original_number), [first; 3]);
+            assert_eq!([first, second, third].map(is_adopted), [false, true, true]);
         }
-        assert_eq!(inherited_number(7, 4), 0x8000_0005_0000_0007);
+        assert_eq!(adopted_number(7, 4), 0x8000_0005_0000_0007);
     }
 
     #[test]

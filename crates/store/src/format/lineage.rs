@@ -3,7 +3,7 @@
 //!
 //! Invariant: an offset's frames keep that topic id when they are compacted.
 
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 use danube_core::TopicId;
 use std::sync::Arc;
 
@@ -15,19 +15,19 @@ pub(crate) struct Lineage(Arc<[(u64, TopicId)]>);
 /// A topic id with its branch lineage, which together identify the frames that hold the topic's
 /// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Whose {
+pub(crate) struct TopicAncestry {
     pub topic: TopicId,
     pub lineage: Lineage,
 }
 
-impl From<TopicId> for Whose {
+impl From<TopicId> for TopicAncestry {
     /// Creates the value for a topic that is not a branch.
-    fn from(topic: TopicId) -> Whose {
-        Whose { topic, lineage: Lineage::default() }
+    fn from(topic: TopicId) -> TopicAncestry {
+        TopicAncestry { topic, lineage: Lineage::default() }
     }
 }
 
-impl Whose {
+impl TopicAncestry {
     /// Returns the topic id carried by the frame that holds `offset`, and the offset at which that
     /// topic's range ends.
     pub(crate) fn framed_by(&self, offset: u64) -> (TopicId, u64) {
@@ -55,7 +55,7 @@ impl Lineage {
     }
 
     /// Iterates over the shared ranges as (ancestor topic, first offset, end offset).
-    pub(crate) fn shares(&self) -> impl Iterator<Item = (TopicId, u64, u64)> {
+    pub(crate) fn shared_ranges(&self) -> impl Iterator<Item = (TopicId, u64, u64)> {
         let begins = std::iter::once(0).chain(self.0.iter().map(|(end, _)| *end));
         begins.zip(self.0.iter()).map(|(begin, (end, topic))| (*topic, begin, *end))
     }
@@ -69,7 +69,7 @@ impl Lineage {
     }
 
     /// Decodes a lineage. Returns `None` if it is empty or malformed.
-    pub(crate) fn decode(input: &mut Input<'_>) -> Option<Lineage> {
+    pub(crate) fn decode(input: &mut ByteReader<'_>) -> Option<Lineage> {
         let mut shared = Vec::new();
         for _ in 0..input.u32()? {
             shared.push((input.u64()?, TopicId(input.u32()?)));
@@ -81,21 +81,21 @@ impl Lineage {
 
 /// The payload of a branch frame, which starts a topic with the messages of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Branch {
+pub(crate) struct BranchRecord {
     pub source: TopicId,
     /// One past the last offset that is shared.
     pub end: u64,
 }
 
-impl Branch {
+impl BranchRecord {
     pub(crate) fn encode(self) -> Vec<u8> {
         [&self.source.0.to_le_bytes()[..], &self.end.to_le_bytes()].concat()
     }
 
     /// Decodes the payload of a branch frame. Returns `None` if it is malformed.
-    pub(crate) fn decode(payload: &[u8]) -> Option<Branch> {
-        let mut input = Input(payload);
-        let branch = Branch { source: TopicId(input.u32()?), end: input.u64()? };
+    pub(crate) fn decode(payload: &[u8]) -> Option<BranchRecord> {
+        let mut input = ByteReader(payload);
+        let branch = BranchRecord { source: TopicId(input.u32()?), end: input.u64()? };
         input.0.is_empty().then_some(branch)
     }
 }
@@ -105,10 +105,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_branch_of_a_branch_knows_whose_each_offset_is() {
-        let first = Whose { topic: TopicId(2), lineage: Whose::from(TopicId(1)).branch(10) };
-        let second = Whose { topic: TopicId(3), lineage: first.branch(25) };
-        let early = Whose { topic: TopicId(4), lineage: second.branch(7) };
+    fn nested_branches_map_each_offset_to_its_ancestor() {
+        let first = TopicAncestry { topic: TopicId(2), lineage: TopicAncestry::from(TopicId(1)).branch(10) };
+        let second = TopicAncestry { topic: TopicId(3), lineage: first.branch(25) };
+        let early = TopicAncestry { topic: TopicId(4), lineage: second.branch(7) };
         let table = [
             (&first, 9, (1, 10)),
             (&first, 10, (2, u64::MAX)),
@@ -118,20 +118,20 @@ mod tests {
             (&early, 6, (1, 7)),
             (&early, 7, (4, u64::MAX)),
         ];
-        for (whose, offset, (topic, end)) in table {
-            assert_eq!(whose.framed_by(offset), (TopicId(topic), end), "{offset} of {whose:?}");
+        for (ancestry, offset, (topic, end)) in table {
+            assert_eq!(ancestry.framed_by(offset), (TopicId(topic), end), "{offset} of {ancestry:?}");
         }
         assert!(second.includes(1) && second.includes(3) && !early.includes(2));
         assert!(first.branch(0).is_empty());
-        let shares: Vec<_> = second.lineage.shares().collect();
+        let shares: Vec<_> = second.lineage.shared_ranges().collect();
         assert_eq!(shares, [(TopicId(1), 0, 10), (TopicId(2), 10, 25)]);
         let mut bytes = Vec::new();
         second.lineage.encode(&mut bytes);
-        assert_eq!(Lineage::decode(&mut Input(&bytes)), Some(second.lineage));
+        assert_eq!(Lineage::decode(&mut ByteReader(&bytes)), Some(second.lineage));
         bytes[4] = 26;
-        assert_eq!(Lineage::decode(&mut Input(&bytes)), None, "it does not rise");
-        let branch = Branch { source: TopicId(7), end: 9 };
-        assert_eq!(Branch::decode(&branch.encode()), Some(branch));
-        assert_eq!(Branch::decode(&branch.encode()[1..]), None);
+        assert_eq!(Lineage::decode(&mut ByteReader(&bytes)), None, "it does not rise");
+        let branch = BranchRecord { source: TopicId(7), end: 9 };
+        assert_eq!(BranchRecord::decode(&branch.encode()), Some(branch));
+        assert_eq!(BranchRecord::decode(&branch.encode()[1..]), None);
     }
 }

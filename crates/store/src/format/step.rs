@@ -3,9 +3,9 @@
 //!
 //! Decoding never panics, and its memory use is proportional to the input.
 
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 use crate::format::task;
-use danube_core::delivery::progress::{ProgressRecord, Step};
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Offset, SubscriptionId};
 
 const FINISHED: u8 = 1;
@@ -19,12 +19,12 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
     for record in records {
         out.extend(record.subscription.0.to_le_bytes());
         match &record.step {
-            Step::Finished { first, end } => {
+            ProgressStep::Finished { first, end } => {
                 out.push(FINISHED);
                 out.extend(first.0.to_le_bytes());
                 out.extend(end.0.to_le_bytes());
             }
-            Step::Failed { offset, attempt, blocked, reason } => {
+            ProgressStep::Failed { offset, attempt, blocked, reason } => {
                 out.push(FAILED);
                 out.extend(offset.0.to_le_bytes());
                 out.extend(attempt.to_le_bytes());
@@ -33,21 +33,21 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
                 out.extend((reason.len() as u32).to_le_bytes());
                 out.extend(reason.as_bytes());
             }
-            Step::Moved { cursor } => {
+            ProgressStep::Moved { cursor } => {
                 out.push(MOVED);
                 out.extend(cursor.0.to_le_bytes());
             }
-            Step::Delivered { offset, attempt } => {
+            ProgressStep::Delivered { offset, attempt } => {
                 out.push(DELIVERED);
                 out.extend(offset.0.to_le_bytes());
                 out.extend(attempt.to_le_bytes());
             }
-            Step::Delayed { offset, delay_ms } => {
+            ProgressStep::Delayed { offset, delay_ms } => {
                 out.push(DELAYED);
                 out.extend(offset.0.to_le_bytes());
                 out.extend(delay_ms.to_le_bytes());
             }
-            Step::Task(step) => task::encode(step, &mut out),
+            ProgressStep::Task(step) => task::encode(step, &mut out),
         }
     }
     out
@@ -55,21 +55,21 @@ pub(crate) fn encode(records: &[ProgressRecord]) -> Vec<u8> {
 
 /// Decodes `count` progress records. Returns `None` if `payload` is malformed or has trailing data.
 pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> {
-    let mut input = Input(payload);
+    let mut input = ByteReader(payload);
     let mut records = Vec::new();
     for _ in 0..count {
         let subscription = SubscriptionId(input.u32()?);
         let step = match input.u8()? {
-            FINISHED => Step::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) },
-            FAILED => Step::Failed {
+            FINISHED => ProgressStep::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) },
+            FAILED => ProgressStep::Failed {
                 offset: Offset(input.u64()?),
                 attempt: input.u32()?,
                 blocked: input.flag()?,
                 reason: input.text()?,
             },
-            MOVED => Step::Moved { cursor: Offset(input.u64()?) },
-            DELIVERED => Step::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? },
-            DELAYED => Step::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? },
+            MOVED => ProgressStep::Moved { cursor: Offset(input.u64()?) },
+            DELIVERED => ProgressStep::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? },
+            DELAYED => ProgressStep::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? },
             kind => task::decode(kind, &mut input)?.into(),
         };
         records.push(ProgressRecord { subscription, step });
@@ -82,20 +82,20 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = ProgressStep> {
         let offset = || any::<u64>().prop_map(Offset);
         prop_oneof![
-            (offset(), offset()).prop_map(|(first, end)| Step::Finished { first, end }),
+            (offset(), offset()).prop_map(|(first, end)| ProgressStep::Finished { first, end }),
             (offset(), any::<u32>(), any::<bool>(), ".{0,20}").prop_map(
                 |(offset, attempt, blocked, reason)| {
-                    Step::Failed { offset, attempt, blocked, reason }
+                    ProgressStep::Failed { offset, attempt, blocked, reason }
                 }
             ),
-            offset().prop_map(|cursor| Step::Moved { cursor }),
+            offset().prop_map(|cursor| ProgressStep::Moved { cursor }),
             (offset(), any::<u32>())
-                .prop_map(|(offset, attempt)| Step::Delivered { offset, attempt }),
+                .prop_map(|(offset, attempt)| ProgressStep::Delivered { offset, attempt }),
             (offset(), any::<u64>())
-                .prop_map(|(offset, delay_ms)| Step::Delayed { offset, delay_ms }),
+                .prop_map(|(offset, delay_ms)| ProgressStep::Delayed { offset, delay_ms }),
         ]
     }
 
@@ -106,8 +106,8 @@ mod tests {
         let subscription = SubscriptionId(8);
         let offset = Offset(0x0102);
         let records = [
-            ProgressRecord { subscription, step: Step::Delivered { offset, attempt: 3 } },
-            ProgressRecord { subscription, step: Step::Delayed { offset, delay_ms: 1_000 } },
+            ProgressRecord { subscription, step: ProgressStep::Delivered { offset, attempt: 3 } },
+            ProgressRecord { subscription, step: ProgressStep::Delayed { offset, delay_ms: 1_000 } },
         ];
         let delivered = [8, 0, 0, 0, 4, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
         let delayed = [8, 0, 0, 0, 5, 2, 1, 0, 0, 0, 0, 0, 0, 0xe8, 3, 0, 0, 0, 0, 0, 0];
@@ -131,7 +131,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..80), count in any::<u32>()) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..80), count in any::<u32>()) {
             let _ = decode(&bytes, count);
         }
     }

@@ -1,8 +1,8 @@
 //! Encodes the progress records that are specific to task queues: leases, saved state, keys and
 //! final outcomes.
 
-use crate::format::input::Input;
-use danube_core::delivery::records::{Ending, Keyed, Lease, Parked, Saved, TaskStep};
+use crate::format::input::ByteReader;
+use danube_core::delivery::records::{EndReason, DedupEntry, Lease, ParkState, SavedTaskState, TaskStep};
 use danube_core::task::KeyHash;
 use danube_core::{ConsumerId, Offset, WallMs};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ const SAVED: u8 = 7;
 const KEYED: u8 = 8;
 const ENDED: u8 = 9;
 /// The final outcomes of a task, indexed by their stored code.
-const ENDINGS: [Ending; 4] =
-    [Ending::Cancelled, Ending::Duplicate, Ending::DeadLettered, Ending::Dropped];
+const ENDINGS: [EndReason; 4] =
+    [EndReason::Cancelled, EndReason::Duplicate, EndReason::DeadLettered, EndReason::Dropped];
 
 pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
     match step {
@@ -24,7 +24,7 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             put_bytes(out, key.as_bytes());
             put_optional(out, root.as_deref().map(str::as_bytes), put_bytes);
         }
-        TaskStep::Saved(offset, Saved { reported, status, checkpoint, answer, parked }) => {
+        TaskStep::Saved(offset, SavedTaskState { reported, status, checkpoint, answer, parked }) => {
             out.push(SAVED);
             put_numbers(out, [offset.0, reported.0]);
             put_bytes(out, status.as_bytes());
@@ -36,7 +36,7 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
                 put_bytes(out, parked.reason.as_bytes());
             });
         }
-        TaskStep::Keyed(key, keyed) => {
+        TaskStep::Dedup(key, keyed) => {
             out.push(KEYED);
             out.extend(key.0);
             put_optional(out, *keyed, |out, keyed| {
@@ -52,7 +52,7 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn decode(kind: u8, input: &mut Input<'_>) -> Option<TaskStep> {
+pub(super) fn decode(kind: u8, input: &mut ByteReader<'_>) -> Option<TaskStep> {
     Some(match kind {
         LEASED => TaskStep::Leased(
             offset(input)?,
@@ -68,7 +68,7 @@ pub(super) fn decode(kind: u8, input: &mut Input<'_>) -> Option<TaskStep> {
         ),
         SAVED => TaskStep::Saved(
             offset(input)?,
-            Saved {
+            SavedTaskState {
                 reported: time(input)?,
                 status: input.text()?.into(),
                 checkpoint: bytes(input)?,
@@ -76,7 +76,7 @@ pub(super) fn decode(kind: u8, input: &mut Input<'_>) -> Option<TaskStep> {
                 parked: optional(input, parked)?,
             },
         ),
-        KEYED => TaskStep::Keyed(KeyHash(input.take()?), optional(input, keyed)?),
+        KEYED => TaskStep::Dedup(KeyHash(input.take()?), optional(input, keyed)?),
         ENDED => TaskStep::Ended(offset(input)?, *ENDINGS.get(usize::from(input.u8()?))?),
         _ => return None,
     })
@@ -99,33 +99,33 @@ fn put_optional<T>(out: &mut Vec<u8>, value: Option<T>, put: impl FnOnce(&mut Ve
     }
 }
 
-fn offset(input: &mut Input<'_>) -> Option<Offset> {
+fn offset(input: &mut ByteReader<'_>) -> Option<Offset> {
     input.u64().map(Offset)
 }
 
-fn time(input: &mut Input<'_>) -> Option<WallMs> {
+fn time(input: &mut ByteReader<'_>) -> Option<WallMs> {
     input.u64().map(WallMs)
 }
 
-fn bytes(input: &mut Input<'_>) -> Option<Arc<[u8]>> {
+fn bytes(input: &mut ByteReader<'_>) -> Option<Arc<[u8]>> {
     let len = input.u32()?;
     input.bytes(len as usize).map(Arc::from)
 }
 
-fn optional<T>(input: &mut Input<'_>, take: fn(&mut Input<'_>) -> Option<T>) -> Option<Option<T>> {
+fn optional<T>(input: &mut ByteReader<'_>, take: fn(&mut ByteReader<'_>) -> Option<T>) -> Option<Option<T>> {
     if input.flag()? { take(input).map(Some) } else { Some(None) }
 }
 
-fn parked(input: &mut Input<'_>) -> Option<Parked> {
-    Some(Parked {
+fn parked(input: &mut ByteReader<'_>) -> Option<ParkState> {
+    Some(ParkState {
         since: time(input)?,
         until: optional(input, time)?,
         reason: input.text()?.into(),
     })
 }
 
-fn keyed(input: &mut Input<'_>) -> Option<Keyed> {
-    Some(Keyed { offset: offset(input)?, until: time(input)?, after: optional(input, offset)? })
+fn keyed(input: &mut ByteReader<'_>) -> Option<DedupEntry> {
+    Some(DedupEntry { offset: offset(input)?, until: time(input)?, after: optional(input, offset)? })
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_step_is_pinned_decodes_to_the_same_and_not_when_it_is_cut() {
+    fn task_steps_match_the_golden_file_and_reject_truncation() {
         let (at, since, until) = (Offset(1), WallMs(2), WallMs(3));
         let lease = Lease {
             consumer: ConsumerId(4),
@@ -144,30 +144,30 @@ mod tests {
             key: "k".into(),
             root: Some("t".into()),
         };
-        let saved = Saved {
+        let saved = SavedTaskState {
             reported: WallMs(7),
             status: "s".into(),
             checkpoint: [0xcc].into(),
             answer: Some([0xaa].into()),
-            parked: Some(Parked { since, until: Some(until), reason: "r".into() }),
+            parked: Some(ParkState { since, until: Some(until), reason: "r".into() }),
         };
         let steps = [
             TaskStep::Leased(at, lease),
             TaskStep::Saved(at, saved),
-            TaskStep::Saved(at, Saved::default()),
-            TaskStep::Keyed(
+            TaskStep::Saved(at, SavedTaskState::default()),
+            TaskStep::Dedup(
                 KeyHash::of("a"),
-                Some(Keyed { offset: Offset(8), after: Some(at), until }),
+                Some(DedupEntry { offset: Offset(8), after: Some(at), until }),
             ),
-            TaskStep::Keyed(KeyHash::of("a"), None),
+            TaskStep::Dedup(KeyHash::of("a"), None),
         ];
         let mut golden = String::new();
         for step in steps.into_iter().chain(ENDINGS.map(|ending| TaskStep::Ended(at, ending))) {
             let mut bytes = Vec::new();
             encode(&step, &mut bytes);
-            assert_eq!(decode(bytes[0], &mut Input(&bytes[1..])), Some(step));
+            assert_eq!(decode(bytes[0], &mut ByteReader(&bytes[1..])), Some(step));
             assert!(
-                (1..bytes.len()).all(|cut| decode(bytes[0], &mut Input(&bytes[1..cut])).is_none())
+                (1..bytes.len()).all(|cut| decode(bytes[0], &mut ByteReader(&bytes[1..cut])).is_none())
             );
             golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]));
         }

@@ -3,14 +3,14 @@
 //! Invariant: `len` covers only successful writes, and data is written only into preallocated
 //! space.
 
-use super::next::Blank;
+use super::next::BlankFile;
 use crate::disk::DiskFile;
 use crate::error::AppendError;
-use crate::format::frame::{FRAME_HEADER_LEN, Tip};
+use crate::format::frame::{FRAME_HEADER_LEN, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader};
-use crate::journal::group::Group;
-use crate::journal::room::{Priority, Reserved, reserve_bytes};
-use crate::shared::Shared;
+use crate::journal::group::FrameGroup;
+use crate::journal::space::{WritePriority, Preallocation, reserve_bytes};
+use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 /// Zeros written after each group in a recycled file, so that recovery does not mistake the stale
 /// data that follows for a torn write.
-pub(crate) static END: [u8; FRAME_HEADER_LEN] = [0; FRAME_HEADER_LEN];
+pub(crate) static END_MARKER: [u8; FRAME_HEADER_LEN] = [0; FRAME_HEADER_LEN];
 
 /// Bytes of zeros written ahead of small synced writes in a new file, which makes later fsyncs
 /// cheaper.
-const AHEAD: u64 = 256 << 10;
+const ZERO_AHEAD_BYTES: u64 = 256 << 10;
 /// Maximum group size in bytes for which zeros are written ahead. For larger groups the data
 /// transfer dominates the fsync.
-const AHEAD_FOR_MAX: u64 = 16 << 10;
+const ZERO_AHEAD_GROUP_BYTES_MAX: u64 = 16 << 10;
 /// Page size in bytes. Writing part of an uncached page makes the kernel read it first.
 const PAGE: u64 = 4 << 10;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// The journal file that the writer appends to.
-pub(crate) struct Active {
+pub(crate) struct ActiveFile {
     pub sequence: u64,
     /// Log sequence number of the file's first frame.
     pub start_lsn: u64,
@@ -48,27 +48,27 @@ pub(crate) struct Active {
     /// recycling.
     touched: u64,
     /// End of the zeros after `len` that are in the page cache.
-    clean: u64,
+    zeroed_end: u64,
     /// Whether the last group was small and waited for an fsync.
     small_before: bool,
     /// The file's temporary path, until it is renamed.
     temporary: Option<PathBuf>,
-    reserved: Reserved,
+    reserved: Preallocation,
 }
 
-impl Active {
+impl ActiveFile {
     /// Writes the header of journal file `sequence` into the preallocated file `blank`, which is at
     /// the path `temporary`.
     pub(super) fn begin(
-        shared: &Shared,
+        shared: &SharedLog,
         sequence: u64,
-        tip: Tip,
-        blank: io::Result<Blank>,
+        tip: JournalTip,
+        blank: io::Result<BlankFile>,
         temporary: PathBuf,
-    ) -> Result<Active, AppendError> {
-        let Shared { disk, options, .. } = shared;
+    ) -> Result<ActiveFile, AppendError> {
+        let SharedLog { disk, options, .. } = shared;
         let path = shared.path(sequence);
-        let Blank { file, reserved, reused } =
+        let BlankFile { file, reserved, reused } =
             blank.map_err(|error| AppendError::io("make", &path, &error))?;
         let header = FileHeader {
             version: FORMAT_VERSION,
@@ -81,7 +81,7 @@ impl Active {
             boot: disk.boot_id().unwrap_or_default(),
         };
         let (start_lsn, len) = (tip.lsn, FILE_HEADER_LEN as u64);
-        let mut active = Active {
+        let mut active = ActiveFile {
             sequence,
             start_lsn,
             path,
@@ -89,13 +89,13 @@ impl Active {
             len,
             synced_len: 0,
             reused,
-            touched: if reused { reserved.room(0, 0) } else { len },
-            clean: len,
+            touched: if reused { reserved.available(0, 0) } else { len },
+            zeroed_end: len,
             small_before: false,
             temporary: Some(temporary),
             reserved,
         };
-        if let Err(error) = active.write_behind(0, vec![IoSlice::new(&header.encode())], len, false)
+        if let Err(error) = active.write_padded(0, vec![IoSlice::new(&header.encode())], len, false)
         {
             let _ = active.temporary.as_ref().map(|temporary| disk.remove(temporary));
             return Err(AppendError::io("write the header of", &active.path, &error));
@@ -120,8 +120,8 @@ impl Active {
     }
 
     /// Returns a handle with which another thread can sync the file and give it its final name.
-    pub(crate) fn naming(&self) -> Naming {
-        Naming {
+    pub(crate) fn pending_rename(&self) -> PendingRename {
+        PendingRename {
             file: Arc::clone(&self.file),
             temporary: self.temporary.clone(),
             path: self.path.clone(),
@@ -129,14 +129,14 @@ impl Active {
     }
 
     /// Renames the file to its final name. Its header must be durable.
-    pub(crate) fn name(&mut self, shared: &Shared) -> Result<(), AppendError> {
-        self.naming().carry_out(shared)?;
-        self.has_name();
+    pub(crate) fn rename_to_final(&mut self, shared: &SharedLog) -> Result<(), AppendError> {
+        self.pending_rename().rename(shared)?;
+        self.mark_renamed();
         Ok(())
     }
 
     /// Records that the file has been renamed to its final name.
-    pub(super) fn has_name(&mut self) {
+    pub(super) fn mark_renamed(&mut self) {
         self.temporary = None;
     }
 
@@ -147,40 +147,40 @@ impl Active {
     /// data. They fill the last page, which the kernel would otherwise read first, at a third of
     /// the cost of a small fsync. And writing into preallocated space makes an fsync about 20%
     /// slower than overwriting, so a series of small synced groups writes zeros far ahead.
-    pub(crate) fn write(&mut self, group: &Group, synced: bool) -> io::Result<()> {
+    pub(crate) fn write(&mut self, group: &FrameGroup, synced: bool) -> io::Result<()> {
         let end = self.len + group.len();
-        let small = synced && group.len() <= AHEAD_FOR_MAX;
-        self.write_behind(self.len, group.slices(), end, small && self.small_before)?;
-        self.has_now(end);
+        let small = synced && group.len() <= ZERO_AHEAD_GROUP_BYTES_MAX;
+        self.write_padded(self.len, group.slices(), end, small && self.small_before)?;
+        self.advance_to(end);
         self.small_before = small;
         Ok(())
     }
 
     /// Writes `slices` to the byte range `at..end`, followed by zero padding.
-    fn write_behind<'a>(
+    fn write_padded<'a>(
         &mut self,
         at: u64,
         mut slices: Vec<IoSlice<'a>>,
         end: u64,
         small: bool,
     ) -> io::Result<()> {
-        let zeros = self.zeros_behind(end, small);
+        let zeros = self.padding_len(end, small);
         let pieces = (0..zeros).step_by(ZEROS.len()).map(|at| ZEROS.len().min(zeros - at));
         slices.extend(pieces.map(|len| IoSlice::new(&ZEROS[..len])));
         self.file.write_at(at, &mut slices)?;
-        self.clean = self.clean.max(end + zeros as u64);
-        self.touched = self.touched.max(self.clean);
+        self.zeroed_end = self.zeroed_end.max(end + zeros as u64);
+        self.touched = self.touched.max(self.zeroed_end);
         Ok(())
     }
 
     /// Returns how many zeros to write after byte offset `end`. `small` is set during a series of
     /// small synced groups.
-    fn zeros_behind(&self, end: u64, small: bool) -> usize {
-        let least = if self.reused { END.len() as u64 } else { 0 };
-        let room = if self.reserved.is_certain() { self.reserved.room(end, 0) } else { least };
+    fn padding_len(&self, end: u64, small: bool) -> usize {
+        let least = if self.reused { END_MARKER.len() as u64 } else { 0 };
+        let room = if self.reserved.is_supported() { self.reserved.available(end, 0) } else { least };
         let zeros = if end > self.touched {
-            if small { AHEAD } else { least }
-        } else if end + least > self.clean {
+            if small { ZERO_AHEAD_BYTES } else { least }
+        } else if end + least > self.zeroed_end {
             (end + least).next_multiple_of(PAGE) - end
         } else {
             0
@@ -189,12 +189,12 @@ impl Active {
     }
 
     /// Returns whether the file is preallocated up to byte offset `end`.
-    pub(super) fn has_room_to(&self, end: u64) -> bool {
-        self.reserved.is_certain() && self.reserved.room(0, 0) >= end
+    pub(super) fn is_preallocated_to(&self, end: u64) -> bool {
+        self.reserved.is_supported() && self.reserved.available(0, 0) >= end
     }
 
     /// Advances the valid length to `end` after a successful write.
-    pub(super) fn has_now(&mut self, end: u64) {
+    pub(super) fn advance_to(&mut self, end: u64) {
         (self.len, self.touched, self.small_before) = (end, self.touched.max(end), false);
     }
 
@@ -206,20 +206,20 @@ impl Active {
     /// Returns the byte offset at which a group of `bytes` would end, including the end marker of a
     /// recycled file.
     pub(crate) fn end_of(&self, bytes: u64) -> u64 {
-        self.len + bytes + if self.reused { END.len() as u64 } else { 0 }
+        self.len + bytes + if self.reused { END_MARKER.len() as u64 } else { 0 }
     }
 
     /// Preallocates space for `bytes` more, plus the headroom that `priority` must leave for more
     /// important writes.
     pub(crate) fn extend(
         &mut self,
-        shared: &Shared,
+        shared: &SharedLog,
         bytes: u64,
-        priority: Priority,
+        priority: WritePriority,
     ) -> Result<(), AppendError> {
         let options = &shared.options;
         let (end, max) = (self.end_of(bytes), shared.tuned.file_bytes_max());
-        let mut wanted = end.saturating_add(priority.leaves(options));
+        let mut wanted = end.saturating_add(priority.headroom(options));
         if shared.reserve.load(Acquire) >= reserve_bytes(options) {
             // The reserve file provides the headroom once this file is full.
             wanted = wanted.min(max.max(end));
@@ -229,26 +229,26 @@ impl Active {
     }
 
     /// Returns the bytes that writes of `priority` can use without growing the file.
-    pub(crate) fn room(&self, shared: &Shared, priority: Priority) -> u64 {
-        self.reserved.room(self.end_of(0), priority.leaves(&shared.options))
+    pub(crate) fn available_bytes(&self, shared: &SharedLog, priority: WritePriority) -> u64 {
+        self.reserved.available(self.end_of(0), priority.headroom(&shared.options))
     }
 
     /// Truncates unused preallocated space, unless the file can be recycled at its current size.
-    pub(crate) fn trim(&self, shared: &Shared) {
-        if shared.options.spare_files_max == 0 || !self.reserved.is(shared.tuned.file_bytes_max()) {
+    pub(crate) fn trim(&self, shared: &SharedLog) {
+        if shared.options.spare_files_max == 0 || !self.reserved.has_len(shared.tuned.file_bytes_max()) {
             let _ = self.file.set_len(self.len);
         }
     }
 }
 
 /// The deferred rename of a journal file from its temporary name to its final name.
-pub(crate) struct Naming {
+pub(crate) struct PendingRename {
     file: Arc<dyn DiskFile>,
     temporary: Option<PathBuf>,
     path: PathBuf,
 }
 
-impl Naming {
+impl PendingRename {
     /// Fsyncs the file that is to be renamed.
     pub(crate) fn sync(&self) -> Result<(), AppendError> {
         self.file.sync_data().map_err(|error| AppendError::io("sync", &self.path, &error))
@@ -256,9 +256,9 @@ impl Naming {
 
     /// Renames the file and syncs the directory. Does nothing if the file already has its final
     /// name.
-    pub(crate) fn carry_out(&self, shared: &Shared) -> Result<(), AppendError> {
+    pub(crate) fn rename(&self, shared: &SharedLog) -> Result<(), AppendError> {
         let Some(temporary) = &self.temporary else { return Ok(()) };
-        let Shared { disk, options, .. } = shared;
+        let SharedLog { disk, options, .. } = shared;
         let named = disk.rename(temporary, &self.path).and_then(|()| disk.sync_dir(&options.dir));
         named.map_err(|error| AppendError::io("rename the new journal file to", &self.path, &error))
     }
@@ -283,7 +283,7 @@ mod tests {
             let path = dir.path().join("file");
             let file = OsDisk.create(&path).expect("is made");
             file.write_at(0, &mut [IoSlice::new(&[255; BYTES])]).expect("is written");
-            let mut active = Active {
+            let mut active = ActiveFile {
                 sequence: 1,
                 start_lsn: 0,
                 path,
@@ -292,12 +292,12 @@ mod tests {
                 synced_len: 0,
                 reused,
                 touched: BYTES as u64,
-                clean: 0,
+                zeroed_end: 0,
                 small_before: false,
                 temporary: None,
-                reserved: Reserved::of(BYTES as u64),
+                reserved: Preallocation::of(BYTES as u64),
             };
-            let least = if reused { END.len() } else { 0 };
+            let least = if reused { END_MARKER.len() } else { 0 };
             let mut expected = Vec::new();
             for len in lens {
                 if expected.len() + len + least > BYTES {
@@ -308,14 +308,14 @@ mod tests {
                 let at = active.len;
                 let group = vec![1; len];
                 let slices = vec![IoSlice::new(&group)];
-                active.write_behind(at, slices, end as u64, true).expect("is written");
-                active.has_now(end as u64);
+                active.write_padded(at, slices, end as u64, true).expect("is written");
+                active.advance_to(end as u64);
                 let all = active.file.read_new(0, BYTES + 1).expect("is read");
                 let zeros = (end + least).next_multiple_of(PAGE as usize).min(BYTES);
                 prop_assert_eq!(all.len(), BYTES);
                 prop_assert_eq!(&all[..end], &expected);
                 prop_assert!(all[end..zeros].iter().all(|byte| *byte == 0));
-                prop_assert!(all[zeros.max(active.clean as usize)..].iter().all(|byte| *byte == 255));
+                prop_assert!(all[zeros.max(active.zeroed_end as usize)..].iter().all(|byte| *byte == 255));
             }
         }
     }

@@ -4,8 +4,8 @@
 //! bytes must join it, because the kernel reports a failed fsync to only one caller.
 
 use super::Journal;
-use super::active::Active;
-use super::previous::Previous;
+use super::active::ActiveFile;
+use super::previous::PreviousFile;
 use crate::error::AppendError;
 use parking_lot::Mutex;
 use std::io;
@@ -13,32 +13,32 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
-type Done = Result<(), AppendError>;
-type Work = Box<dyn FnOnce() -> Done + Send>;
+type TaskResult = Result<(), AppendError>;
+type FileOperation = Box<dyn FnOnce() -> TaskResult + Send>;
 
 /// A blocking file operation that runs on its own thread.
-pub(super) struct Beside {
+pub(super) struct BackgroundIo {
     path: PathBuf,
     /// The operation, until a thread takes it.
-    work: Arc<Mutex<Option<Work>>>,
+    work: Arc<Mutex<Option<FileOperation>>>,
     /// The thread; `None` if background threads are disabled or spawning failed.
-    running: Option<JoinHandle<Done>>,
+    running: Option<JoinHandle<TaskResult>>,
 }
 
-impl Beside {
+impl BackgroundIo {
     /// Starts `work` for the file `path`. It runs on a new thread if `background` is set, and
     /// otherwise in [`wait`](Self::wait).
     pub fn begin(
         path: PathBuf,
         background: bool,
-        work: impl FnOnce() -> Done + Send + 'static,
-    ) -> Beside {
-        let work: Arc<Mutex<Option<Work>>> = Arc::new(Mutex::new(Some(Box::new(work))));
+        work: impl FnOnce() -> TaskResult + Send + 'static,
+    ) -> BackgroundIo {
+        let work: Arc<Mutex<Option<FileOperation>>> = Arc::new(Mutex::new(Some(Box::new(work))));
         let running = background.then(|| {
             let work = Arc::clone(&work);
-            Builder::new().name("journal-sync".into()).spawn(move || carry_out(&work)).ok()
+            Builder::new().name("journal-sync".into()).spawn(move || run_operation(&work)).ok()
         });
-        Beside { path, work, running: running.flatten() }
+        BackgroundIo { path, work, running: running.flatten() }
     }
 
     /// Returns whether the thread has finished, so that `wait` will not block.
@@ -55,8 +55,8 @@ impl Beside {
     ///
     /// # Errors
     /// Returns the operation's error. The data that it was to sync cannot be trusted.
-    pub fn wait(self) -> Done {
-        let Some(running) = self.running else { return carry_out(&self.work) };
+    pub fn wait(self) -> TaskResult {
+        let Some(running) = self.running else { return run_operation(&self.work) };
         running.join().unwrap_or_else(|_| {
             let error = io::Error::other("the sync thread panicked");
             Err(AppendError::io("sync", &self.path, &error))
@@ -64,7 +64,7 @@ impl Beside {
     }
 }
 
-fn carry_out(work: &Mutex<Option<Work>>) -> Done {
+fn run_operation(work: &Mutex<Option<FileOperation>>) -> TaskResult {
     let work = work.lock().take();
     work.map_or(Ok(()), |work| work())
 }
@@ -75,7 +75,7 @@ pub(super) struct BackgroundSync {
     len: u64,
     /// The next log sequence number when the sync started.
     next_lsn: u64,
-    sync: Beside,
+    sync: BackgroundIo,
 }
 
 impl BackgroundSync {
@@ -88,7 +88,7 @@ impl BackgroundSync {
     ///
     /// # Errors
     /// Returns [`AppendError::Io`] if the sync failed.
-    pub fn wait(self) -> Done {
+    pub fn wait(self) -> TaskResult {
         self.sync.wait()
     }
 }
@@ -96,54 +96,54 @@ impl BackgroundSync {
 impl Journal {
     /// Starts a background sync if the unsynced data has reached `unsynced_bytes_max`. This bounds
     /// memory use and the latency of the next blocking sync.
-    pub(crate) fn sync_beside(&mut self, next_lsn: u64) {
-        self.begin_part(next_lsn, self.shared.tuned.unsynced_bytes_max());
+    pub(crate) fn sync_if_over_limit(&mut self, next_lsn: u64) {
+        self.start_background_sync(next_lsn, self.shared.tuned.unsynced_bytes_max());
     }
 
     /// Collects the result of a finished background sync, and starts another if any data is
     /// unsynced.
     pub(crate) fn sync_soon(&mut self, next_lsn: u64) {
-        let is_done = self.previous.as_ref().is_some_and(Previous::is_done)
-            || self.part.as_ref().is_some_and(BackgroundSync::is_done);
+        let is_done = self.previous.as_ref().is_some_and(PreviousFile::is_done)
+            || self.background_sync.as_ref().is_some_and(BackgroundSync::is_done);
         if is_done {
             // After a failure, the caller rewrites the affected frames.
             let _ = self.finish_sync();
         }
-        self.begin_part(next_lsn, 1);
+        self.start_background_sync(next_lsn, 1);
     }
 
-    fn begin_part(&mut self, next_lsn: u64, bytes_min: u64) {
+    fn start_background_sync(&mut self, next_lsn: u64, bytes_min: u64) {
         // A file under its temporary name is synced only after the previous file.
-        if self.part.is_some() || self.previous.is_some() || self.unsafe_frames {
+        if self.background_sync.is_some() || self.previous.is_some() || self.needs_rewrite {
             return;
         }
-        let Some(Active { file, len, synced_len, path, .. }) = &self.active else { return };
+        let Some(ActiveFile { file, len, synced_len, path, .. }) = &self.active else { return };
         if len - synced_len >= bytes_min {
             let (file, named) = (Arc::clone(file), path.clone());
             let work =
                 move || file.sync_data().map_err(|error| AppendError::io("sync", &named, &error));
-            let sync = Beside::begin(path.clone(), self.shared.options.background, work);
-            self.part = Some(BackgroundSync { len: *len, next_lsn, sync });
+            let sync = BackgroundIo::begin(path.clone(), self.shared.options.background, work);
+            self.background_sync = Some(BackgroundSync { len: *len, next_lsn, sync });
         }
     }
 
     /// Waits for the background sync of the active file, if any, and records its result. On an
     /// error the active file is abandoned.
     pub(super) fn finish_background_sync(&mut self) -> Result<(), AppendError> {
-        let Some(BackgroundSync { len, next_lsn, sync }) = self.part.take() else { return Ok(()) };
+        let Some(BackgroundSync { len, next_lsn, sync }) = self.background_sync.take() else { return Ok(()) };
         let synced = sync.wait();
         let Some(active) = self.active.as_mut() else { return Ok(()) };
         match synced {
             Ok(()) => {
                 active.synced_len = active.synced_len.max(len);
-                self.durable_below(next_lsn);
+                self.mark_durable_below(next_lsn);
                 Ok(())
             }
             Err(error) => {
                 let sequence = active.sequence;
                 tracing::warn!(%error, "journal file failed to sync; switching to a new file");
                 self.active = None;
-                self.all_unsafe(sequence);
+                self.mark_sync_failed(sequence);
                 Err(error)
             }
         }

@@ -6,10 +6,10 @@
 //! produce the same bytes, apart from zero padding, and still need an fsync. On a slow disk they
 //! are suspended, so that their extra latency is at most 5% of the time.
 
-use super::active::{Active, END};
+use super::active::{ActiveFile, END_MARKER};
 use crate::disk::DIRECT_ALIGN;
 use crate::disk::aligned::AlignedBuffer;
-use crate::journal::group::Group;
+use crate::journal::group::FrameGroup;
 use crate::options::StoreOptions;
 use danube_core::Tick;
 use std::io;
@@ -20,96 +20,96 @@ const GROUP_BATCHES: u64 = 2;
 /// Maximum group size in bytes for a direct write, which copies the group into an aligned buffer.
 const GROUP_BYTES_MAX: u64 = 8 << 20;
 /// Write rate in bytes per millisecond below which the load does not count as a burst.
-const CALM_BYTES_PER_MS: u64 = 64 << 10;
+const DRAIN_BYTES_PER_MS: u64 = 64 << 10;
 /// Expected latency of a direct write, and the additional latency expected per MiB.
-const USUAL: Duration = Duration::from_millis(1);
+const EXPECTED_LATENCY: Duration = Duration::from_millis(1);
 /// Accumulated latency above the expected value at which direct writes are suspended.
-const LATE_MAX: Duration = Duration::from_millis(20);
+const EXCESS_LATENCY_MAX: Duration = Duration::from_millis(20);
 /// Direct writes are suspended for this many times the accumulated excess latency.
-const LATE_SHARE: u64 = 20;
+const SUSPEND_FACTOR: u64 = 20;
 
 /// Tells sustained load from a burst with a leaky bucket, and tracks whether direct writes are
 /// slow.
 #[derive(Debug, Default)]
-struct Burst {
+struct BurstDetector {
     bytes: u64,
-    seen: Tick,
+    last_write: Tick,
     /// Accumulated latency of direct writes above the expected value.
-    late: Duration,
+    excess_latency: Duration,
     /// Direct writes are suspended until this time.
     not_before: Tick,
 }
 
-impl Burst {
+impl BurstDetector {
     /// Records a write of `bytes`. Returns whether the load is sustained, that is, has exceeded a
     /// burst of `bytes_max`.
-    fn lasts(&mut self, bytes: u64, bytes_max: u64, now: Tick) -> bool {
-        let calm_ms = now.0.saturating_sub(self.seen.0);
-        self.seen = now;
-        let left = self.bytes.saturating_sub(calm_ms.saturating_mul(CALM_BYTES_PER_MS));
+    fn is_sustained(&mut self, bytes: u64, bytes_max: u64, now: Tick) -> bool {
+        let calm_ms = now.0.saturating_sub(self.last_write.0);
+        self.last_write = now;
+        let left = self.bytes.saturating_sub(calm_ms.saturating_mul(DRAIN_BYTES_PER_MS));
         self.bytes = left.saturating_add(bytes).min(bytes_max);
         self.bytes >= bytes_max
     }
 
     /// Records the latency of a direct write of `bytes`, and suspends direct writes if the disk is
     /// slow.
-    fn took(&mut self, bytes: u64, took: Duration, now: Tick) {
-        let usual = USUAL + USUAL * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
-        self.late = (self.late + took).saturating_sub(usual);
-        if self.late >= LATE_MAX {
-            let late = std::mem::take(&mut self.late);
+    fn record_latency(&mut self, bytes: u64, took: Duration, now: Tick) {
+        let usual = EXPECTED_LATENCY + EXPECTED_LATENCY * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+        self.excess_latency = (self.excess_latency + took).saturating_sub(usual);
+        if self.excess_latency >= EXCESS_LATENCY_MAX {
+            let late = std::mem::take(&mut self.excess_latency);
             let late_ms = u64::try_from(late.as_millis()).unwrap_or(u64::MAX);
-            self.not_before = now.after_ms(late_ms.saturating_mul(LATE_SHARE));
+            self.not_before = now.after_ms(late_ms.saturating_mul(SUSPEND_FACTOR));
         }
     }
 
-    fn is_quick(&self, now: Tick) -> bool {
+    fn is_disk_fast(&self, now: Tick) -> bool {
         now >= self.not_before
     }
 }
 
 /// Decides which groups to write with direct I/O, and writes them.
 #[derive(Debug)]
-pub(super) struct Direct {
-    burst: Burst,
+pub(super) struct DirectWriter {
+    burst: BurstDetector,
     /// The aligned write buffer. Between writes it holds the file's last partial block.
     buffer: AlignedBuffer,
     /// The file length for which `buffer` holds the last partial block, if any.
     end_at: Option<u64>,
 }
 
-impl Direct {
-    pub fn new() -> Direct {
-        Direct { burst: Burst::default(), buffer: AlignedBuffer::with_capacity(0), end_at: None }
+impl DirectWriter {
+    pub fn new() -> DirectWriter {
+        DirectWriter { burst: BurstDetector::default(), buffer: AlignedBuffer::with_capacity(0), end_at: None }
     }
 
     /// Invalidates the buffered partial block after the journal has switched files.
-    pub fn another_file(&mut self) {
+    pub fn reset(&mut self) {
         self.end_at = None;
     }
 
     /// Returns whether `group` should be written with direct I/O. `synced` says whether an fsync
     /// will follow.
-    pub fn suits(&mut self, group: &Group, synced: bool, options: &StoreOptions) -> bool {
+    pub fn should_use(&mut self, group: &FrameGroup, synced: bool, options: &StoreOptions) -> bool {
         let (bytes, least, now) =
             (group.len(), options.direct_batch_bytes_min, options.clock.tick());
-        let lasts = self.burst.lasts(bytes, options.burst_bytes_max, now);
+        let lasts = self.burst.is_sustained(bytes, options.burst_bytes_max, now);
         let groups = least.saturating_mul(GROUP_BATCHES)..=GROUP_BYTES_MAX;
         let large = groups.contains(&bytes) && bytes >= least.saturating_mul(group.frames());
-        large && (synced || lasts) && self.burst.is_quick(now)
+        large && (synced || lasts) && self.burst.is_disk_fast(now)
     }
 
     /// Writes `group` to `active` with direct I/O. Returns `None` without writing if the caller
     /// must use a buffered write. On an error, any part of the group may be in the file.
     pub fn write(
         &mut self,
-        active: &mut Active,
-        group: &Group,
+        active: &mut ActiveFile,
+        group: &FrameGroup,
         options: &StoreOptions,
     ) -> Option<io::Result<()>> {
         let unit = DIRECT_ALIGN as u64;
         let (begin, end) = (active.len - active.len % unit, active.len + group.len());
-        if !active.has_room_to(active.end_of(group.len()).next_multiple_of(unit)) {
+        if !active.is_preallocated_to(active.end_of(group.len()).next_multiple_of(unit)) {
             return None;
         }
         if self.end_at.take() != Some(active.len) {
@@ -125,17 +125,17 @@ impl Direct {
         }
         let used = self.buffer.len();
         if active.reused {
-            self.buffer.push(&END);
+            self.buffer.push(&END_MARKER);
         }
         self.buffer.pad();
         let started = options.clock.elapsed();
         let written = active.file.write_direct_at(begin, self.buffer.all());
         let took = options.clock.elapsed().saturating_sub(started);
-        self.burst.took(group.len(), took, options.clock.tick());
+        self.burst.record_latency(group.len(), took, options.clock.tick());
         self.buffer.truncate(used);
-        self.buffer.clear_whole();
+        self.buffer.clear_full_blocks();
         if written.is_ok() {
-            active.has_now(end);
+            active.advance_to(end);
             self.end_at = Some(end);
         }
         Some(written)
@@ -149,40 +149,40 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_burst_goes_to_the_cache_and_what_lasts_longer_does_not() {
-        let mut burst = Burst::default();
+    fn sustained_load_is_told_from_a_burst() {
+        let mut burst = BurstDetector::default();
         let at = Tick(1_000);
-        assert!(!burst.lasts(200 * MIB, 256 * MIB, at));
-        assert!(burst.lasts(56 * MIB, 256 * MIB, at));
-        assert!(burst.lasts(MIB, 256 * MIB, at.after_ms(1)), "a thousand MiB in a second");
-        assert!(!burst.lasts(MIB, 256 * MIB, at.after_ms(100)), "a pause of 6 MiB");
-        assert!(burst.lasts(6 * MIB, 256 * MIB, at.after_ms(101)));
+        assert!(!burst.is_sustained(200 * MIB, 256 * MIB, at));
+        assert!(burst.is_sustained(56 * MIB, 256 * MIB, at));
+        assert!(burst.is_sustained(MIB, 256 * MIB, at.after_ms(1)), "a thousand MiB in a second");
+        assert!(!burst.is_sustained(MIB, 256 * MIB, at.after_ms(100)), "a pause of 6 MiB");
+        assert!(burst.is_sustained(6 * MIB, 256 * MIB, at.after_ms(101)));
     }
 
     #[test]
-    fn what_comes_calmly_never_fills_it() {
-        let mut burst = Burst::default();
+    fn a_low_write_rate_never_counts_as_sustained() {
+        let mut burst = BurstDetector::default();
         for ms in 0..10_000 {
-            assert!(!burst.lasts(CALM_BYTES_PER_MS, MIB, Tick(ms)), "after {ms} ms");
+            assert!(!burst.is_sustained(DRAIN_BYTES_PER_MS, MIB, Tick(ms)), "after {ms} ms");
         }
     }
 
     #[test]
-    fn a_slow_disk_is_late_a_twentieth_of_the_time() {
+    fn a_slow_disk_suspends_direct_writes() {
         let at = Tick(1_000);
-        let mut quick = Burst::default();
+        let mut quick = BurstDetector::default();
         for _ in 0..100 {
-            quick.took(MIB, Duration::from_millis(10), at);
-            (0..10).for_each(|_| quick.took(MIB, Duration::from_millis(1), at));
-            assert!(quick.is_quick(at), "one is late now and then");
+            quick.record_latency(MIB, Duration::from_millis(10), at);
+            (0..10).for_each(|_| quick.record_latency(MIB, Duration::from_millis(1), at));
+            assert!(quick.is_disk_fast(at), "one is late now and then");
         }
-        let mut slow = Burst::default();
-        (0..10).for_each(|_| slow.took(MIB, Duration::from_millis(4), at));
-        assert!(!slow.is_quick(at.after_ms(399)));
-        assert!(slow.is_quick(at.after_ms(400)));
-        let mut stalls = Burst::default();
-        stalls.took(MIB, Duration::from_millis(52), at);
-        assert!(!stalls.is_quick(at.after_ms(999)));
-        assert!(stalls.is_quick(at.after_ms(1_000)));
+        let mut slow = BurstDetector::default();
+        (0..10).for_each(|_| slow.record_latency(MIB, Duration::from_millis(4), at));
+        assert!(!slow.is_disk_fast(at.after_ms(399)));
+        assert!(slow.is_disk_fast(at.after_ms(400)));
+        let mut stalls = BurstDetector::default();
+        stalls.record_latency(MIB, Duration::from_millis(52), at);
+        assert!(!stalls.is_disk_fast(at.after_ms(999)));
+        assert!(stalls.is_disk_fast(at.after_ms(1_000)));
     }
 }

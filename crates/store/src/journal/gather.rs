@@ -13,19 +13,19 @@ const KEEP_MAX: usize = 256 << 10;
 
 /// An ordered list of byte slices for one vectored write.
 #[derive(Debug, Default)]
-pub(crate) struct Gather {
+pub(crate) struct GatherBuffer {
     arena: Vec<u8>,
-    parts: Vec<Part>,
+    parts: Vec<GatherPiece>,
     len: u64,
 }
 
 #[derive(Debug)]
-enum Part {
+enum GatherPiece {
     Copied(Range<usize>),
     Shared(Bytes),
 }
 
-impl Gather {
+impl GatherBuffer {
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -36,8 +36,8 @@ impl Gather {
         self.arena.extend_from_slice(bytes);
         let end = self.arena.len();
         match self.parts.last_mut() {
-            Some(Part::Copied(range)) => range.end = end,
-            _ => self.parts.push(Part::Copied(begin..end)),
+            Some(GatherPiece::Copied(range)) => range.end = end,
+            _ => self.parts.push(GatherPiece::Copied(begin..end)),
         }
         self.len += bytes.len() as u64;
     }
@@ -48,7 +48,7 @@ impl Gather {
             self.copy(bytes);
         } else {
             self.len += bytes.len() as u64;
-            self.parts.push(Part::Shared(bytes.clone()));
+            self.parts.push(GatherPiece::Shared(bytes.clone()));
         }
     }
 
@@ -57,8 +57,8 @@ impl Gather {
         self.parts
             .iter()
             .map(|part| match part {
-                Part::Copied(range) => IoSlice::new(&self.arena[range.clone()]),
-                Part::Shared(bytes) => IoSlice::new(bytes),
+                GatherPiece::Copied(range) => IoSlice::new(&self.arena[range.clone()]),
+                GatherPiece::Shared(bytes) => IoSlice::new(bytes),
             })
             .collect()
     }
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn the_slices_are_what_was_added_and_small_things_lie_together() {
         let large = Bytes::from(vec![7; SHARE_MIN]);
-        let mut gather = Gather::default();
+        let mut gather = GatherBuffer::default();
         gather.copy(b"ab");
         gather.copy(b"cd");
         gather.share(&Bytes::from_static(b"e"));

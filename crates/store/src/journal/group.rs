@@ -3,17 +3,17 @@
 
 use crate::format::batch::RecordBatch;
 use crate::format::frame::FrameHeader;
-use crate::journal::gather::Gather;
+use crate::journal::gather::GatherBuffer;
 use std::io::IoSlice;
 
 /// The encoded frames of one group commit, written with a single vectored write.
 #[derive(Debug, Default)]
-pub(crate) struct Group {
-    bytes: Gather,
+pub(crate) struct FrameGroup {
+    bytes: GatherBuffer,
     frames: u64,
 }
 
-impl Group {
+impl FrameGroup {
     /// Returns the size of the group in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.bytes.len()
@@ -25,7 +25,7 @@ impl Group {
     }
 
     /// Adds a message frame. Returns `header` with the payload length and checksum filled in.
-    pub(crate) fn messages(
+    pub(crate) fn push_messages(
         &mut self,
         mut header: FrameHeader,
         batch: &RecordBatch,
@@ -42,7 +42,7 @@ impl Group {
 
     /// Adds a frame with an arbitrary `payload`. Returns `header` with the payload length and
     /// checksum filled in.
-    pub(crate) fn payload(
+    pub(crate) fn push_payload(
         &mut self,
         mut header: FrameHeader,
         payload: &[u8],

@@ -6,37 +6,37 @@
 //! Invariant: at most two journal files have unsynced data, and the next file is renamed only after
 //! the previous file and its own header are durable.
 
-use super::active::Active;
-use super::background::{BackgroundSync, Beside};
+use super::active::ActiveFile;
+use super::background::{BackgroundSync, BackgroundIo};
 use crate::error::AppendError;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use std::sync::Arc;
 
 /// A full journal file whose background sync has not been collected yet.
-pub(crate) struct Previous {
-    active: Active,
-    sync: Beside,
+pub(crate) struct PreviousFile {
+    active: ActiveFile,
+    sync: BackgroundIo,
 }
 
-impl Previous {
+impl PreviousFile {
     /// Starts a background task that waits for any running sync of `active`, syncs it, and then
     /// syncs and renames `next`.
     pub(crate) fn begin(
-        shared: &Arc<Shared>,
-        active: Active,
-        part: Option<BackgroundSync>,
-        next: &Active,
-    ) -> Previous {
-        let (full, path, naming) = (Arc::clone(&active.file), active.path.clone(), next.naming());
+        shared: &Arc<SharedLog>,
+        active: ActiveFile,
+        running_sync: Option<BackgroundSync>,
+        next: &ActiveFile,
+    ) -> PreviousFile {
+        let (full, path, naming) = (Arc::clone(&active.file), active.path.clone(), next.pending_rename());
         let common = Arc::clone(shared);
-        let sync = Beside::begin(active.path.clone(), shared.options.background, move || {
+        let sync = BackgroundIo::begin(active.path.clone(), shared.options.background, move || {
             // Join the earlier sync, because the kernel reports a failure to only one of the two.
-            part.map_or(Ok(()), BackgroundSync::wait)?;
+            running_sync.map_or(Ok(()), BackgroundSync::wait)?;
             full.sync_data().map_err(|error| AppendError::io("sync", &path, &error))?;
             naming.sync()?;
-            naming.carry_out(&common)
+            naming.rename(&common)
         });
-        Previous { active, sync }
+        PreviousFile { active, sync }
     }
 
     pub(crate) fn sequence(&self) -> u64 {
@@ -57,7 +57,7 @@ impl Previous {
     ///
     /// # Errors
     /// Returns [`AppendError::Io`] if a step failed. Neither file can be trusted then.
-    pub(crate) fn wait(self, shared: &Shared) -> Result<(), AppendError> {
+    pub(crate) fn wait(self, shared: &SharedLog) -> Result<(), AppendError> {
         self.sync.wait()?;
         self.active.trim(shared);
         Ok(())

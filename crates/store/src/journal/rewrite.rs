@@ -4,16 +4,16 @@
 //! read back reliably. Every acknowledged frame therefore stays in memory until a sync covers it. A
 //! rewritten frame differs from the original only in the file number that seeds its checksum.
 
-use super::active::{Active, END};
-use super::next::Blank;
-use super::{Journal, Tip};
+use super::active::{ActiveFile, END_MARKER};
+use super::next::BlankFile;
+use super::{Journal, JournalTip};
 use crate::disk::DiskFile;
 use crate::error::AppendError;
 use crate::format::batch::RecordBatch;
-use crate::format::extent::Batch;
+use crate::format::extent::BatchLocation;
 use crate::format::frame::FrameHeader;
 use crate::format::header::{journal_copy_path, journal_new_path};
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use danube_core::TopicId;
 use std::io::{self, IoSlice};
 use std::sync::atomic::Ordering::Release;
@@ -24,23 +24,23 @@ const WRITE_BYTES: usize = 1 << 20;
 /// A frame that is acknowledged but not yet durable, kept in case the fsync fails.
 pub(crate) struct UnsyncedFrame {
     pub header: FrameHeader,
-    pub content: Content,
+    pub content: FramePayload,
     /// The frame's current location, if it holds messages.
-    pub batch: Option<Batch>,
+    pub batch: Option<BatchLocation>,
 }
 
 /// Payload of an [`UnsyncedFrame`].
-pub(crate) enum Content {
+pub(crate) enum FramePayload {
     Messages(RecordBatch),
     /// The encoded payload of a frame that holds no messages.
     Payload(Vec<u8>),
 }
 
 /// A batch of messages that was rewritten to a new journal file.
-pub(crate) struct Moved {
+pub(crate) struct RelocatedBatch {
     pub topic: TopicId,
     /// The batch's old location.
-    pub batch: Batch,
+    pub batch: BatchLocation,
     /// The batch's byte offset in the new file.
     pub to: u64,
 }
@@ -48,21 +48,21 @@ pub(crate) struct Moved {
 /// Writes `frames` at byte offset `at` of `file`, whose sequence number is `sequence`. Returns the
 /// relocated batches and the end offset.
 pub(crate) fn copy_frames(
-    kept: &[UnsyncedFrame],
+    frames: &[UnsyncedFrame],
     file: &dyn DiskFile,
     mut at: u64,
     sequence: u64,
-) -> io::Result<(Vec<Moved>, u64)> {
+) -> io::Result<(Vec<RelocatedBatch>, u64)> {
     let mut moved = Vec::new();
     let (mut bytes, mut begin) = (Vec::new(), at);
-    for UnsyncedFrame { header, content, batch } in kept {
+    for UnsyncedFrame { header, content, batch } in frames {
         bytes.extend(header.encode(sequence));
         match content {
-            Content::Payload(payload) => bytes.extend(payload),
-            Content::Messages(batch) => bytes.extend(batch.payload()),
+            FramePayload::Payload(payload) => bytes.extend(payload),
+            FramePayload::Messages(batch) => bytes.extend(batch.payload()),
         }
         if let Some(batch) = batch {
-            moved.push(Moved { topic: TopicId(header.topic), batch: *batch, to: at });
+            moved.push(RelocatedBatch { topic: TopicId(header.topic), batch: *batch, to: at });
         }
         at += header.frame_len();
         if bytes.len() >= WRITE_BYTES {
@@ -81,22 +81,22 @@ impl Journal {
     /// Rewrites all acknowledged but unsynced frames into a new journal file and syncs it. Until
     /// this succeeds, recovery reads the old files.
     pub(super) fn rewrite(&mut self, next_lsn: u64) -> Result<(), AppendError> {
-        let before = self.unsynced.first().map_or(Tip::default(), |kept| Tip::before(&kept.header));
-        let tip = Tip { lsn: self.durable_lsn, ..before };
+        let before = self.unsynced.first().map_or(JournalTip::default(), |frame| JournalTip::before(&frame.header));
+        let tip = JournalTip { lsn: self.durable_lsn, ..before };
         // Wait for any background task that uses the temporary name.
-        self.forget_next();
-        let bytes = self.unsynced.iter().map(|kept| kept.header.frame_len()).sum();
-        let Shared { disk, options, .. } = &*self.shared;
+        self.discard_next_file();
+        let bytes = self.unsynced.iter().map(|frame| frame.header.frame_len()).sum();
+        let SharedLog { disk, options, .. } = &*self.shared;
         // Recovery ignores a file of this name, so a partial copy is harmless.
         let temporary = journal_copy_path(&options.dir);
-        let blank = Blank::make(&self.shared, bytes, &temporary);
+        let blank = BlankFile::make(&self.shared, bytes, &temporary);
         let mut active =
-            Active::begin(&self.shared, self.next_sequence, tip, blank, temporary.clone())?;
+            ActiveFile::begin(&self.shared, self.next_sequence, tip, blank, temporary.clone())?;
         let copied = copy_frames(&self.unsynced, &*active.file, active.len, active.sequence);
         let copied = copied.and_then(|copied| {
             // A recycled file needs an end marker.
             if active.reused {
-                active.file.write_at(copied.1, &mut [IoSlice::new(&END)])?;
+                active.file.write_at(copied.1, &mut [IoSlice::new(&END_MARKER)])?;
             }
             active.file.sync_data().map(|()| copied)
         });
@@ -105,22 +105,22 @@ impl Journal {
             AppendError::io("rewrite unsynced frames into", &active.path, &error)
         })?;
         (active.len, active.synced_len) = (len, len);
-        active.name(&self.shared)?;
+        active.rename_to_final(&self.shared)?;
         // Delete an abandoned file with the same sequence number that never got its final name.
         let _ = disk.remove(&journal_new_path(&options.dir));
         let count = moved.len();
         self.relocate(&moved, active.sequence);
         self.shared.rewrites.fetch_add(1, Release);
         tracing::warn!(path = %active.path.display(), frames = count, "rewrote unsynced frames to a new journal file after a failed sync");
-        self.all_durable(next_lsn);
+        self.mark_all_durable(next_lsn);
         self.install(active);
         Ok(())
     }
 
     /// Updates the topics' in-memory indexes with the new locations of rewritten batches.
-    fn relocate(&self, moved: &[Moved], file: u64) {
+    fn relocate(&self, moved: &[RelocatedBatch], file: u64) {
         let topics = self.shared.topics.read();
-        for Moved { topic, batch: was, to } in moved {
+        for RelocatedBatch { topic, batch: was, to } in moved {
             let Some(topic) = topics.get(topic) else { continue };
             let mut state = topic.state.lock();
             let at = state.index.partition_point(|batch| batch.first < was.first);

@@ -3,44 +3,44 @@
 //!
 //! Invariant: a file gets its final name only after all valid data in earlier files is durable.
 
-use super::active::Active;
+use super::active::ActiveFile;
 use super::background::BackgroundSync;
-use super::previous::Previous;
-use super::{Journal, Tip};
+use super::previous::PreviousFile;
+use super::{Journal, JournalTip};
 use crate::error::AppendError;
 use crate::format::header::{FILE_HEADER_LEN, journal_new_path};
-use crate::journal::room::reserve_bytes;
+use crate::journal::space::reserve_bytes;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// Factor by which a journal file may exceed its configured size while the previous file is still
 /// syncing.
-const LONGEST: u64 = 2;
+const FILE_GROWTH_FACTOR_MAX: u64 = 2;
 
 impl Journal {
     /// Ensures that there is an active file for a group of `bytes` starting at `tip`, rolling to a
     /// new file if necessary.
-    pub(crate) fn ready(&mut self, bytes: u64, tip: Tip) -> Result<(), AppendError> {
+    pub(crate) fn ensure_active_file(&mut self, bytes: u64, tip: JournalTip) -> Result<(), AppendError> {
         let max = self.shared.tuned.file_bytes_max();
-        let longest = max.saturating_mul(LONGEST);
+        let longest = max.saturating_mul(FILE_GROWTH_FACTOR_MAX);
         // The current file has headroom for small writes, so roll only if the next file gets as
         // much.
         let least = reserve_bytes(&self.shared.options) - FILE_HEADER_LEN as u64;
-        if self.previous.as_ref().is_some_and(Previous::is_done) {
+        if self.previous.as_ref().is_some_and(PreviousFile::is_done) {
             // If the sync failed, the loop below rewrites the affected frames.
             let _ = self.finish_sync();
         }
-        if self.part.as_ref().is_some_and(BackgroundSync::is_done) {
+        if self.background_sync.as_ref().is_some_and(BackgroundSync::is_done) {
             let _ = self.finish_background_sync();
         }
         loop {
-            if self.unsafe_frames {
+            if self.needs_rewrite {
                 self.rewrite(tip.lsn)?;
             }
             match &self.active {
                 Some(active) if active.is_empty() || active.end_of(bytes) <= max => return Ok(()),
                 // The device is behind. Let the file grow rather than block all writes.
                 Some(active)
-                    if self.previous.as_ref().is_some_and(Previous::is_running)
+                    if self.previous.as_ref().is_some_and(PreviousFile::is_running)
                         && active.end_of(bytes) <= longest =>
                 {
                     return Ok(());
@@ -48,34 +48,34 @@ impl Journal {
                 Some(_) if self.previous.is_some() => {
                     let _ = self.finish_sync();
                 }
-                Some(_) => match self.begin(tip, least) {
+                Some(_) => match self.create_file(tip, least) {
                     Ok(next) => self.roll(next, tip.lsn)?,
                     // Stay on the current file, which still has the headroom for small writes.
                     Err(_) => return Ok(()),
                 },
                 None => {
-                    let next = self.begin(tip, 0)?;
+                    let next = self.create_file(tip, 0)?;
                     self.roll(next, tip.lsn)?;
                 }
             }
         }
     }
 
-    pub(super) fn begin(&mut self, tip: Tip, bytes: u64) -> Result<Active, AppendError> {
+    pub(super) fn create_file(&mut self, tip: JournalTip, bytes: u64) -> Result<ActiveFile, AppendError> {
         let temporary = journal_new_path(&self.shared.options.dir);
-        let blank = self.blank(bytes, &temporary);
-        Active::begin(&self.shared, self.next_sequence, tip, blank, temporary)
+        let blank = self.take_blank_file(bytes, &temporary);
+        ActiveFile::begin(&self.shared, self.next_sequence, tip, blank, temporary)
     }
 
     /// Makes `next` the active file. The current file is synced in the background if possible, and
     /// otherwise here. If that sync fails, `next` is dropped and the unsynced frames are marked for
     /// rewriting.
-    pub(super) fn roll(&mut self, mut next: Active, lsn: u64) -> Result<(), AppendError> {
-        let unsynced = |active: &mut Active| active.synced_len < active.len;
-        if self.shared.can_defer
+    pub(super) fn roll(&mut self, mut next: ActiveFile, lsn: u64) -> Result<(), AppendError> {
+        let unsynced = |active: &mut ActiveFile| active.synced_len < active.len;
+        if self.shared.can_defer_sync
             && let Some(full) = self.active.take_if(unsynced)
         {
-            self.previous = Some(Previous::begin(&self.shared, full, self.part.take(), &next));
+            self.previous = Some(PreviousFile::begin(&self.shared, full, self.background_sync.take(), &next));
             self.install(next);
             return Ok(());
         }
@@ -88,26 +88,26 @@ impl Journal {
             full.trim(&self.shared);
         }
         next.sync()?;
-        next.name(&self.shared)?;
+        next.rename_to_final(&self.shared)?;
         self.install(next);
         Ok(())
     }
 
-    pub(super) fn install(&mut self, active: Active) {
+    pub(super) fn install(&mut self, active: ActiveFile) {
         debug_assert!(
-            !self.unsafe_frames,
+            !self.needs_rewrite,
             "frames from a failed sync must be rewritten before a new file is installed"
         );
         let sequence = active.sequence;
         self.next_sequence = sequence.saturating_add(1);
-        self.shared.counters.begun.fetch_add(1, Relaxed);
+        self.shared.counters.files_created.fetch_add(1, Relaxed);
         self.shared.files.lock().insert(sequence, active.start_lsn);
-        let whole = self.previous.as_ref().map_or(sequence, Previous::sequence);
+        let durable_below = self.previous.as_ref().map_or(sequence, PreviousFile::sequence);
         self.shared.unnamed.store(if active.is_named() { u64::MAX } else { sequence }, Release);
-        self.shared.full_below.store(whole, Release);
+        self.shared.full_below.store(durable_below, Release);
         self.active = Some(active);
-        self.direct.another_file();
-        self.shared.wake.set();
+        self.direct.reset();
+        self.shared.wake.notify();
     }
 
     /// Waits for any background sync. If it was that of the previous file, the active file has its
@@ -116,21 +116,21 @@ impl Journal {
         let Some(previous) = self.previous.take() else { return self.finish_background_sync() };
         let sequence = previous.sequence();
         let Some(mut active) = self.active.take() else {
-            return previous.wait(&self.shared).inspect_err(|_| self.all_unsafe(sequence));
+            return previous.wait(&self.shared).inspect_err(|_| self.mark_sync_failed(sequence));
         };
         if let Err(error) = previous.wait(&self.shared) {
             tracing::warn!(%error, "background sync of a journal file failed; switching to a new file");
             self.next_sequence = active.sequence;
-            self.all_unsafe(sequence);
+            self.mark_sync_failed(sequence);
             return Err(error);
         }
-        active.has_name();
-        self.durable_below(active.start_lsn);
+        active.mark_renamed();
+        self.mark_durable_below(active.start_lsn);
         active.synced_len = active.synced_len.max(FILE_HEADER_LEN as u64);
         self.shared.unnamed.store(u64::MAX, Release);
         self.shared.full_below.store(active.sequence, Release);
         self.active = Some(active);
-        self.shared.wake.set();
+        self.shared.wake.notify();
         Ok(())
     }
 }

@@ -4,19 +4,19 @@
 //! checkpoint differs, and it keeps older messages in one segment file for each topic.
 
 use super::{if_present, list, read};
-use crate::compact::checkpoint::{self, COPIES, Checkpoint, Copies};
+use crate::compact::checkpoint::{self, COPIES, Checkpoint, CheckpointCopies};
 use crate::disk::{Disk, DiskFile, read_new_available};
 use crate::error::OpenError;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{self, Directory, TopicPoint};
+use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
 use crate::format::extras;
 use crate::format::frame::{FRAME_PAYLOAD_MAX, FrameKind};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, file_number, file_path};
-use crate::format::input::Input;
-use crate::recover::listing::find;
-use crate::recover::{Recovered, replay_journal};
-use crate::segment::scan::{Scan, Seen};
-use crate::segment::{Flaw, Messages};
+use crate::format::input::ByteReader;
+use crate::recover::listing::list_log_files;
+use crate::recover::{RecoveredLog, replay_journal};
+use crate::segment::scan::{FrameScanner, ScanResult};
+use crate::segment::{Corruption, FrameMessages};
 use crate::started;
 use bytes::Bytes;
 use danube_core::TopicId;
@@ -34,22 +34,22 @@ const HEADER_LEN: usize = 64;
 const BLOCK_HEADER_LEN: usize = 32;
 
 /// A format 3 log, with its journal replayed.
-pub(crate) struct OldLog {
+pub(crate) struct Format3Log {
     pub dir: PathBuf,
     /// The old checkpoint converted to the current type, without extents. Empty if the log has
     /// none.
     pub checkpoint: Checkpoint,
     /// Segments of the topics that still exist, by topic and offset.
-    pub segments: Vec<Segment>,
+    pub segments: Vec<Format3Segment>,
     /// The journal files to replay, with their lengths.
     pub journal: Vec<(PathBuf, u64)>,
     /// The state of all topics after the journal, without the messages in segments.
-    pub recovered: Recovered,
+    pub recovered: RecoveredLog,
 }
 
 /// One topic's messages outside the journal, as the checkpoint lists them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Segment {
+pub(crate) struct Format3Segment {
     pub topic: TopicId,
     /// From the first message to one past the last. Offsets between them may have no message.
     pub offsets: Range<u64>,
@@ -61,9 +61,9 @@ pub(crate) struct Segment {
 }
 
 #[cfg(test)]
-impl Segment {
-    pub(super) fn of_size(bytes: u64) -> Segment {
-        Segment {
+impl Format3Segment {
+    pub(super) fn of_size(bytes: u64) -> Format3Segment {
+        Format3Segment {
             topic: TopicId(1),
             offsets: 0..1,
             records: 1,
@@ -79,7 +79,7 @@ impl Segment {
 pub(crate) struct SegmentFlaw {
     pub topic: TopicId,
     pub path: PathBuf,
-    pub flaw: Flaw,
+    pub flaw: Corruption,
 }
 
 /// Returns whether `dir`, which contains `paths`, holds a format 3 log. Reads only file headers.
@@ -112,9 +112,9 @@ pub(super) fn is_segment_file(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "seg" || end == "frames" || end == "new")
 }
 
-impl OldLog {
+impl Format3Log {
     /// Reads the checkpoint and replays the journal. Like any start, it removes unfinished temporary files.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<OldLog, OpenError> {
+    pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<Format3Log, OpenError> {
         let mut stored = Vec::new();
         for copy in 0..COPIES {
             let bytes = read(disk, &checkpoint::path(dir, copy))?;
@@ -123,7 +123,7 @@ impl OldLog {
         let (newest, segments) = stored.into_iter().max_by_key(|(found, _)| found.id).unzip();
         let from = newest.as_ref().map_or(0, |checkpoint| checkpoint.journal_from);
         let refuse = |reason: String| OpenError::Migration { dir: dir.to_path_buf(), reason };
-        let listing = find(disk, dir, from, VERSION).map_err(|error| match error {
+        let listing = list_log_files(disk, dir, from, VERSION).map_err(|error| match error {
             OpenError::Version { path, version, .. } => refuse(format!(
                 "{} has format {version}, so files of two logs are mixed; restore a backup into an \
                  empty directory",
@@ -131,7 +131,7 @@ impl OldLog {
             )),
             other => other,
         })?;
-        let copies = Copies { newest, ..Copies::default() };
+        let copies = CheckpointCopies { newest, ..CheckpointCopies::default() };
         let has_only_segments = copies.newest.is_none()
             && listing.journal.is_empty()
             && list(disk, &dir.join(SEGMENT_DIR))?.iter().any(|path| is_segment_file(path));
@@ -149,17 +149,17 @@ impl OldLog {
             journal_from: 0,
             journal_lsn: first_header.map_or(0, |header| header.start_lsn),
             files: Default::default(),
-            topics: Directory::new(),
+            topics: TopicDirectory::new(),
         });
         let journal = listing.journal.iter().map(|file| (file.path.clone(), file.len)).collect();
         // With both copies counted as intact, recovery writes no checkpoint.
         let copies =
-            Copies { safe_id: checkpoint.id, newest: Some(checkpoint.clone()), damaged: None };
+            CheckpointCopies { safe_id: checkpoint.id, newest: Some(checkpoint.clone()), damaged: None };
         let recovered = replay_journal(disk, dir, copies, listing, &mut |_| {})?;
         // Format 3 deleted the segments of a deleted topic before it wrote the next checkpoint.
         let mut segments = segments.unwrap_or_default();
         segments.retain(|segment| recovered.topics.contains_key(&segment.topic));
-        Ok(OldLog { dir: dir.to_path_buf(), checkpoint, segments, journal, recovered })
+        Ok(Format3Log { dir: dir.to_path_buf(), checkpoint, segments, journal, recovered })
     }
 
     /// Returns the bytes that a migration copies.
@@ -175,20 +175,20 @@ impl OldLog {
     pub(crate) fn read_segment(
         &self,
         disk: &dyn Disk,
-        segment: &Segment,
-        take: &mut dyn FnMut(Messages) -> Result<(), OpenError>,
+        segment: &Format3Segment,
+        take: &mut dyn FnMut(FrameMessages) -> Result<(), OpenError>,
     ) -> Result<Vec<SegmentFlaw>, OpenError> {
         let (path, file) = self.open_segment(disk, segment)?;
         let flaw = |position, what, lost| SegmentFlaw {
             topic: segment.topic,
             path: path.clone(),
-            flaw: Flaw { position, what, lost },
+            flaw: Corruption { position, what, lost },
         };
         let Some(file) = file else {
             return Ok(vec![flaw(0, "the file is missing", segment.offsets.clone())]);
         };
         let failed = |error| OpenError::io("read", &path, &error);
-        let mut scan = Scan::new(file, segment.journal.unwrap_or(0)).map_err(failed)?;
+        let mut scan = FrameScanner::new(file, segment.journal.unwrap_or(0)).map_err(failed)?;
         let what = "the segment's data does not match its checksums";
         let (mut flaws, mut damaged_at) = (Vec::new(), None);
         let (mut next, mut records) = (segment.offsets.start, 0);
@@ -201,9 +201,9 @@ impl OldLog {
             };
             let (entry, following) = read.map_err(failed)?;
             match entry {
-                Entry::Unrelated => {}
-                Entry::Damaged => drop(damaged_at.get_or_insert(position)),
-                Entry::Messages(messages) => {
+                SegmentEntry::Unrelated => {}
+                SegmentEntry::Damaged => drop(damaged_at.get_or_insert(position)),
+                SegmentEntry::Messages(messages) => {
                     if let Some(at) = damaged_at.take().filter(|_| next < messages.first) {
                         flaws.push(flaw(at, what, next..messages.first));
                     }
@@ -227,9 +227,9 @@ impl OldLog {
     fn open_segment(
         &self,
         disk: &dyn Disk,
-        segment: &Segment,
+        segment: &Format3Segment,
     ) -> Result<(PathBuf, Option<Arc<dyn DiskFile>>), OpenError> {
-        let Segment { topic, offsets, generation, journal, .. } = segment;
+        let Format3Segment { topic, offsets, generation, journal, .. } = segment;
         let name = match journal {
             None => format!("{:010}-{:020}-{generation:020}.seg", topic.0, offsets.start),
             Some(sequence) => format!("{sequence:020}.frames"),
@@ -248,8 +248,8 @@ impl OldLog {
 }
 
 /// The result of reading at one position of a format 3 segment file.
-enum Entry {
-    Messages(Messages),
+enum SegmentEntry {
+    Messages(FrameMessages),
     /// A frame of another topic or kind.
     Unrelated,
     Damaged,
@@ -257,51 +257,51 @@ enum Entry {
 
 /// Reads the block at `position`, and returns it with the next position to try.
 fn read_block(
-    scan: &mut Scan,
-    segment: &Segment,
+    scan: &mut FrameScanner,
+    segment: &Format3Segment,
     position: u64,
     wanted: &Range<u64>,
-) -> io::Result<(Entry, u64)> {
+) -> io::Result<(SegmentEntry, u64)> {
     let header = BlockHeader::decode(scan.bytes(position, BLOCK_HEADER_LEN)?, segment, wanted);
     let Some(BlockHeader { payload_crc, payload_len, count, first, time }) = header else {
         // Blocks have no magic number, so the next one is searched for byte by byte.
-        return Ok((Entry::Damaged, position + 1));
+        return Ok((SegmentEntry::Damaged, position + 1));
     };
     let payload_at = position + BLOCK_HEADER_LEN as u64;
     let payload = Bytes::copy_from_slice(scan.bytes(payload_at, payload_len as usize)?);
     let is_intact = crc32c::crc32c(&payload) == payload_crc;
     let batch = RecordBatch::parse(payload, 0, count, payload_crc).filter(|_| is_intact);
-    let messages = batch.map(|batch| Messages { position, first, time, batch });
-    Ok((messages.map_or(Entry::Damaged, Entry::Messages), payload_at + u64::from(payload_len)))
+    let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
+    Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), payload_at + u64::from(payload_len)))
 }
 
 /// Reads the journal frame at `position`, and returns it with the next position to try.
 fn read_frame(
-    scan: &mut Scan,
-    segment: &Segment,
+    scan: &mut FrameScanner,
+    segment: &Format3Segment,
     position: u64,
     wanted: &Range<u64>,
-) -> io::Result<(Entry, u64)> {
+) -> io::Result<(SegmentEntry, u64)> {
     let Some(header) = scan.header(position)? else {
-        return Ok((Entry::Damaged, scan.next_frame(position + 1)?.unwrap_or(u64::MAX)));
+        return Ok((SegmentEntry::Damaged, scan.next_frame(position + 1)?.unwrap_or(u64::MAX)));
     };
     let following = position + header.frame_len();
     let is_wanted = header.kind == FrameKind::Messages
         && header.topic == segment.topic.0
         && wanted.contains(&header.first);
     if !is_wanted {
-        return Ok((Entry::Unrelated, following));
+        return Ok((SegmentEntry::Unrelated, following));
     }
-    let Seen::Frame(_, payload) = scan.see(position)? else {
-        return Ok((Entry::Damaged, following));
+    let ScanResult::Frame(_, payload) = scan.read_frame(position)? else {
+        return Ok((SegmentEntry::Damaged, following));
     };
     let payload = Bytes::copy_from_slice(payload);
-    let front = if header.extras { extras::front_len(&payload) } else { Some(0) };
+    let front = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
     let batch = front
         .and_then(|front| RecordBatch::parse(payload, front, header.count, header.payload_crc));
     let (first, time) = (header.first, header.time);
-    let messages = batch.map(|batch| Messages { position, first, time, batch });
-    Ok((messages.map_or(Entry::Damaged, Entry::Messages), following))
+    let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
+    Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), following))
 }
 
 struct BlockHeader {
@@ -314,8 +314,8 @@ struct BlockHeader {
 
 impl BlockHeader {
     /// Decodes an intact header of a block of `segment` that begins at one of the `wanted` offsets.
-    fn decode(bytes: &[u8], segment: &Segment, wanted: &Range<u64>) -> Option<BlockHeader> {
-        let mut input = Input(bytes);
+    fn decode(bytes: &[u8], segment: &Format3Segment, wanted: &Range<u64>) -> Option<BlockHeader> {
+        let mut input = ByteReader(bytes);
         let crc = input.u32()?;
         let header = BlockHeader {
             payload_crc: input.u32()?,
@@ -335,18 +335,18 @@ impl BlockHeader {
 }
 
 /// Decodes an intact format 3 checkpoint.
-fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Segment>)> {
+fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Format3Segment>)> {
     let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
     // The header has today's layout; this checks its magic number and checksum.
     checkpoint::decode(header).filter(|(version, _)| *version == u32::from(VERSION))?;
-    let mut header = Input(&header[16..]);
+    let mut header = ByteReader(&header[16..]);
     let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);
     let (incarnation, topic_count) = (header.u32()?, header.u32()?);
     if header.u64()? != body.len() as u64 || header.u32()? != crc32c::crc32c(body) {
         return None;
     }
-    let mut input = Input(body);
-    let (mut topics, mut segments) = (Directory::new(), Vec::new());
+    let mut input = ByteReader(body);
+    let (mut topics, mut segments) = (TopicDirectory::new(), Vec::new());
     for _ in 0..topic_count {
         let topic = TopicId(input.u32()?);
         topics.insert(topic, decode_topic(&mut input, topic, &mut segments)?);
@@ -357,10 +357,10 @@ fn decode_checkpoint(bytes: &[u8]) -> Option<(Checkpoint, Vec<Segment>)> {
 }
 
 fn decode_topic(
-    input: &mut Input<'_>,
+    input: &mut ByteReader<'_>,
     topic: TopicId,
-    segments: &mut Vec<Segment>,
-) -> Option<TopicPoint> {
+    segments: &mut Vec<Format3Segment>,
+) -> Option<TopicSnapshot> {
     const TAIL_LOST: u8 = 1;
     const SYNCED_MODE: u8 = 2;
     const DAMAGED: u8 = 4;
@@ -376,9 +376,9 @@ fn decode_topic(
         let (generation, bytes, records) = (input.u64()?, input.u64()?, input.u64()?);
         let (_first_time, _last_time) = (input.u64()?, input.u64()?);
         let journal = Some(input.u64()?).filter(|sequence| *sequence != u64::MAX);
-        segments.push(Segment { topic, offsets, records, bytes, generation, journal });
+        segments.push(Format3Segment { topic, offsets, records, bytes, generation, journal });
     }
-    Some(TopicPoint {
+    Some(TopicSnapshot {
         epoch,
         sealed,
         offset_min,
@@ -388,6 +388,6 @@ fn decode_topic(
         damage,
         progress: directory::decode_progress(input)?,
         sequences: directory::decode_sequences(input)?,
-        ..TopicPoint::default()
+        ..TopicSnapshot::default()
     })
 }

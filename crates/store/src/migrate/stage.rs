@@ -3,17 +3,17 @@
 //! Segments become compacted files, with one extent for each segment so that retention deletes the same
 //! units as before. Journal files are copied with a new version in their headers.
 
-use super::format3::{OldLog, Segment, SegmentFlaw};
+use super::format3::{Format3Log, Format3Segment, SegmentFlaw};
 use super::{MigrationProgress, OnDamage, list, read, remove_all, sync_dir};
 use crate::compact::checkpoint::{self, Checkpoint};
-use crate::disk::{Disk, is_full, put_whole, read_new_available};
+use crate::disk::{Disk, is_full, write_atomically, read_new_available};
 use crate::error::OpenError;
-use crate::format::directory::{self, Directory, TopicPoint};
+use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
 use crate::format::extent::Extent;
 use crate::format::header::{FORMAT_VERSION, FileHeader, compacted_number, file_path};
-use crate::recover::{Recovered, recover};
-use crate::segment::{FileWriter, Flaw, Messages, OpenExtent, Piece, read_directory};
-use crate::started::Started;
+use crate::recover::{RecoveredLog, recover};
+use crate::segment::{SegmentWriter, Corruption, FrameMessages, ExtentReader, ExtentItem, read_directory};
+use crate::started::StartMarker;
 use danube_core::{Incarnation, TopicId};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const CHUNK: usize = 1 << 20;
 /// Writes the new log into `staging`. It is durable and verified when this returns.
 pub(super) fn stage(
     disk: &dyn Disk,
-    old: &OldLog,
+    old: &Format3Log,
     staging: &Path,
     on_damage: OnDamage,
     progress: &mut dyn FnMut(MigrationProgress),
@@ -59,7 +59,7 @@ pub(super) fn stage(
 }
 
 /// Splits segments into runs of at most [`FILE_BYTES`]; a larger segment is a run of its own.
-fn group(mut segments: &[Segment]) -> impl Iterator<Item = &[Segment]> {
+fn group(mut segments: &[Format3Segment]) -> impl Iterator<Item = &[Format3Segment]> {
     std::iter::from_fn(move || {
         let mut bytes = 0_u64;
         let fitting = segments.iter().take_while(|segment| {
@@ -72,7 +72,7 @@ fn group(mut segments: &[Segment]) -> impl Iterator<Item = &[Segment]> {
     })
 }
 
-fn total_bytes(segments: &[Segment]) -> u64 {
+fn total_bytes(segments: &[Format3Segment]) -> u64 {
     segments.iter().map(|segment| segment.bytes).fold(0, u64::saturating_add)
 }
 
@@ -84,7 +84,7 @@ struct Digest {
 }
 
 impl Digest {
-    fn add(&mut self, messages: &Messages) {
+    fn add(&mut self, messages: &FrameMessages) {
         for (offset, record) in (messages.first..).zip(messages.batch.records()) {
             let numbers = [offset, messages.time, record.len() as u64].map(u64::to_le_bytes);
             self.crc = crc32c::crc32c_append(self.crc, numbers.as_flattened());
@@ -96,7 +96,7 @@ impl Digest {
 
 struct Stager<'a> {
     disk: &'a dyn Disk,
-    old: &'a OldLog,
+    old: &'a Format3Log,
     staging: &'a Path,
     on_damage: OnDamage,
 }
@@ -108,7 +108,7 @@ impl Stager<'_> {
         let Stager { disk, old, staging, .. } = *self;
         let source_path = staging.join("source");
         let mut source = checkpoint::encode(&old.checkpoint);
-        for Segment { topic, offsets, records, .. } in &old.segments {
+        for Format3Segment { topic, offsets, records, .. } in &old.segments {
             let numbers = [topic.0.into(), offsets.start, offsets.end, *records];
             source.extend(numbers.map(u64::to_le_bytes).as_flattened());
         }
@@ -121,7 +121,7 @@ impl Stager<'_> {
         remove_all(disk, staging, |path| !(resumes && (path == source_path || is_verified(path))))?;
         disk.make_dir(staging).map_err(|error| self.write_failed(staging, &error))?;
         sync_dir(disk, &old.dir)?;
-        put_whole(disk, &source_path, &staging.join("source.new"), &source)
+        write_atomically(disk, &source_path, &staging.join("source.new"), &source)
             .map_err(|error| self.write_failed(&source_path, &error))?;
         sync_dir(disk, staging)
     }
@@ -130,7 +130,7 @@ impl Stager<'_> {
     fn convert(
         &self,
         number: u64,
-        segments: &[Segment],
+        segments: &[Format3Segment],
     ) -> Result<Vec<(TopicId, Extent)>, OpenError> {
         let Stager { disk, old, staging, .. } = *self;
         let path = file_path(staging, number);
@@ -141,16 +141,16 @@ impl Stager<'_> {
         let failed = |error| self.write_failed(&path, &error);
         let incarnation = Incarnation(old.recovered.incarnation);
         let mut writer =
-            FileWriter::begin(disk, staging, number, incarnation, total_bytes(segments))
+            SegmentWriter::begin(disk, staging, number, incarnation, total_bytes(segments))
                 .map_err(failed)?;
-        let (mut digests, mut topics, mut is_complete) = (Vec::new(), Directory::new(), true);
+        let (mut digests, mut topics, mut is_complete) = (Vec::new(), TopicDirectory::new(), true);
         for segment in segments {
             let point = old.checkpoint.topics.get(&segment.topic);
             writer.begin_extent(segment.topic.into(), point.map_or(0, |point| point.epoch));
             let mut digest = Digest::default();
             let flaws = old.read_segment(disk, segment, &mut |messages| {
                 digest.add(&messages);
-                let Messages { first, time, batch, .. } = &messages;
+                let FrameMessages { first, time, batch, .. } = &messages;
                 writer.push(*first, *time, batch, 0..batch.len()).map_err(failed)
             })?;
             if let Some(flaw) = flaws.first() {
@@ -202,12 +202,12 @@ impl Stager<'_> {
         let mut digests = Vec::new();
         for (topic, extent) in extents {
             let (mut open, mut flaw) =
-                OpenExtent::open(file.clone(), (*topic).into(), *extent, None).map_err(failed)?;
+                ExtentReader::open(file.clone(), (*topic).into(), *extent, None).map_err(failed)?;
             let mut digest = Digest::default();
             let read = open.read(extent.base, &mut |piece| {
                 match piece {
-                    Piece::Messages(messages) => digest.add(&messages),
-                    Piece::Lost(lost) => flaw = Some(lost),
+                    ExtentItem::Messages(messages) => digest.add(&messages),
+                    ExtentItem::Lost(lost) => flaw = Some(lost),
                 }
                 true
             });
@@ -244,10 +244,10 @@ impl Stager<'_> {
     /// Records the last broker start that wrote the log, so that a lost catalog is still detected.
     fn write_start_marker(&self) -> Result<(), OpenError> {
         // `danube doctor --accept-lost-log` may have written a marker already.
-        let present = Started::read(self.disk, &self.old.dir)?;
+        let present = StartMarker::read(self.disk, &self.old.dir)?;
         // Even a log without any file was opened by some start.
         let last_start = Incarnation(self.old.recovered.incarnation.max(1));
-        let started = Started {
+        let started = StartMarker {
             incarnation: present.map_or(last_start, |present| present.incarnation.max(last_start)),
             accepted: present.is_some_and(|present| present.accepted),
         };
@@ -257,10 +257,10 @@ impl Stager<'_> {
     /// Checks that recovery finds the same messages, progress and producers in both logs.
     fn verify_recovery(&self, checkpoint: &Checkpoint) -> Result<(), OpenError> {
         let (old, new) = (&self.old.recovered, &recover(self.disk, self.staging, &mut |_| {})?);
-        let state_without_extents = |recovered: &Recovered, topic: &TopicId| {
-            let point = recovered.topics.get(topic)?.point()?;
-            let point = TopicPoint { extents: Vec::new(), ..point };
-            Some(directory::encode(&Directory::from([(*topic, point)])))
+        let state_without_extents = |recovered: &RecoveredLog, topic: &TopicId| {
+            let point = recovered.topics.get(topic)?.snapshot()?;
+            let point = TopicSnapshot { extents: Vec::new(), ..point };
+            Some(directory::encode(&TopicDirectory::from([(*topic, point)])))
         };
         let is_same = |topic: &TopicId| {
             let (Some(before), Some(after)) = (old.topics.get(topic), new.topics.get(topic)) else {
@@ -294,7 +294,7 @@ impl Stager<'_> {
     }
 
     fn damaged(&self, SegmentFlaw { topic, path, flaw }: &SegmentFlaw) -> OpenError {
-        let Flaw { position, what, .. } = flaw;
+        let Corruption { position, what, .. } = flaw;
         self.refuse(format!(
             "messages of topic {topic} cannot be read at byte {position} of {}: {what}; restore the file \
              from a backup, or run `danube doctor --repair` to migrate without the lost messages",
@@ -322,7 +322,7 @@ mod tests {
     #[test]
     fn every_segment_is_in_one_group_and_only_a_single_segment_exceeds_the_size() {
         let sizes = [1, FILE_BYTES - 1, 1, 2 * FILE_BYTES, 5, 5];
-        let segments = sizes.map(Segment::of_size);
+        let segments = sizes.map(Format3Segment::of_size);
         let groups: Vec<u64> = group(&segments).map(total_bytes).collect();
         assert_eq!(groups, [FILE_BYTES, 1, 2 * FILE_BYTES, 10]);
         assert_eq!(group(&[]).count(), 0);

@@ -44,11 +44,11 @@ impl fmt::Debug for dyn Clock {
 /// It advances at the rate of monotonic time, plus some slack per reading. A clock jump in either
 /// direction therefore keeps messages longer instead of expiring them early.
 #[derive(Debug, Default)]
-pub(crate) struct SteadyWall {
+pub(crate) struct RetentionClock {
     last: Option<(WallMs, Tick)>,
 }
 
-impl SteadyWall {
+impl RetentionClock {
     /// Tolerated lead of the wall clock over monotonic time between two readings, in milliseconds.
     const SLACK_MS: u64 = 60_000;
 
@@ -71,8 +71,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_jumps_ahead_makes_nothing_old() {
-        let mut steady = SteadyWall::default();
+    fn a_forward_clock_jump_is_limited_to_the_slack() {
+        let mut steady = RetentionClock::default();
         let mut now = |wall, tick| steady.now(WallMs(wall), Tick(tick)).0;
         assert_eq!(now(1_000_000, 50), 1_000_000, "the first is believed");
         assert_eq!(now(1_010_000, 10_050), 1_010_000);

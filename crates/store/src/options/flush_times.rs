@@ -14,7 +14,7 @@ pub const FLUSH_BOUNDS_US: [u64; 12] =
 pub struct FlushTimes {
     /// Sample count per bucket of [`FLUSH_BOUNDS_US`], followed by the overflow bucket. Not
     /// cumulative.
-    pub classes: [u64; FLUSH_BOUNDS_US.len() + 1],
+    pub buckets: [u64; FLUSH_BOUNDS_US.len() + 1],
     /// Sum of all samples, in microseconds.
     pub sum_us: u64,
 }
@@ -22,21 +22,21 @@ pub struct FlushTimes {
 /// The counters behind [`FlushTimes`].
 #[derive(Debug, Default)]
 pub(crate) struct FlushCounters {
-    classes: [AtomicU64; FLUSH_BOUNDS_US.len() + 1],
+    buckets: [AtomicU64; FLUSH_BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
 
 impl FlushCounters {
     pub(crate) fn count(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let class = FLUSH_BOUNDS_US.partition_point(|bound| *bound < us);
-        self.classes[class].fetch_add(1, Relaxed);
+        let bucket = FLUSH_BOUNDS_US.partition_point(|bound| *bound < us);
+        self.buckets[bucket].fetch_add(1, Relaxed);
         self.sum_us.fetch_add(us, Relaxed);
     }
 
     pub(crate) fn load(&self) -> FlushTimes {
         FlushTimes {
-            classes: std::array::from_fn(|class| self.classes[class].load(Relaxed)),
+            buckets: std::array::from_fn(|bucket| self.buckets[bucket].load(Relaxed)),
             sum_us: self.sum_us.load(Relaxed),
         }
     }
@@ -47,13 +47,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_falls_into_the_class_that_ends_with_it() {
+    fn bucket_bounds_are_inclusive() {
         let counters = FlushCounters::default();
         for us in [0, 50, 51, 3_000_000] {
             counters.count(Duration::from_micros(us));
         }
         let times = counters.load();
-        assert_eq!((times.classes[0], times.classes[1], times.classes[12]), (2, 1, 1));
+        assert_eq!((times.buckets[0], times.buckets[1], times.buckets[12]), (2, 1, 1));
         assert_eq!(times.sum_us, 3_000_101);
     }
 }

@@ -19,15 +19,15 @@ pub struct Tuning {
 
 /// The current values of the settings that can change at run time.
 #[derive(Debug, Default)]
-pub(crate) struct Tuned {
+pub(crate) struct EffectiveTuning {
     file_bytes_max: AtomicU64,
     sync_interval_ms: AtomicU64,
     unsynced_bytes_max: AtomicU64,
 }
 
-impl Tuned {
-    pub(crate) fn new(options: &StoreOptions) -> Tuned {
-        let tuned = Tuned::default();
+impl EffectiveTuning {
+    pub(crate) fn new(options: &StoreOptions) -> EffectiveTuning {
+        let tuned = EffectiveTuning::default();
         tuned.set(options, Tuning::default());
         tuned
     }

@@ -7,52 +7,52 @@
 
 use crate::disk::{DIRECT_ALIGN, Disk, DiskFile, UncachedFile};
 use parking_lot::Mutex;
-use policy::Policy;
+use policy::ReadAheadPolicy;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use worker::{WINDOW_MAX, Wanted, Window, Worker};
+use worker::{WINDOW_MAX, DirectRead, ReadAheadWindow, ReadAheadWorker};
 
 mod policy;
 mod worker;
 
 /// Interval in bytes at which read-ahead checks whether the upcoming data is in the page cache.
-const LOOK_BYTES: u64 = 32 << 20;
+const CACHE_PROBE_INTERVAL_BYTES: u64 = 32 << 20;
 /// Minimum remaining file size in bytes for read-ahead to start.
-const WORTH_BYTES: u64 = 4 << 20;
+const READ_AHEAD_BYTES_MIN: u64 = 4 << 20;
 
 /// A [`Disk`] wrapper that adds direct read-ahead to the files that it opens.
-pub(crate) struct AheadDisk {
+pub(crate) struct ReadAheadDisk {
     disk: Arc<dyn Disk>,
     /// Number of files opened so far; the source of file ids.
     files: AtomicU64,
-    ahead: Arc<Mutex<Ahead>>,
+    ahead: Arc<Mutex<DirectReadAhead>>,
 }
 
-impl AheadDisk {
+impl ReadAheadDisk {
     /// Wraps `disk`. Read-ahead runs on its own thread if `background` is set.
-    pub(crate) fn new(disk: Arc<dyn Disk>, background: bool) -> AheadDisk {
-        let ahead = Ahead {
+    pub(crate) fn new(disk: Arc<dyn Disk>, background: bool) -> ReadAheadDisk {
+        let ahead = DirectReadAhead {
             disk: Arc::clone(&disk),
             background,
             streams: 0,
-            policy: Policy::default(),
+            policy: ReadAheadPolicy::default(),
             worker: None,
             stream: None,
         };
-        AheadDisk { disk, files: AtomicU64::new(0), ahead: Arc::new(Mutex::new(ahead)) }
+        ReadAheadDisk { disk, files: AtomicU64::new(0), ahead: Arc::new(Mutex::new(ahead)) }
     }
 }
 
-impl Disk for AheadDisk {
+impl Disk for ReadAheadDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(path)?;
         let id = self.files.fetch_add(1, Relaxed);
         let ahead = Arc::clone(&self.ahead);
-        Ok(Arc::new(AheadFile { id, path: path.to_path_buf(), file, ahead }))
+        Ok(Arc::new(ReadAheadFile { id, path: path.to_path_buf(), file, ahead }))
     }
 
     fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
@@ -92,14 +92,14 @@ impl Disk for AheadDisk {
     }
 }
 
-struct AheadFile {
+struct ReadAheadFile {
     id: u64,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    ahead: Arc<Mutex<Ahead>>,
+    ahead: Arc<Mutex<DirectReadAhead>>,
 }
 
-impl DiskFile for AheadFile {
+impl DiskFile for ReadAheadFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let (len, mut filled) = (buffer.len(), 0);
         // If another thread is using read-ahead, read through the page cache instead of waiting.
@@ -147,64 +147,64 @@ impl DiskFile for AheadFile {
 }
 
 /// The read-ahead state, which serves one file at a time.
-struct Ahead {
+struct DirectReadAhead {
     disk: Arc<dyn Disk>,
     background: bool,
     /// Number of streams started so far; the source of stream ids.
     streams: u64,
-    policy: Policy,
+    policy: ReadAheadPolicy,
     /// Created on first use.
-    worker: Option<Worker>,
-    stream: Option<Stream>,
+    worker: Option<ReadAheadWorker>,
+    stream: Option<ReadAheadStream>,
 }
 
 /// The read-ahead in progress for one file.
-struct Stream {
+struct ReadAheadStream {
     /// Distinguishes this stream's pending reads from those of earlier streams, even of the same
     /// file.
     id: u64,
     /// Id of the file that is being read ahead.
-    of: u64,
+    file_id: u64,
     file: Arc<dyn UncachedFile>,
     /// The completed reads, contiguous and in file order.
-    windows: VecDeque<Window>,
+    windows: VecDeque<ReadAheadWindow>,
     /// File offset of the next read to submit.
     next: u64,
     /// File offset at which read-ahead stops: the file length rounded down to a block.
     end: u64,
     /// File offset at which to check again whether the upcoming data is in the page cache.
-    look_at: u64,
+    next_cache_probe: u64,
 }
 
-impl Ahead {
+impl DirectReadAhead {
     /// Passes `len` bytes of `file` at offset `at` to `take`, in order. Returns `false` if the
     /// caller must do an ordinary read instead.
     fn serve(
         &mut self,
-        file: &AheadFile,
+        file: &ReadAheadFile,
         at: u64,
         len: usize,
         take: &mut dyn FnMut(&[u8]),
     ) -> bool {
         let end = at.saturating_add(len as u64);
-        if !self.policy.note(file.id, at, len as u64) {
+        if !self.policy.record_read(file.id, at, len as u64) {
             return false;
         }
-        if self.stream.as_ref().is_none_or(|stream| stream.of != file.id) && !self.begin(file, at) {
+        if self.stream.as_ref().is_none_or(|stream| stream.file_id != file.id) && !self.begin(file, at) {
             return false;
         }
         let left = self.stream.as_ref().and_then(|stream| stream.end.checked_sub(end));
         let Some(left) = left else {
             self.stop();
-            self.policy.has_ended();
+            self.policy.mark_ended();
             return false;
         };
-        if left < WORTH_BYTES {
-            self.policy.is_ending();
+        if left < READ_AHEAD_BYTES_MIN {
+            self.policy.mark_near_end();
         }
-        if !self.reach(at, end) {
+        if !self.buffer_range(at, end) {
             self.stop();
-            self.policy.pauses();
+            self.policy.back_off();
             return false;
         }
         for window in self.stream.iter().flat_map(|stream| &stream.windows) {
@@ -217,59 +217,59 @@ impl Ahead {
     }
 
     /// Starts read-ahead of `file` at offset `at` if it is worthwhile. Returns whether it started.
-    fn begin(&mut self, file: &AheadFile, at: u64) -> bool {
+    fn begin(&mut self, file: &ReadAheadFile, at: u64) -> bool {
         self.stop();
         let unit = DIRECT_ALIGN as u64;
         let (next, len) = (at - at % unit, file.file.len().unwrap_or(0));
         let end = len - len % unit;
-        if end.saturating_sub(next) < WORTH_BYTES {
+        if end.saturating_sub(next) < READ_AHEAD_BYTES_MIN {
             return false;
         }
         let opened = self.disk.open_uncached(&file.path);
         // Probe halfway to the end, because kernel read-ahead may have cached the next few pages.
         let opened = opened.ok().filter(|opened| !opened.is_in_cache(next.midpoint(end)));
         if self.worker.is_none() && opened.is_some() {
-            self.worker = Worker::begin(self.background).ok();
+            self.worker = ReadAheadWorker::begin(self.background).ok();
         }
         let (Some(opened), Some(worker)) = (opened, &mut self.worker) else {
-            self.policy.pauses();
+            self.policy.back_off();
             return false;
         };
         self.streams += 1;
-        let (id, windows, look_at) = (self.streams, VecDeque::new(), next + LOOK_BYTES);
-        let mut stream = Stream { id, of: file.id, file: opened, windows, next, end, look_at };
-        stream.ask(worker);
+        let (id, windows, look_at) = (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
+        let mut stream = ReadAheadStream { id, file_id: file.id, file: opened, windows, next, end, next_cache_probe: look_at };
+        stream.submit_reads(worker);
         self.stream = Some(stream);
-        self.policy.serves(file.id);
+        self.policy.mark_started(file.id);
         true
     }
 
     /// Waits until the byte range `at..end` is buffered. Returns `false` if read-ahead should stop.
-    fn reach(&mut self, at: u64, end: u64) -> bool {
+    fn buffer_range(&mut self, at: u64, end: u64) -> bool {
         let (Some(stream), Some(worker)) = (&mut self.stream, &mut self.worker) else {
             return false;
         };
-        if end > stream.look_at {
-            stream.look_at = end + LOOK_BYTES;
+        if end > stream.next_cache_probe {
+            stream.next_cache_probe = end + CACHE_PROBE_INTERVAL_BYTES;
             if stream.file.is_in_cache(stream.next) {
                 return false;
             }
         }
         // Release only windows that end before `at`: the next read may overlap this one slightly.
         while stream.windows.front().is_some_and(|window| window.end() <= at) {
-            stream.windows.pop_front().into_iter().for_each(|window| worker.give_back(window));
+            stream.windows.pop_front().into_iter().for_each(|window| worker.release(window));
         }
-        stream.ask(worker);
+        stream.submit_reads(worker);
         while stream.windows.back().is_none_or(|last| last.end() < end) {
             let Some(window) = worker.next() else { return false };
             if window.stream != stream.id {
                 // Left over from an earlier stream.
-                worker.give_back(window);
-                stream.ask(worker);
-            } else if window.is_whole() {
+                worker.release(window);
+                stream.submit_reads(worker);
+            } else if window.is_complete() {
                 stream.windows.push_back(window);
             } else {
-                worker.give_back(window);
+                worker.release(window);
                 return false;
             }
         }
@@ -279,17 +279,17 @@ impl Ahead {
     /// Stops read-ahead and releases its buffers.
     fn stop(&mut self) {
         let (Some(stream), Some(worker)) = (self.stream.take(), &mut self.worker) else { return };
-        stream.windows.into_iter().for_each(|window| worker.give_back(window));
+        stream.windows.into_iter().for_each(|window| worker.release(window));
     }
 }
 
-impl Stream {
+impl ReadAheadStream {
     /// Submits further reads while the worker has free buffers.
-    fn ask(&mut self, worker: &mut Worker) {
-        while self.next < self.end && worker.has_room() {
+    fn submit_reads(&mut self, worker: &mut ReadAheadWorker) {
+        while self.next < self.end && worker.has_free_buffer() {
             let len = WINDOW_MAX.min(self.end - self.next);
             let file = Arc::clone(&self.file);
-            worker.ask(Wanted { stream: self.id, file, at: self.next, len: len as usize });
+            worker.submit(DirectRead { stream: self.id, file, at: self.next, len: len as usize });
             self.next += len;
         }
     }

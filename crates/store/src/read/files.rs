@@ -1,9 +1,9 @@
 //! An LRU cache of open log files for readers.
 
-use super::failure::MOVING;
+use super::failure::DATA_MOVING;
 use crate::disk::{Disk, DiskFile};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, is_journal, journal_new_path};
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
@@ -15,25 +15,25 @@ const OPEN_MAX: usize = 16;
 
 /// A cache entry: the journal's rewrite count when the file was opened, the file number and the
 /// handle.
-type Open = (u64, u64, Arc<dyn DiskFile>);
+type CachedFile = (u64, u64, Arc<dyn DiskFile>);
 
 /// An LRU cache of open log files.
-pub(crate) struct Files {
-    shared: Arc<Shared>,
+pub(crate) struct FileCache {
+    shared: Arc<SharedLog>,
     /// The disk through which files that no longer change are opened; it may add read-ahead.
     full: Arc<dyn Disk>,
     /// The open files, most recently used last.
-    open: Mutex<VecDeque<Open>>,
+    open: Mutex<VecDeque<CachedFile>>,
 }
 
-impl Files {
+impl FileCache {
     /// Creates an empty cache. Files that no longer change are opened through `full`.
-    pub(crate) fn new(shared: Arc<Shared>, full: Arc<dyn Disk>) -> Files {
-        Files { shared, full, open: Mutex::default() }
+    pub(crate) fn new(shared: Arc<SharedLog>, full: Arc<dyn Disk>) -> FileCache {
+        FileCache { shared, full, open: Mutex::default() }
     }
 
     /// Evicts file `number` from the cache.
-    pub(crate) fn forget(&self, number: u64) {
+    pub(crate) fn evict(&self, number: u64) {
         self.open.lock().retain(|(_, open, _)| *open != number);
     }
 
@@ -41,11 +41,11 @@ impl Files {
     pub(crate) fn get(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
         let rewrites = self.shared.rewrites.load(Acquire);
         let mut open = self.open.lock();
-        let known = open.iter().position(|(then, open, _)| (*then, *open) == (rewrites, number));
-        let known = known.and_then(|at| open.remove(at));
+        let cached = open.iter().position(|(opened_at, open, _)| (*opened_at, *open) == (rewrites, number));
+        let cached = cached.and_then(|at| open.remove(at));
         // Do not hold the lock while opening a file.
         drop(open);
-        let entry = match known {
+        let entry = match cached {
             Some(entry) => entry,
             None => (rewrites, number, self.open_now(number)?),
         };
@@ -59,7 +59,7 @@ impl Files {
     }
 
     fn open_now(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
-        let Shared { disk, options, unnamed, full_below, .. } = &*self.shared;
+        let SharedLog { disk, options, unnamed, full_below, .. } = &*self.shared;
         let was_unnamed = unnamed.load(Acquire) == number;
         if was_unnamed && let Ok(file) = disk.open(&journal_new_path(&options.dir)) {
             // Check the header: the temporary name may belong to the next file by now.
@@ -72,7 +72,7 @@ impl Files {
         let is_full = !is_journal(number) || number < full_below.load(Acquire);
         let disk = if is_full { &self.full } else { disk };
         disk.open(&self.shared.path(number)).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if was_unnamed => io::Error::other(MOVING),
+            io::ErrorKind::NotFound if was_unnamed => io::Error::other(DATA_MOVING),
             _ => error,
         })
     }

@@ -1,26 +1,26 @@
 //! Replays one journal file from its first frame to its end. Everything after a torn write is
 //! discarded; other unreadable ranges are attributed by the frame that follows them.
 
-use super::{Place, Recovery};
+use super::{JournalPosition, Recovery};
 use crate::error::OpenError;
 use crate::format::frame::FrameKind;
 use crate::format::header::FILE_HEADER_LEN;
-use crate::recover::listing::Found;
-use crate::recover::torn::Behind;
-use crate::segment::scan::{Scan, Seen};
+use crate::recover::listing::ListedJournalFile;
+use crate::recover::torn::FramesAfterHole;
+use crate::segment::scan::{FrameScanner, ScanResult};
 
 impl Recovery<'_> {
     /// Replays the journal file at index `at` of `files`.
-    pub(super) fn file(&mut self, files: &[Found], at: usize) -> Result<(), OpenError> {
-        let Found { sequence, path, header, .. } = &files[at];
+    pub(super) fn replay_file(&mut self, files: &[ListedJournalFile], at: usize) -> Result<(), OpenError> {
+        let ListedJournalFile { sequence, path, header, .. } = &files[at];
         let fail = |error| OpenError::io("read", path, &error);
         let file = self.disk.open(path).map_err(fail)?;
-        let mut scan = Scan::new(file, *sequence).map_err(fail)?;
+        let mut scan = FrameScanner::new(file, *sequence).map_err(fail)?;
         // Frames at or after the first log sequence number of a later file are invalid.
         let later = files[at + 1..].iter().filter_map(|file| file.header);
         let end_lsn = later.map(|header| header.start_lsn).min();
         let last = at + 1 == files.len();
-        self.begin(files, at);
+        self.begin_file(files, at);
 
         let mut position = FILE_HEADER_LEN as u64;
         self.end = position;
@@ -34,26 +34,26 @@ impl Recovery<'_> {
                 scan.accept(expected..expected.saturating_add(1));
                 let mark = scan.header(position).map_err(fail)?;
                 if let Some(mark) = mark.filter(|header| header.kind == FrameKind::Mark) {
-                    self.frame(Place { file: *sequence, position }, &mark, &[]);
+                    self.replay_frame(JournalPosition { file: *sequence, position }, &mark, &[]);
                 }
                 break;
             }
-            let place = Place { file: *sequence, position };
-            match scan.see(position).map_err(fail)? {
-                Seen::Frame(header, payload) => {
-                    self.frame(place, &header, payload);
+            let place = JournalPosition { file: *sequence, position };
+            match scan.read_frame(position).map_err(fail)? {
+                ScanResult::Frame(header, payload) => {
+                    self.replay_frame(place, &header, payload);
                     position += header.frame_len();
                 }
-                Seen::BadPayload(header) => {
+                ScanResult::BadPayload(header) => {
                     if self.is_torn(files, at, place)? {
                         return self.report(scan.len());
                     }
-                    self.follow(place, &header);
+                    self.check_continuity(place, &header);
                     self.lose_progress(place, header.extras);
-                    self.lose(place, &header);
+                    self.handle_corrupt_payload(place, &header);
                     position += header.frame_len();
                 }
-                Seen::Unreadable => {
+                ScanResult::Unreadable => {
                     let ends = scan.is_blank(position).map_err(fail)?;
                     match scan.next_frame(position).map_err(fail)? {
                         None if last && ends => break,
@@ -69,7 +69,7 @@ impl Recovery<'_> {
                         }
                     }
                 }
-                Seen::End => break,
+                ScanResult::End => break,
             }
         }
         let short = match self.expected {
@@ -77,36 +77,36 @@ impl Recovery<'_> {
             None => !self.bounded && end_lsn > Some(0),
         };
         if !last && short {
-            self.hole.get_or_insert(Place { file: *sequence, position });
+            self.hole.get_or_insert(JournalPosition { file: *sequence, position });
         }
         if last && header.is_none() && position == FILE_HEADER_LEN as u64 {
             // A journal file is named only after its header is durable, so this is damage, not a
             // torn write.
-            self.suspect(Place { file: *sequence, position: 0 });
+            self.suspect_all_topics(JournalPosition { file: *sequence, position: 0 });
         }
         self.report(scan.len())
     }
 
     /// Returns whether the unreadable data at `place` is a torn write at the end of the journal. If
     /// so, records it and makes sure that offsets acknowledged after it are not reused.
-    fn is_torn(&mut self, files: &[Found], at: usize, place: Place) -> Result<bool, OpenError> {
-        let Found { sequence, path, header, len } = &files[at];
+    fn is_torn(&mut self, files: &[ListedJournalFile], at: usize, place: JournalPosition) -> Result<bool, OpenError> {
+        let ListedJournalFile { sequence, path, header, len } = &files[at];
         let Some(lsn) = self.expected.filter(|_| self.hole.is_none()) else { return Ok(false) };
         let (Some(header), true) = (header, at + 1 == files.len()) else { return Ok(false) };
-        let behind = self.disk.open(path).and_then(|file| {
-            let mut scan = Scan::new(file, *sequence)?;
+        let following = self.disk.open(path).and_then(|file| {
+            let mut scan = FrameScanner::new(file, *sequence)?;
             scan.accept(lsn.saturating_add(1)..u64::MAX);
-            Behind::look(&mut scan, place.position + 1)
+            FramesAfterHole::scan(&mut scan, place.position + 1)
         });
-        let behind = behind.map_err(|error| OpenError::io("read", path, &error))?;
-        if !behind.is_torn(lsn, self.boot == Some(header.boot)) {
+        let following = following.map_err(|error| OpenError::io("read", path, &error))?;
+        if !following.is_torn(lsn, self.boot == Some(header.boot)) {
             return Ok(false);
         }
-        let (path, position, frames) = (path.display(), place.position, behind.frames);
+        let (path, position, frames) = (path.display(), place.position, following.frames);
         let bytes = len - position;
         tracing::warn!(%path, position, bytes, frames, "discarded a torn write at the end of the journal; it was never guaranteed durable");
         self.found.torn = Some((files[at].path.clone(), position, bytes));
-        for (topic, end) in behind.promised {
+        for (topic, end) in following.acked_ends {
             let state = self.found.topics.entry(topic).or_default();
             state.offset_min = state.offset_min.max(end);
         }

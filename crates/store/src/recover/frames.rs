@@ -1,20 +1,20 @@
 //! Applies replayed frames, and gaps between them, to the topics. A topic that may have lost
 //! messages is stopped; possible loss of subscription progress is only reported.
 
-use super::{Place, Recovery};
+use super::{JournalPosition, Recovery};
 use crate::error::Damage;
-use crate::format::extras::Also;
+use crate::format::extras::AttachedProgress;
 use crate::format::frame::{FrameHeader, FrameKind, NO_TOPIC};
 use crate::format::header::file_path;
-use crate::format::lineage::Branch;
-use crate::recover::replay::{take_messages, take_progress, take_state};
+use crate::format::lineage::BranchRecord;
+use crate::recover::replay::{replay_messages, replay_progress, replay_state};
 use danube_core::TopicId;
 
 impl Recovery<'_> {
     /// Checks that a frame directly follows the previous one, and attributes any missing frames to
     /// topics.
-    pub(super) fn follow(&mut self, place: Place, header: &FrameHeader) {
-        self.inherit_until(header.lsn);
+    pub(super) fn check_continuity(&mut self, place: JournalPosition, header: &FrameHeader) {
+        self.apply_adoptions_until(header.lsn);
         let missing = match self.expected {
             Some(expected) => header.lsn.saturating_sub(expected),
             // The number of missing frames is unknown, so assume several.
@@ -22,7 +22,7 @@ impl Recovery<'_> {
             None => 0,
         };
         let hole = self.hole.take().unwrap_or(place);
-        self.lack(missing, header.previous, header.previous_extras, hole);
+        self.handle_missing_frames(missing, header.previous, header.previous_extras, hole);
         self.marked = header.kind == FrameKind::Mark;
         // A marker consumes no log sequence number, so losing one leaves no gap.
         self.expected = Some(header.lsn.saturating_add(u64::from(!self.marked)));
@@ -34,8 +34,8 @@ impl Recovery<'_> {
     /// Installs the checkpointed state of topics that adopted segments at or before `lsn`. The
     /// delay keeps frames from a topic's earlier time on this broker, including its tombstone, from
     /// affecting that state.
-    pub(super) fn inherit_until(&mut self, lsn: u64) {
-        while let Some(first) = self.inherited.first_entry().filter(|first| first.key().0 <= lsn) {
+    pub(super) fn apply_adoptions_until(&mut self, lsn: u64) {
+        while let Some(first) = self.adopted.first_entry().filter(|first| first.key().0 <= lsn) {
             let ((_, topic), state) = first.remove_entry();
             self.found.topics.insert(topic, state);
         }
@@ -43,32 +43,32 @@ impl Recovery<'_> {
 
     /// Handles `missing` lost frames at `hole`, the last of which belonged to topic `previous`. If
     /// that frame had `extras`, other topics may have lost progress too.
-    pub(super) fn lack(&mut self, missing: u64, previous: u32, extras: bool, hole: Place) {
+    pub(super) fn handle_missing_frames(&mut self, missing: u64, previous: u32, extras: bool, hole: JournalPosition) {
         self.lose_progress(hole, missing > 1 || (missing > 0 && extras));
         if missing > 0 && previous != NO_TOPIC {
-            self.stop(TopicId(previous), hole, "a frame of it cannot be read");
+            self.stop_topic(TopicId(previous), hole, "a frame of it cannot be read");
         }
         if missing > 1 || (missing > 0 && previous == NO_TOPIC) {
-            self.suspect(hole);
+            self.suspect_all_topics(hole);
         }
     }
 
     /// Marks every topic as suspect, because the frames lost at `hole` may belong to any of them.
-    pub(super) fn suspect(&mut self, hole: Place) {
+    pub(super) fn suspect_all_topics(&mut self, hole: JournalPosition) {
         let damage = self.damage(NO_TOPIC, hole, "frames are missing that may have been all of it");
-        self.found.unknown.get_or_insert(damage);
-        self.wide.get_or_insert(hole);
+        self.found.unattributed_damage.get_or_insert(damage);
+        self.unattributed_hole.get_or_insert(hole);
         for topic in self.found.topics.keys() {
             self.suspects.entry(*topic).or_insert(hole);
         }
     }
 
-    fn damage(&self, topic: u32, place: Place, what: &str) -> Damage {
+    fn damage(&self, topic: u32, place: JournalPosition, what: &str) -> Damage {
         let file = file_path(self.dir, place.file);
         Damage { topic: TopicId(topic), file, position: place.position, what: what.to_owned() }
     }
 
-    pub(super) fn stop(&mut self, topic: TopicId, place: Place, what: &str) {
+    pub(super) fn stop_topic(&mut self, topic: TopicId, place: JournalPosition, what: &str) {
         let damage = self.damage(topic.0, place, what);
         let state = self.found.topics.entry(topic).or_default();
         // Logged later, once the catalog has reported which topics still exist.
@@ -76,53 +76,53 @@ impl Recovery<'_> {
         state.recorded = true;
     }
 
-    pub(super) fn frame(&mut self, place: Place, header: &FrameHeader, payload: &[u8]) {
-        self.follow(place, header);
+    pub(super) fn replay_frame(&mut self, place: JournalPosition, header: &FrameHeader, payload: &[u8]) {
+        self.check_continuity(place, header);
         let topic = TopicId(header.topic);
         match header.kind {
-            FrameKind::Mark if header.offset_gap => return self.lose_tail(),
+            FrameKind::Mark if header.offset_gap => return self.mark_tail_lost(),
             FrameKind::Mark => return,
-            FrameKind::Tombstone => return self.forget(topic),
+            FrameKind::Tombstone => return self.delete_topic(topic),
             FrameKind::Branch => return self.branch(place, header, payload),
             FrameKind::Messages | FrameKind::Progress | FrameKind::State => {}
         }
-        self.meet(topic);
+        self.suspect_if_new(topic);
         let state = self.found.topics.entry(topic).or_default();
         state.recorded = true;
         state.epoch = state.epoch.max(header.epoch);
-        let taken = if header.kind == FrameKind::State {
-            take_state(state, payload).map(|()| Vec::new())
+        let replayed = if header.kind == FrameKind::State {
+            replay_state(state, payload).map(|()| Vec::new())
         } else if header.kind == FrameKind::Messages {
             let next = state.committed_end;
-            let taken = take_messages(state, place, header, payload);
+            let replayed = replay_messages(state, place, header, payload);
             // The topic's first messages after the hole decide: any offset jump may hide lost ones.
             if let Some(hole) = self.suspects.remove(&topic)
                 && next != header.first
             {
-                self.stop(topic, hole, "frames are missing that may have been its own");
+                self.stop_topic(topic, hole, "frames are missing that may have been its own");
             }
-            if taken.is_ok() && next < header.first && !header.offset_gap {
+            if replayed.is_ok() && next < header.first && !header.offset_gap {
                 let what = format!("offsets {next} to {} are missing before it", header.first - 1);
-                self.stop(topic, place, &what);
+                self.stop_topic(topic, place, &what);
                 self.found.lost.push((topic, next..header.first));
             }
-            taken
+            replayed
         } else {
-            take_progress(state, header, payload).map(|()| Vec::new())
+            replay_progress(state, header, payload).map(|()| Vec::new())
         };
-        match taken {
-            Ok(also) => also.into_iter().for_each(|also| self.also(also)),
+        match replayed {
+            Ok(also) => also.into_iter().for_each(|also| self.apply_attached_progress(also)),
             Err(what) => {
                 self.lose_progress(place, header.extras);
-                self.stop(topic, place, &what);
+                self.stop_topic(topic, place, &what);
             }
         }
     }
 
     /// Stops the topic of a frame whose payload is corrupt, and records its offsets as lost.
-    pub(super) fn lose(&mut self, place: Place, header: &FrameHeader) {
+    pub(super) fn handle_corrupt_payload(&mut self, place: JournalPosition, header: &FrameHeader) {
         let topic = TopicId(header.topic);
-        self.stop(topic, place, "a frame's payload does not match its checksum");
+        self.stop_topic(topic, place, "a frame's payload does not match its checksum");
         let end = header.first.saturating_add(header.count.into());
         let state = self.found.topics.entry(topic).or_default();
         if header.kind == FrameKind::Messages && end > state.committed_end {
@@ -133,8 +133,8 @@ impl Recovery<'_> {
 
     /// Marks a topic that first appears after an unattributed hole as suspect, because its first
     /// messages may have been in it.
-    fn meet(&mut self, topic: TopicId) {
-        if let Some(hole) = self.wide
+    fn suspect_if_new(&mut self, topic: TopicId) {
+        if let Some(hole) = self.unattributed_hole
             && !self.found.topics.contains_key(&topic)
         {
             self.suspects.insert(topic, hole);
@@ -142,8 +142,8 @@ impl Recovery<'_> {
     }
 
     /// Applies subscription progress that was committed with another topic's messages.
-    fn also(&mut self, also: Also) {
-        self.meet(also.topic);
+    fn apply_attached_progress(&mut self, also: AttachedProgress) {
+        self.suspect_if_new(also.topic);
         let state = self.found.topics.entry(also.topic).or_default();
         state.recorded = true;
         state.epoch = state.epoch.max(also.epoch);
@@ -152,7 +152,7 @@ impl Recovery<'_> {
 
     /// If `had` is set, records that the damage at `place` may have lost subscription progress of
     /// any topic.
-    pub(super) fn lose_progress(&mut self, place: Place, had: bool) {
+    pub(super) fn lose_progress(&mut self, place: JournalPosition, had: bool) {
         if had {
             let damage = self.damage(NO_TOPIC, place, "frames of unknown topics are missing");
             self.found.lost_progress.get_or_insert(damage);
@@ -161,25 +161,25 @@ impl Recovery<'_> {
 
     /// Replays a branch frame: the topic starts with the messages that its source has at this
     /// point.
-    fn branch(&mut self, place: Place, header: &FrameHeader, payload: &[u8]) {
+    fn branch(&mut self, place: JournalPosition, header: &FrameHeader, payload: &[u8]) {
         let topic = TopicId(header.topic);
-        let Some(Branch { source, end }) = Branch::decode(payload) else {
-            return self.stop(topic, place, "what it was branched from is not known");
+        let Some(BranchRecord { source, end }) = BranchRecord::decode(payload) else {
+            return self.stop_topic(topic, place, "what it was branched from is not known");
         };
         // If the source has been deleted since, the checkpoint has all the shared data.
         let shared = self.found.topics.get(&source).map(|state| state.branch(source, end));
         let state = self.found.topics.entry(topic).or_default();
         state.epoch = state.epoch.max(header.epoch);
-        state.share(shared.unwrap_or_default());
+        state.init_branch(shared.unwrap_or_default());
         state.committed_end = state.committed_end.max(end);
-        if let Some(offset) = state.lacks() {
+        if let Some(offset) = state.first_missing_offset() {
             let what =
                 format!("offset {offset} is missing in topic {source}, which it is a branch of");
-            self.stop(topic, place, &what);
+            self.stop_topic(topic, place, &what);
         }
     }
 
-    fn forget(&mut self, topic: TopicId) {
+    fn delete_topic(&mut self, topic: TopicId) {
         self.suspects.remove(&topic);
         self.found.topics.remove(&topic);
     }

@@ -1,20 +1,20 @@
 //! Lists the files of a log directory before replay. It deletes only incomplete temporary files.
 
-use crate::compact::checkpoint::{self, COPIES, Copies};
+use crate::compact::checkpoint::{self, COPIES, CheckpointCopies};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::format::header::{
     FILE_HEADER_LEN, FileHeader, file_number, is_journal, is_spare, journal_copy_path,
     journal_new_path,
 };
-use crate::segment::scan::Scan;
+use crate::segment::scan::FrameScanner;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// A journal file that is to be replayed.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct ListedJournalFile {
     pub sequence: u64,
     pub path: PathBuf,
     /// The file's header, or `None` if it is corrupt.
@@ -24,9 +24,9 @@ pub(crate) struct Found {
 
 /// The files in a log directory, by role.
 #[derive(Debug, Default)]
-pub(crate) struct Listing {
+pub(crate) struct LogListing {
     /// The journal files to replay, in order.
-    pub journal: Vec<Found>,
+    pub journal: Vec<ListedJournalFile>,
     /// Numbers of the other log files: sealed journal files and compacted files.
     pub others: BTreeSet<u64>,
     /// Spare files that can be reused as journal files.
@@ -35,22 +35,22 @@ pub(crate) struct Listing {
 
 /// Lists the log files in `dir` and reads the headers of journal files from sequence number `from`
 /// on. Fails if a header's format version is not `expected`.
-pub(crate) fn find(
+pub(crate) fn list_log_files(
     disk: &dyn Disk,
     dir: &Path,
     from: u64,
     expected: u16,
-) -> Result<Listing, OpenError> {
+) -> Result<LogListing, OpenError> {
     let paths = disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let copies = (0..COPIES).map(|copy| checkpoint::new_path(dir, copy));
     let mut temporary: Vec<PathBuf> = copies.chain([journal_copy_path(dir)]).collect();
     temporary.retain(|path| paths.contains(path));
     // Compacted files whose writing was interrupted.
-    let is_half = |path: &&PathBuf| {
+    let is_incomplete = |path: &&PathBuf| {
         path.extension().is_some_and(|end| end == "new")
             && file_number(&path.with_extension("")).is_some()
     };
-    temporary.extend(paths.iter().filter(is_half).cloned());
+    temporary.extend(paths.iter().filter(is_incomplete).cloned());
     temporary.iter().for_each(|temporary| remove(disk, temporary));
     let numbers = paths.iter().filter_map(|path| Some((file_number(path)?, path.clone())));
     let mut names: BTreeMap<u64, PathBuf> = numbers.collect();
@@ -58,19 +58,19 @@ pub(crate) fn find(
     let mut journal = Vec::new();
     for (sequence, path) in names.extract_if(.., is_read) {
         let fail = |error| OpenError::io("read", &path, &error);
-        let mut scan = disk.open(&path).and_then(|file| Scan::new(file, sequence)).map_err(fail)?;
+        let mut scan = disk.open(&path).and_then(|file| FrameScanner::new(file, sequence)).map_err(fail)?;
         let first = scan.bytes(0, FILE_HEADER_LEN).map_err(fail)?;
         let header = first.first_chunk().and_then(FileHeader::decode);
-        if let Some(FileHeader { version, sequence: said, .. }) = header {
+        if let Some(FileHeader { version, sequence: in_header, .. }) = header {
             if version != expected {
                 let (version, supported) = (version.into(), expected.into());
                 return Err(OpenError::Version { path, version, supported });
             }
-            if said != sequence {
-                return Err(OpenError::Misnamed { path, sequence: said });
+            if in_header != sequence {
+                return Err(OpenError::Misnamed { path, sequence: in_header });
             }
         }
-        journal.push(Found { sequence, path, header, len: scan.len() });
+        journal.push(ListedJournalFile { sequence, path, header, len: scan.len() });
     }
     let temporary = journal_new_path(dir);
     if paths.contains(&temporary) {
@@ -81,15 +81,15 @@ pub(crate) fn find(
         }
     }
     let spares = paths.into_iter().filter(|path| is_spare(path)).collect();
-    Ok(Listing { journal, others: names.into_keys().collect(), spares })
+    Ok(LogListing { journal, others: names.into_keys().collect(), spares })
 }
 
-impl Listing {
+impl LogListing {
     /// Fails if the listed files depend on a checkpoint newer than any in `copies`.
-    pub(crate) fn check(&self, dir: &Path, copies: &Copies) -> Result<(), OpenError> {
+    pub(crate) fn check(&self, dir: &Path, copies: &CheckpointCopies) -> Result<(), OpenError> {
         let needed = self.journal.iter().filter_map(|file| file.header).map(|h| h.checkpoint);
         let needed = needed.max().unwrap_or(0);
-        let whole = match &copies.newest {
+        let is_sufficient = match &copies.newest {
             Some(newest) => newest.id >= needed,
             // Without a checkpoint, the journal must be complete from its first file.
             None => {
@@ -97,7 +97,7 @@ impl Listing {
                 needed == 0 && self.others.is_empty() && first.is_none_or(|it| it.sequence == 0)
             }
         };
-        if whole {
+        if is_sufficient {
             return Ok(());
         }
         let path = copies.damaged.clone().unwrap_or_else(|| checkpoint::path(dir, 0));
@@ -119,15 +119,15 @@ fn remove(disk: &dyn Disk, temporary: &Path) {
 fn unnamed(
     disk: &dyn Disk,
     path: &Path,
-    last: Option<&Found>,
+    last: Option<&ListedJournalFile>,
     version: u16,
-) -> io::Result<Option<Found>> {
-    let mut scan = Scan::new(disk.open(path)?, 0)?;
+) -> io::Result<Option<ListedJournalFile>> {
+    let mut scan = FrameScanner::new(disk.open(path)?, 0)?;
     let header = scan.bytes(0, FILE_HEADER_LEN)?.first_chunk().and_then(FileHeader::decode);
     let (Some(header), Some(last)) = (header, last) else { return Ok(None) };
     let follows = header.version == version
         && header.sequence == last.sequence.saturating_add(1)
         && disk.boot_id() == Some(header.boot);
     let (sequence, len) = (header.sequence, scan.len());
-    Ok(follows.then(|| Found { sequence, path: path.to_path_buf(), header: Some(header), len }))
+    Ok(follows.then(|| ListedJournalFile { sequence, path: path.to_path_buf(), header: Some(header), len }))
 }

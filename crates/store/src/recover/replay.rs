@@ -2,35 +2,35 @@
 //! returns why it is malformed.
 
 use crate::format::directory;
-use crate::format::extent::Batch;
-use crate::format::extras::{self, Also, Extras};
-use crate::format::frame::{FrameHeader, messages_are_whole};
+use crate::format::extent::BatchLocation;
+use crate::format::extras::{self, AttachedProgress, FrameExtras};
+use crate::format::frame::{FrameHeader, records_are_well_formed};
 use crate::format::step;
-use crate::recover::Place;
+use crate::recover::JournalPosition;
 use crate::topic::TopicState;
 use danube_core::Offset;
 
 /// Applies the message frame at `place` to the topic. Returns the subscription progress that was
 /// committed with it.
-pub(crate) fn take_messages(
+pub(crate) fn replay_messages(
     state: &mut TopicState,
-    place: Place,
+    place: JournalPosition,
     header: &FrameHeader,
     payload: &[u8],
-) -> Result<Vec<Also>, String> {
+) -> Result<Vec<AttachedProgress>, String> {
     let (extras, messages) = match header.extras {
         true => extras::split(payload).ok_or("what is beside a frame's records does not fit")?,
         false => (&[][..], payload),
     };
-    if !messages_are_whole(messages, header.count) {
+    if !records_are_well_formed(messages, header.count) {
         return Err("a frame's records do not fit".to_owned());
     }
     let extras = match header.extras {
-        true => Extras::decode(extras).ok_or("what is beside a frame's records is not known")?,
-        false => Extras::default(),
+        true => FrameExtras::decode(extras).ok_or("what is beside a frame's records is not known")?,
+        false => FrameExtras::default(),
     };
     let first = header.first;
-    let batch = Batch {
+    let batch = BatchLocation {
         first,
         file: place.file,
         position: place.position,
@@ -39,14 +39,14 @@ pub(crate) fn take_messages(
         payload_len: header.payload_len,
     };
     if let Some(origin) = extras.origin {
-        state.sequences.stored(&origin, header.count, Offset(first));
+        state.sequences.mark_stored(&origin, header.count, Offset(first));
     }
     if batch.end() <= state.sealed {
-        return Ok(extras.also);
+        return Ok(extras.attached);
     }
     if header.offset_gap {
         let next = state.committed_end;
-        state.leave_gap(next, first);
+        state.record_gap(next, first);
     }
     if first < state.committed_end {
         // Happens only after a failed sync combined with a lost file header. The later frame wins.
@@ -64,11 +64,11 @@ pub(crate) fn take_messages(
     state.synced_mode = header.synced_mode;
     state.tail_lost = false;
     state.index.push_back(batch);
-    Ok(extras.also)
+    Ok(extras.attached)
 }
 
 /// Applies the records of a progress frame to the topic.
-pub(crate) fn take_progress(
+pub(crate) fn replay_progress(
     state: &mut TopicState,
     header: &FrameHeader,
     payload: &[u8],
@@ -80,10 +80,10 @@ pub(crate) fn take_progress(
 }
 
 /// Applies a state frame, which holds topic metadata imported from another broker's log.
-pub(crate) fn take_state(state: &mut TopicState, payload: &[u8]) -> Result<(), String> {
+pub(crate) fn replay_state(state: &mut TopicState, payload: &[u8]) -> Result<(), String> {
     let directory = directory::decode(payload, 1).and_then(|mut one| one.pop_first());
     let (_, point) =
         directory.ok_or_else(|| "what a topic had in another log is not known".to_owned())?;
-    state.go_on_from(point);
+    state.import_snapshot(point);
     Ok(())
 }

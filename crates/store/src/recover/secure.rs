@@ -9,7 +9,7 @@ use crate::disk::{Disk, read_available};
 use crate::error::OpenError;
 use crate::format::frame::FrameHeader;
 use crate::format::header::{file_path, journal_copy_path};
-use crate::recover::listing::Found;
+use crate::recover::listing::ListedJournalFile;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
@@ -18,28 +18,28 @@ const CHUNK: u64 = 1 << 20;
 
 /// A journal file whose latest data may exist only in the page cache.
 #[derive(Debug)]
-pub(crate) struct Unsecured {
+pub(crate) struct UnsyncedFile {
     /// The newest journal file, or its predecessor if the newest is still under its temporary name.
-    pub file: Found,
+    pub file: ListedJournalFile,
     /// Byte offset at which the file's valid data ends.
     pub end: u64,
     /// Whether to sync the file in place instead of copying it, because it is damaged or was closed
     /// cleanly. The sync makes an earlier truncation durable.
-    pub stays: bool,
+    pub sync_in_place: bool,
     /// The marker frame to append; set only for the newest file.
     pub mark: Option<FrameHeader>,
 }
 
-impl Unsecured {
+impl UnsyncedFile {
     /// Replaces the file with a durable copy of its valid data. On a full disk, syncs it in place
     /// instead: that proves nothing after an earlier failed sync, but a full disk must not prevent
     /// startup.
     ///
     /// # Errors
     /// Returns [`OpenError`] if a disk operation fails.
-    pub(crate) fn secure(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
+    pub(crate) fn make_durable(self, disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
         let path = &self.file.path;
-        if !self.stays {
+        if !self.sync_in_place {
             match self.replace(disk, dir) {
                 Err(error) if is_full(&error) => {
                     let path = path.display();
@@ -49,12 +49,12 @@ impl Unsecured {
             }
         }
         let synced = disk.open(path).and_then(|file| file.sync_data());
-        let named = synced.and_then(|()| self.name(disk, dir));
+        let named = synced.and_then(|()| self.rename_to_final(disk, dir));
         named.map_err(|error| OpenError::io("sync", path, &error))
     }
 
     /// Renames the file to its final name if it is still under the temporary one.
-    fn name(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    fn rename_to_final(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let path = file_path(dir, self.file.sequence);
         if path == self.file.path {
             return Ok(());
@@ -91,7 +91,7 @@ impl Unsecured {
 fn copy(
     disk: &dyn Disk,
     temporary: &Path,
-    found: &Found,
+    found: &ListedJournalFile,
     len: u64,
     mark: Option<&FrameHeader>,
 ) -> io::Result<()> {

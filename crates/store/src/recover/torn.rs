@@ -7,14 +7,14 @@
 //! end of the journal.
 
 use crate::format::frame::FrameKind;
-use crate::segment::scan::Scan;
+use crate::segment::scan::FrameScanner;
 use danube_core::TopicId;
 use std::collections::BTreeMap;
 use std::io;
 
 /// Summary of the valid frames that follow an unreadable range of the journal.
 #[derive(Debug, Default)]
-pub(crate) struct Behind {
+pub(crate) struct FramesAfterHole {
     /// The highest log sequence number below which, according to these frames, everything was
     /// durable.
     pub durable_lsn: u64,
@@ -22,30 +22,30 @@ pub(crate) struct Behind {
     pub frames: u64,
     /// Per topic, one past the highest offset that these frames may have acknowledged. Frames that
     /// waited for an fsync are excluded: had it completed, there would be no hole before them.
-    pub promised: BTreeMap<TopicId, u64>,
+    pub acked_ends: BTreeMap<TopicId, u64>,
 }
 
-impl Behind {
+impl FramesAfterHole {
     /// Scans the frames that `scan` accepts from byte offset `position` on.
-    pub(crate) fn look(scan: &mut Scan, mut position: u64) -> io::Result<Behind> {
-        let mut behind = Behind::default();
+    pub(crate) fn scan(scan: &mut FrameScanner, mut position: u64) -> io::Result<FramesAfterHole> {
+        let mut following = FramesAfterHole::default();
         while let Some(next) = scan.next_frame(position)? {
             let Some(header) = scan.header(next)? else { break };
-            behind.frames += u64::from(header.kind != FrameKind::Mark);
-            behind.durable_lsn = behind.durable_lsn.max(header.durable_below());
+            following.frames += u64::from(header.kind != FrameKind::Mark);
+            following.durable_lsn = following.durable_lsn.max(header.durable_below());
             if header.kind == FrameKind::Messages && !header.synced_mode {
-                let end = behind.promised.entry(TopicId(header.topic)).or_default();
+                let end = following.acked_ends.entry(TopicId(header.topic)).or_default();
                 *end = (*end).max(header.first.saturating_add(u64::from(header.count)));
             }
             position = next + header.frame_len();
         }
-        Ok(behind)
+        Ok(following)
     }
 
     /// Returns whether a hole at frame `lsn` is a torn write rather than damage. `same_boot` says
     /// that the machine has not rebooted since the file was written.
-    pub(crate) fn is_torn(&self, lsn: u64, powered: bool) -> bool {
-        self.frames == 0 || (!powered && self.durable_lsn <= lsn)
+    pub(crate) fn is_torn(&self, lsn: u64, same_boot: bool) -> bool {
+        self.frames == 0 || (!same_boot && self.durable_lsn <= lsn)
     }
 }
 
@@ -54,20 +54,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_nobody_says_was_durable_is_torn() {
-        let behind = |frames, durable_lsn| Behind { frames, durable_lsn, ..Behind::default() };
+    fn a_hole_is_torn_only_if_no_later_frame_proves_it_was_durable() {
+        let following = |frames, durable_lsn| FramesAfterHole { frames, durable_lsn, ..FramesAfterHole::default() };
         // Columns: frames after the hole, torn without a reboot, torn after a reboot.
         let table = [
-            (behind(0, 0), true, true),
-            (behind(0, 6), true, true),
-            (behind(1, 5), false, true),
-            (behind(1, 6), false, false),
+            (following(0, 0), true, true),
+            (following(0, 6), true, true),
+            (following(1, 5), false, true),
+            (following(1, 6), false, false),
         ];
-        for (behind, on, lost) in table {
+        for (following, on, lost) in table {
             assert_eq!(
-                (behind.is_torn(5, true), behind.is_torn(5, false)),
+                (following.is_torn(5, true), following.is_torn(5, false)),
                 (on, lost),
-                "{behind:?}"
+                "{following:?}"
             );
         }
     }

@@ -5,26 +5,26 @@
 //! anything. I/O errors are returned as errors, never reported as data loss, and no input causes a
 //! panic or an endless loop.
 
-use super::window::Window;
+use super::window::ReadBuffer;
 use crate::disk::{DiskFile, read_new_available};
 use crate::format::batch::RecordBatch;
-use crate::format::extent::{Batch, Extent, GAP_MAX, IndexEntry, Part, decode_index};
+use crate::format::extent::{BatchLocation, Extent, GAP_MAX, IndexEntry, ExtentBuilder, decode_index};
 use crate::format::extras;
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, FrameKind};
-use crate::format::header::written_as;
-use crate::format::lineage::Whose;
+use crate::format::header::original_number;
+use crate::format::lineage::TopicAncestry;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes to read at once at the start of a read or after a seek.
-const AHEAD_FIRST: u64 = 128 << 10;
+const FIRST_READ_BYTES: u64 = 128 << 10;
 /// Bytes to read at once during sequential reads.
-const AHEAD_NEXT: u64 = 1 << 20;
+const SEQUENTIAL_READ_BYTES: u64 = 1 << 20;
 
 /// A corrupt range in a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Flaw {
+pub(crate) struct Corruption {
     /// Byte offset in the file.
     pub position: u64,
     /// Description of the corruption.
@@ -34,7 +34,7 @@ pub(crate) struct Flaw {
 }
 
 /// The messages of one frame, as read from disk.
-pub(crate) struct Messages {
+pub(crate) struct FrameMessages {
     /// Byte offset of the frame in the file.
     pub position: u64,
     /// Offset of the first message.
@@ -44,54 +44,54 @@ pub(crate) struct Messages {
     pub batch: RecordBatch,
 }
 
-impl Messages {
+impl FrameMessages {
     /// Returns the location of these messages, given their file number.
-    pub(crate) fn place(&self, file: u64) -> Batch {
-        let Messages { position, first, time, batch } = self;
+    pub(crate) fn location(&self, file: u64) -> BatchLocation {
+        let FrameMessages { position, first, time, batch } = self;
         // A frame's limit keeps count and length far below 2^32.
         let (count, payload_len) = (batch.len() as u32, batch.byte_len() as u32);
-        Batch { first: *first, file, position: *position, time: *time, count, payload_len }
+        BatchLocation { first: *first, file, position: *position, time: *time, count, payload_len }
     }
 }
 
 /// One item produced by reading an extent.
-pub(crate) enum Piece {
-    Messages(Messages),
+pub(crate) enum ExtentItem {
+    Messages(FrameMessages),
     /// A range of messages that is unreadable.
-    Lost(Flaw),
+    Lost(Corruption),
 }
 
 /// A reader for one extent, holding its open file, index and read buffer.
-pub(crate) struct OpenExtent {
-    pub whose: Whose,
+pub(crate) struct ExtentReader {
+    pub ancestry: TopicAncestry,
     pub extent: Extent,
     index: Vec<IndexEntry>,
     /// Whether the index is missing, so that one entry of any length spans the extent.
-    is_bare: bool,
+    lacks_index: bool,
     file: Arc<dyn DiskFile>,
-    window: Window,
+    window: ReadBuffer,
     /// Where the last read ended, as (message offset, byte offset). Lets a sequential read resume
     /// without rescanning.
-    left_off: (u64, u64),
+    resume_at: (u64, u64),
 }
 
-impl OpenExtent {
+impl ExtentReader {
     /// Opens `extent` in `file`. Reads the index from the file unless `index` is given. If the
     /// stored index is corrupt, falls back to scanning and also returns the corruption.
     pub(crate) fn open(
         file: Arc<dyn DiskFile>,
-        whose: Whose,
+        ancestry: TopicAncestry,
         extent: Extent,
         index: Option<Vec<IndexEntry>>,
-    ) -> io::Result<(OpenExtent, Option<Flaw>)> {
-        let (mut flaw, whole) = (None, vec![extent.whole()]);
+    ) -> io::Result<(ExtentReader, Option<Corruption>)> {
+        let (mut flaw, whole) = (None, vec![extent.spanning_entry()]);
         let mut is_bare = index.is_none() && extent.entries == 0;
         let index = match index {
             Some(index) => index,
             None if extent.index == 0 => whole,
             None => read_index(&*file, &extent)?.unwrap_or_else(|| {
                 let lost = extent.base..extent.base;
-                flaw = Some(Flaw {
+                flaw = Some(Corruption {
                     position: extent.index,
                     what: "the segment index is damaged",
                     lost,
@@ -100,13 +100,13 @@ impl OpenExtent {
                 whole
             }),
         };
-        let (window, left_off) = (Window::default(), (0, 0));
-        Ok((OpenExtent { whose, extent, index, is_bare, file, window, left_off }, flaw))
+        let (window, left_off) = (ReadBuffer::default(), (0, 0));
+        Ok((ExtentReader { ancestry, extent, index, lacks_index: is_bare, file, window, resume_at: left_off }, flaw))
     }
 
     /// Switches the reader to another extent of the same topic and file, keeping its read buffer.
-    pub(crate) fn change(&mut self, extent: Extent, index: Vec<IndexEntry>) {
-        (self.extent, self.index, self.is_bare) = (extent, index, false);
+    pub(crate) fn switch_to(&mut self, extent: Extent, index: Vec<IndexEntry>) {
+        (self.extent, self.index, self.lacks_index) = (extent, index, false);
     }
 
     /// Passes the extent's contents from offset `from` on to `take`, until that returns `false`. A
@@ -114,7 +114,7 @@ impl OpenExtent {
     pub(crate) fn read(
         &mut self,
         from: u64,
-        take: &mut dyn FnMut(Piece) -> bool,
+        take: &mut dyn FnMut(ExtentItem) -> bool,
     ) -> io::Result<()> {
         let first = self.index.partition_point(|entry| entry.first <= from).saturating_sub(1);
         let mut next = from.max(self.extent.base);
@@ -126,28 +126,28 @@ impl OpenExtent {
                 break;
             }
             let mut position = entry.from;
-            if at == first && self.left_off.0 <= from && entry.to >= self.left_off.1 {
-                position = position.max(self.left_off.1);
+            if at == first && self.resume_at.0 <= from && entry.to >= self.resume_at.1 {
+                position = position.max(self.resume_at.1);
             }
             // Expected log sequence number of the next frame.
             let mut lsn = None;
             while position < entry.to {
                 let Some(header) = self.header(position, at)? else {
-                    let behind = self.search(position + 1, at)?;
-                    let only_one = |behind: &FrameHeader| {
-                        lsn.is_some_and(|lsn: u64| lsn.checked_add(1) == Some(behind.lsn))
+                    let following = self.search(position + 1, at)?;
+                    let only_one = |following: &FrameHeader| {
+                        lsn.is_some_and(|lsn: u64| lsn.checked_add(1) == Some(following.lsn))
                     };
-                    let anothers = behind.is_some_and(|(_, behind)| {
-                        only_one(&behind) && !self.whose.includes(behind.previous)
+                    let is_other_topic = following.is_some_and(|(_, following)| {
+                        only_one(&following) && !self.ancestry.includes(following.previous)
                     });
-                    if !anothers {
+                    if !is_other_topic {
                         hole.get_or_insert(position);
                     }
-                    let Some((found, _)) = behind else { break };
+                    let Some((found, _)) = following else { break };
                     (position, lsn) = (found, None);
                     continue;
                 };
-                let (framed_by, until) = self.whose.framed_by(header.first);
+                let (framed_by, until) = self.ancestry.framed_by(header.first);
                 let end = header.first.saturating_add(header.count.into()).min(until);
                 let begin = position;
                 lsn = header.lsn.checked_add(1);
@@ -161,22 +161,22 @@ impl OpenExtent {
                         && header.first > next
                     {
                         let what = "a frame's header does not hold";
-                        let flaw = Flaw { position, what, lost: next..header.first };
-                        if !take(Piece::Lost(flaw)) {
+                        let flaw = Corruption { position, what, lost: next..header.first };
+                        if !take(ExtentItem::Lost(flaw)) {
                             return Ok(());
                         }
                     }
-                    if !take(self.piece(begin, &header, end, at)?) {
+                    if !take(self.read_frame(begin, &header, end, at)?) {
                         return Ok(());
                     }
                     next = end;
                 }
-                self.left_off = (end, position);
+                self.resume_at = (end, position);
             }
         }
         if let Some(position) = hole.filter(|_| next < self.extent.end) {
             let what = "a frame's header does not hold";
-            take(Piece::Lost(Flaw { position, what, lost: next..self.extent.end }));
+            take(ExtentItem::Lost(Corruption { position, what, lost: next..self.extent.end }));
         }
         Ok(())
     }
@@ -187,7 +187,7 @@ impl OpenExtent {
         let at = self.index.partition_point(|entry| entry.time < time).saturating_sub(1);
         let (from, mut found) = (self.index[at].first.max(self.extent.base), None);
         self.read(from, &mut |piece| {
-            if let Piece::Messages(Messages { first, time: when, .. }) = piece {
+            if let ExtentItem::Messages(FrameMessages { first, time: when, .. }) = piece {
                 found = (when >= time).then_some(first);
             }
             found.is_none()
@@ -197,22 +197,22 @@ impl OpenExtent {
 
     /// Reads the whole extent. Returns its corrupt ranges, and one extent for each intact run of
     /// messages.
-    pub(crate) fn salvage(&mut self) -> io::Result<(Vec<Flaw>, Vec<Extent>)> {
-        let (mut flaws, mut parts) = (Vec::<Flaw>::new(), Vec::<Part>::new());
-        let (file, mut records, mut goes_on) = (self.extent.file, 0, false);
+    pub(crate) fn salvage(&mut self) -> io::Result<(Vec<Corruption>, Vec<Extent>)> {
+        let (mut flaws, mut parts) = (Vec::<Corruption>::new(), Vec::<ExtentBuilder>::new());
+        let (file, mut records, mut continues) = (self.extent.file, 0, false);
         self.read(self.extent.base, &mut |piece| {
             match piece {
-                Piece::Messages(messages) => {
-                    let batch = messages.place(file);
+                ExtentItem::Messages(messages) => {
+                    let batch = messages.location(file);
                     records += u64::from(batch.count);
-                    match parts.last_mut().filter(|_| goes_on) {
+                    match parts.last_mut().filter(|_| continues) {
                         Some(part) => part.add(&batch),
-                        None => parts.push(Part::begin(&batch)),
+                        None => parts.push(ExtentBuilder::begin(&batch)),
                     }
-                    goes_on = true;
+                    continues = true;
                 }
-                Piece::Lost(flaw) => {
-                    goes_on = false;
+                ExtentItem::Lost(flaw) => {
+                    continues = false;
                     match flaws.last_mut().filter(|last| last.lost.end == flaw.lost.start) {
                         Some(last) => last.lost.end = flaw.lost.end,
                         None => flaws.push(flaw),
@@ -225,46 +225,46 @@ impl OpenExtent {
             // The record count matches, so the skipped offsets had no messages.
             flaws.iter_mut().for_each(|flaw| flaw.lost.end = flaw.lost.start);
         }
-        Ok((flaws, parts.iter().map(Part::bare).collect()))
+        Ok((flaws, parts.iter().map(ExtentBuilder::without_index).collect()))
     }
 
     /// Reads and verifies the frame at `position`, and returns its messages below offset `end`.
-    fn piece(
+    fn read_frame(
         &mut self,
         position: u64,
         header: &FrameHeader,
         end: u64,
         at: usize,
-    ) -> io::Result<Piece> {
+    ) -> io::Result<ExtentItem> {
         let begin = position + FRAME_HEADER_LEN as u64;
-        let until = self.until(position, at);
+        let until = self.read_end(position, at);
         let payload = self.window.get(&*self.file, begin, header.payload_len as usize, until)?;
         let FrameHeader { first, time, count, payload_crc, .. } = *header;
-        let what = if header.holds(&payload) {
-            let front = if header.extras { extras::front_len(&payload) } else { Some(0) };
+        let what = if header.matches_payload(&payload) {
+            let front = if header.extras { extras::encoded_len(&payload) } else { Some(0) };
             let batch =
                 front.and_then(|front| RecordBatch::parse(payload, front, count, payload_crc));
             match batch {
                 Some(batch) => {
                     let batch = batch.first(usize::try_from(end - first).unwrap_or(usize::MAX));
-                    return Ok(Piece::Messages(Messages { position, first, time, batch }));
+                    return Ok(ExtentItem::Messages(FrameMessages { position, first, time, batch }));
                 }
                 None => "a frame's records do not fit",
             }
         } else {
             "a frame's payload does not match its checksum"
         };
-        Ok(Piece::Lost(Flaw { position, what, lost: first..end }))
+        Ok(ExtentItem::Lost(Corruption { position, what, lost: first..end }))
     }
 
     /// Returns the frame header at `position` if it is valid and the frame ends within index entry
     /// `at`.
     fn header(&mut self, position: u64, at: usize) -> io::Result<Option<FrameHeader>> {
-        let until = self.until(position, at);
+        let until = self.read_end(position, at);
         let bytes = self.window.get(&*self.file, position, FRAME_HEADER_LEN, until)?;
         let header = bytes
             .first_chunk()
-            .and_then(|bytes| FrameHeader::decode(bytes, written_as(self.extent.file)));
+            .and_then(|bytes| FrameHeader::decode(bytes, original_number(self.extent.file)));
         let to = self.index[at].to;
         Ok(header.filter(|header| position.saturating_add(header.frame_len()) <= to))
     }
@@ -273,12 +273,12 @@ impl OpenExtent {
     fn search(&mut self, mut position: u64, at: usize) -> io::Result<Option<(u64, FrameHeader)>> {
         let to = self.index[at].to;
         while position + FRAME_HEADER_LEN as u64 <= to {
-            let until = self.until(position, at);
+            let until = self.read_end(position, at);
             let read = self.window.get(&*self.file, position, FRAME_HEADER_LEN, until)?.len();
             if read < FRAME_HEADER_LEN {
                 break;
             }
-            let held = self.window.held(position);
+            let held = self.window.buffered(position);
             match held.windows(FRAME_MAGIC.len()).position(|bytes| bytes == FRAME_MAGIC) {
                 Some(skip) => {
                     position += skip as u64;
@@ -296,11 +296,11 @@ impl OpenExtent {
 
     /// Returns the byte offset up to which to read from `position`: the end of index entry `at`,
     /// extended over nearby entries up to the read size limit.
-    fn until(&self, position: u64, at: usize) -> u64 {
-        let goes_on = self.left_off.1 == position;
-        let most = position.saturating_add(if goes_on { AHEAD_NEXT } else { AHEAD_FIRST });
+    fn read_end(&self, position: u64, at: usize) -> u64 {
+        let continues = self.resume_at.1 == position;
+        let most = position.saturating_add(if continues { SEQUENTIAL_READ_BYTES } else { FIRST_READ_BYTES });
         let mut until = self.index[at].to;
-        if self.is_bare {
+        if self.lacks_index {
             return until.min(most);
         }
         for entry in &self.index[at + 1..] {
@@ -324,7 +324,7 @@ fn read_index(file: &dyn DiskFile, extent: &Extent) -> io::Result<Option<Vec<Ind
     }
     let len = usize::try_from(len).map_err(io::Error::other)?;
     let bytes = read_new_available(file, extent.index, len)?;
-    let Some(mut index) = decode_index(written_as(extent.file), &bytes) else { return Ok(None) };
+    let Some(mut index) = decode_index(original_number(extent.file), &bytes) else { return Ok(None) };
     index.retain_mut(|entry| {
         (entry.from, entry.to) = (entry.from.max(extent.from), entry.to.min(extent.to));
         entry.from < entry.to

@@ -12,7 +12,7 @@ const WINDOW: usize = 256 << 10;
 static ZEROS: [u8; 4096] = [0; 4096];
 
 /// A buffered, forward scanner over the frames of one log file.
-pub(crate) struct Scan {
+pub(crate) struct FrameScanner {
     file: Arc<dyn DiskFile>,
     sequence: u64,
     len: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Scan {
 }
 
 /// The result of reading one position of a log file.
-pub(crate) enum Seen<'a> {
+pub(crate) enum ScanResult<'a> {
     /// A valid frame with its payload.
     Frame(FrameHeader, &'a [u8]),
     /// A valid header whose payload fails its checksum.
@@ -33,11 +33,11 @@ pub(crate) enum Seen<'a> {
     End,
 }
 
-impl Scan {
+impl FrameScanner {
     /// Creates a scanner for `file`, whose checksums are seeded with the file number `sequence`.
-    pub(crate) fn new(file: Arc<dyn DiskFile>, sequence: u64) -> io::Result<Scan> {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, sequence: u64) -> io::Result<FrameScanner> {
         let len = file.len()?;
-        Ok(Scan { file, sequence, len, lsn: 0..u64::MAX, window: Vec::new(), window_at: 0 })
+        Ok(FrameScanner { file, sequence, len, lsn: 0..u64::MAX, window: Vec::new(), window_at: 0 })
     }
 
     /// Returns the file size in bytes.
@@ -84,23 +84,23 @@ impl Scan {
     }
 
     /// Reads and verifies the frame at offset `at`.
-    pub(crate) fn see(&mut self, at: u64) -> io::Result<Seen<'_>> {
+    pub(crate) fn read_frame(&mut self, at: u64) -> io::Result<ScanResult<'_>> {
         if at >= self.len {
-            return Ok(Seen::End);
+            return Ok(ScanResult::End);
         }
-        let Some(header) = self.header(at)? else { return Ok(Seen::Unreadable) };
+        let Some(header) = self.header(at)? else { return Ok(ScanResult::Unreadable) };
         let payload = self.bytes(at + FRAME_HEADER_LEN as u64, header.payload_len as usize)?;
-        if header.holds(payload) {
-            Ok(Seen::Frame(header, payload))
+        if header.matches_payload(payload) {
+            Ok(ScanResult::Frame(header, payload))
         } else {
-            Ok(Seen::BadPayload(header))
+            Ok(ScanResult::BadPayload(header))
         }
     }
 
     /// Returns the position of the next valid frame header at or after offset `at`.
     pub(crate) fn next_frame(&mut self, mut at: u64) -> io::Result<Option<u64>> {
         while at < self.len {
-            let bytes = self.ahead(at)?;
+            let bytes = self.buffered_from(at)?;
             let len = bytes.len() as u64;
             if len == 0 {
                 break;
@@ -127,7 +127,7 @@ impl Scan {
 
     /// Returns all buffered bytes from offset `at` on, reading more only if they are shorter than a
     /// header.
-    fn ahead(&mut self, at: u64) -> io::Result<&[u8]> {
+    fn buffered_from(&mut self, at: u64) -> io::Result<&[u8]> {
         self.bytes(at, FRAME_HEADER_LEN)?;
         Ok(&self.window[(at - self.window_at) as usize..])
     }

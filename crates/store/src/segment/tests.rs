@@ -3,7 +3,7 @@
 use super::*;
 use crate::disk::{Disk, OsDisk};
 use crate::format::batch::RecordBatchBuilder;
-use crate::format::directory::TopicPoint;
+use crate::format::directory::TopicSnapshot;
 use crate::format::extent::Extent;
 use crate::format::header::{compacted_number, file_path};
 use bytes::BufMut;
@@ -16,7 +16,7 @@ use std::path::Path;
 const FILE: u64 = compacted_number(1, 9);
 
 /// Writes an extent of topic `id` with one message of `len` bytes for each of `offsets`.
-fn write(writer: &mut FileWriter, id: u32, offsets: &[u64], len: usize) {
+fn write(writer: &mut SegmentWriter, id: u32, offsets: &[u64], len: usize) {
     writer.begin_extent(TopicId(id).into(), 1);
     for offset in offsets {
         let mut batch = RecordBatchBuilder::with_capacity(1, len);
@@ -31,31 +31,31 @@ fn write(writer: &mut FileWriter, id: u32, offsets: &[u64], len: usize) {
 /// Writes a compacted file with topics 5 and 6 and returns its extents.
 fn file(dir: &Path, offsets: &[u64], len: usize) -> Vec<Extent> {
     let bytes = (offsets.len() * (len + 100)) as u64;
-    let mut writer = FileWriter::begin(&OsDisk, dir, FILE, Incarnation(3), bytes).expect("begins");
+    let mut writer = SegmentWriter::begin(&OsDisk, dir, FILE, Incarnation(3), bytes).expect("begins");
     write(&mut writer, 5, offsets, len);
     write(&mut writer, 6, &[1], 3);
-    let topics = writer.topics().map(|id| (id, TopicPoint { epoch: id.0, ..Default::default() }));
+    let topics = writer.topics().map(|id| (id, TopicSnapshot { epoch: id.0, ..Default::default() }));
     let topics = topics.collect();
     writer.finish(&OsDisk, 77, topics).expect("finishes")
 }
 
-fn open(dir: &Path, topic: u32, extent: Extent) -> (OpenExtent, Option<Flaw>) {
+fn open(dir: &Path, topic: u32, extent: Extent) -> (ExtentReader, Option<Corruption>) {
     let file = OsDisk.open(&file_path(dir, FILE)).expect("is there");
-    OpenExtent::open(file, TopicId(topic).into(), extent, None).expect("opens")
+    ExtentReader::open(file, TopicId(topic).into(), extent, None).expect("opens")
 }
 
 /// Returns the readable offsets from `from` on, and the corrupt ranges found.
-fn read(open: &mut OpenExtent, from: u64, len: usize) -> (Vec<u64>, Vec<Flaw>) {
+fn read(open: &mut ExtentReader, from: u64, len: usize) -> (Vec<u64>, Vec<Corruption>) {
     let (mut offsets, mut flaws) = (Vec::new(), Vec::new());
     open.read(from, &mut |piece| {
         match piece {
-            Piece::Messages(Messages { first, batch, .. }) => {
+            ExtentItem::Messages(FrameMessages { first, batch, .. }) => {
                 for (offset, record) in (first..).zip(batch.records()) {
                     assert_eq!(record, vec![offset as u8; len]);
                     offsets.extend(Some(offset).filter(|offset| *offset >= from));
                 }
             }
-            Piece::Lost(flaw) => flaws.push(flaw),
+            ExtentItem::Lost(flaw) => flaws.push(flaw),
         }
         true
     })
@@ -102,7 +102,7 @@ fn reads_begin_and_end_anywhere_and_find_times() {
 }
 
 #[test]
-fn an_index_that_does_not_hold_costs_time_and_nothing_else() {
+fn a_corrupt_index_falls_back_to_scanning() {
     let dir = tempfile::tempdir().expect("directory");
     let offsets: Vec<u64> = (0..40).collect();
     let extents = file(dir.path(), &offsets, 30_000);
@@ -120,7 +120,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_was_not_hit_is_read_and_what_is_lost_is_named(
+    fn intact_messages_are_read_and_lost_ones_reported(
         hits in prop::collection::vec((0.0..1.0_f64, 1_usize..30_000, any::<u8>()), 1..5),
         step in 1_u64..3,
     ) {
@@ -156,10 +156,10 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_it_panic(mut bytes in prop::collection::vec(any::<u8>(), 64..300)) {
+    fn reading_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 64..300)) {
         let dir = tempfile::tempdir().expect("directory");
         let (path, len) = (dir.path().join("f"), bytes.len());
-        let footer = Footer {
+        let footer = SegmentFooter {
             directory_crc: 0,
             sealed_at: 64,
             directory_at: u64::from(bytes[0]),

@@ -7,12 +7,12 @@ use std::io;
 
 /// A buffered byte range of a file.
 #[derive(Default)]
-pub(super) struct Window {
+pub(super) struct ReadBuffer {
     at: u64,
     bytes: Bytes,
 }
 
-impl Window {
+impl ReadBuffer {
     /// Returns `want` bytes of `file` at offset `at`; fewer only at the end of the file. On a
     /// buffer miss, reads ahead up to offset `until`.
     pub fn get(
@@ -35,7 +35,7 @@ impl Window {
     }
 
     /// Returns the buffered bytes from offset `at` on, without reading.
-    pub fn held(&self, at: u64) -> &[u8] {
+    pub fn buffered(&self, at: u64) -> &[u8] {
         self.skip(at, 0).map_or(&[], |skip| &self.bytes[skip..])
     }
 

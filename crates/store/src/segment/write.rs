@@ -3,16 +3,16 @@
 //!
 //! Invariant: the file gets its final name only after it is complete and durable.
 
-use super::lay_out;
+use super::encode_trailer;
 use crate::disk::aligned::AlignedBuffer;
 use crate::disk::is_full;
 use crate::disk::{DIRECT_ALIGN, Disk, DiskFile};
 use crate::format::batch::RecordBatch;
-use crate::format::directory::Directory;
-use crate::format::extent::{Batch, Extent, Part};
+use crate::format::directory::TopicDirectory;
+use crate::format::extent::{BatchLocation, Extent, ExtentBuilder};
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind, NO_TOPIC};
 use crate::format::header::{FORMAT_VERSION, FileHeader, file_path};
-use crate::format::lineage::Whose;
+use crate::format::lineage::TopicAncestry;
 use danube_core::{Incarnation, TopicId};
 use std::io;
 use std::ops::Range;
@@ -23,14 +23,14 @@ use std::sync::Arc;
 const FRAME_BYTES: usize = 64 << 10;
 /// File size in bytes from which a compacted file is preallocated and written with direct I/O, so
 /// that old data does not evict recent data from the page cache.
-const LARGE_MIN: u64 = 64 << 10;
+const DIRECT_IO_BYTES_MIN: u64 = 64 << 10;
 /// Interval in bytes between fsyncs of a compacted file while it is written.
 const SYNC_BYTES: u64 = 4 << 20;
 /// Maximum bytes buffered per write. Small, so that journal fsyncs do not queue long behind it.
 const WRITE_BYTES: usize = 128 << 10;
 
 /// Writes a compacted file, which keeps a temporary name until it is complete.
-pub(crate) struct FileWriter {
+pub(crate) struct SegmentWriter {
     number: u64,
     temporary: PathBuf,
     path: PathBuf,
@@ -40,31 +40,31 @@ pub(crate) struct FileWriter {
     /// Bytes of the file that have been synced.
     synced: u64,
     /// Number of buffered bytes at which the buffer is flushed.
-    write_from: usize,
+    flush_threshold: usize,
     buffer: AlignedBuffer,
     /// Whether the file is written with direct I/O, in whole blocks.
     direct: bool,
     /// The topic of the current extent, and its epoch.
-    topic: (Whose, u32),
+    topic: (TopicAncestry, u32),
     frame: Option<OpenFrame>,
     /// Number of frames written so far.
     frames: u64,
     /// Topic of the last frame.
     previous: u32,
     /// The current extent, once it has a frame.
-    part: Option<Part>,
-    parts: Vec<(TopicId, Part)>,
+    part: Option<ExtentBuilder>,
+    parts: Vec<(TopicId, ExtentBuilder)>,
 }
 
 /// The frame to which messages are currently being added.
 struct OpenFrame {
     /// Position of the frame's header in the buffer and in the file.
-    place: (usize, u64),
+    header_at: (usize, u64),
     /// The header so far; it is encoded when the frame is closed.
     header: FrameHeader,
 }
 
-impl FileWriter {
+impl SegmentWriter {
     /// Creates compacted file `number` in `dir` under a temporary name, replacing any leftover.
     /// `bytes` is the estimated size; creation fails if that much space cannot be preallocated.
     pub(crate) fn begin(
@@ -73,11 +73,11 @@ impl FileWriter {
         number: u64,
         incarnation: Incarnation,
         bytes: u64,
-    ) -> io::Result<FileWriter> {
+    ) -> io::Result<SegmentWriter> {
         let path = file_path(dir, number);
         let temporary = path.with_added_extension("new");
         let _ = disk.remove(&temporary);
-        let direct = bytes >= LARGE_MIN;
+        let direct = bytes >= DIRECT_IO_BYTES_MIN;
         let file = disk.create(&temporary)?;
         let reserved = if direct { file.preallocate(bytes) } else { Ok(()) };
         if let Err(error) = reserved
@@ -100,14 +100,14 @@ impl FileWriter {
             boot: [0; 16],
         };
         buffer.push(&header.encode());
-        Ok(FileWriter {
+        Ok(SegmentWriter {
             number,
             temporary,
             path,
             file,
             written: 0,
             synced: 0,
-            write_from: WRITE_BYTES,
+            flush_threshold: WRITE_BYTES,
             buffer,
             direct,
             topic: (TopicId(NO_TOPIC).into(), 0),
@@ -125,13 +125,13 @@ impl FileWriter {
     }
 
     /// Sets the number of buffered bytes at which the buffer is flushed.
-    pub(crate) fn write_from(&mut self, bytes: u64) {
-        self.write_from = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
+    pub(crate) fn set_flush_threshold(&mut self, bytes: u64) {
+        self.flush_threshold = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
     }
 
     /// Starts a new extent for the given topic.
-    pub(crate) fn begin_extent(&mut self, whose: Whose, epoch: u32) {
-        self.topic = (whose, epoch);
+    pub(crate) fn begin_extent(&mut self, ancestry: TopicAncestry, epoch: u32) {
+        self.topic = (ancestry, epoch);
         self.part = None;
     }
 
@@ -162,14 +162,14 @@ impl FileWriter {
         let mut at = range.start;
         while at < range.end {
             let (topic, _) = self.topic.0.framed_by(first);
-            let goes_on = |open: &OpenFrame| {
+            let continues = |open: &OpenFrame| {
                 let FrameHeader { first: begin, count, time: when, payload_len, .. } = open.header;
                 let follows = begin + u64::from(count) == first && open.header.topic == topic.0;
                 follows && when == time && (payload_len as usize) < FRAME_BYTES
             };
-            if !self.frame.as_ref().is_some_and(goes_on) {
+            if !self.frame.as_ref().is_some_and(continues) {
                 self.close_frame();
-                if self.buffer.len() >= self.write_from {
+                if self.buffer.len() >= self.flush_threshold {
                     self.flush()?;
                 }
             }
@@ -178,9 +178,9 @@ impl FileWriter {
                 None => self.open_frame(first, time),
             };
             let header = &mut open.header;
-            let room = FRAME_BYTES.saturating_sub(header.payload_len as usize);
-            let count = batch.within(at, room).min(range.end - at);
-            let run = batch.run(at..at + count);
+            let available = FRAME_BYTES.saturating_sub(header.payload_len as usize);
+            let count = batch.count_fitting(at, available).min(range.end - at);
+            let run = batch.encoded_range(at..at + count);
             // A frame's limit keeps count and length far below 2^32.
             header.count += count as u32;
             header.payload_len += run.len() as u32;
@@ -213,27 +213,27 @@ impl FileWriter {
         };
         (self.frames, self.previous) = (self.frames + 1, topic.0);
         let place = self.buffer.push(&[0; FRAME_HEADER_LEN]);
-        self.frame.insert(OpenFrame { place: (place, position), header })
+        self.frame.insert(OpenFrame { header_at: (place, position), header })
     }
 
     fn close_frame(&mut self) {
-        let Some(OpenFrame { place: (place, position), header }) = self.frame.take() else {
+        let Some(OpenFrame { header_at: (place, position), header }) = self.frame.take() else {
             return;
         };
-        self.buffer.amend(place, &header.encode(self.number));
+        self.buffer.overwrite(place, &header.encode(self.number));
         let FrameHeader { first, time, count, payload_len, .. } = header;
-        let batch = Batch { first, file: self.number, position, time, count, payload_len };
+        let batch = BatchLocation { first, file: self.number, position, time, count, payload_len };
         match &mut self.part {
             Some(part) => part.add(&batch),
-            None => self.part = Some(Part::begin(&batch)),
+            None => self.part = Some(ExtentBuilder::begin(&batch)),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         if self.direct {
-            let whole = self.buffer.whole();
+            let whole = self.buffer.full_blocks();
             self.file.write_direct_at(self.written, whole)?;
-            self.written += self.buffer.clear_whole() as u64;
+            self.written += self.buffer.clear_full_blocks() as u64;
         } else {
             self.file.write_at(self.written, &mut [self.buffer.all()])?;
             self.written += self.buffer.len() as u64;
@@ -266,7 +266,7 @@ impl FileWriter {
         mut self,
         disk: &dyn Disk,
         lsn: u64,
-        topics: Directory,
+        topics: TopicDirectory,
     ) -> io::Result<Vec<Extent>> {
         let ended = self.end(lsn, topics);
         if let Err(error) = ended.and_then(|()| disk.rename(&self.temporary, &self.path)) {
@@ -276,8 +276,8 @@ impl FileWriter {
         Ok(self.parts.into_iter().map(|(_, part)| part.extent).collect())
     }
 
-    fn end(&mut self, lsn: u64, topics: Directory) -> io::Result<()> {
-        let tail = lay_out(self.number, self.len(), lsn, &mut self.parts, topics);
+    fn end(&mut self, lsn: u64, topics: TopicDirectory) -> io::Result<()> {
+        let tail = encode_trailer(self.number, self.len(), lsn, &mut self.parts, topics);
         self.buffer.push(&tail);
         let len = self.len();
         if self.direct {

@@ -2,14 +2,14 @@
 //! and sync.
 
 use crate::error::AppendError;
-use crate::shared::Shared;
+use crate::shared::SharedLog;
 use danube_core::WallMs;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 
 /// Describes a disk on which neither messages nor acks can be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failing {
+pub struct DiskFailure {
     /// Time of the first failure since the last success.
     pub since: WallMs,
     /// The most recent error: operation, file and cause.
@@ -18,25 +18,25 @@ pub struct Failing {
 
 /// The health of the log's disk, as observed by the writer.
 #[derive(Debug, Default)]
-pub(crate) struct Health {
-    pub failing: Mutex<Option<Failing>>,
+pub(crate) struct DiskHealth {
+    pub failing: Mutex<Option<DiskFailure>>,
     /// Number of times that the journal could not allocate disk space.
-    pub refusals: AtomicU64,
+    pub out_of_space_count: AtomicU64,
     /// Held while a disk probe runs, so that only one runs at a time.
     pub probing: Mutex<()>,
 }
 
-impl Shared {
+impl SharedLog {
     /// Records a disk failure that prevents all writes.
-    pub(crate) fn disk_failed(&self, error: &AppendError) {
+    pub(crate) fn record_disk_failure(&self, error: &AppendError) {
         let now = self.options.clock.wall();
         let mut failing = self.health.failing.lock();
         let since = failing.as_ref().map_or(now, |failing| failing.since);
-        *failing = Some(Failing { since, why: error.to_string() });
+        *failing = Some(DiskFailure { since, why: error.to_string() });
     }
 
     /// Clears the recorded disk failure after a successful sync.
-    pub(crate) fn disk_works(&self) {
+    pub(crate) fn clear_disk_failure(&self) {
         *self.health.failing.lock() = None;
     }
 }

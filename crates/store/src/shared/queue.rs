@@ -120,7 +120,7 @@ impl<T> Queue<T> {
 
     /// Works like [`drain`](Self::drain), but if several items are queued, waits up to `linger` for
     /// `bytes_max` to accumulate. A single item is returned at once.
-    pub(crate) fn drain_with(&self, bytes_max: usize, patience: Duration) -> Option<Vec<T>> {
+    pub(crate) fn drain_with(&self, bytes_max: usize, linger: Duration) -> Option<Vec<T>> {
         let mut state = self.state.lock();
         while state.items.is_empty() {
             state.idle = true;
@@ -134,10 +134,10 @@ impl<T> Queue<T> {
             self.ready.wait(&mut state);
         }
         state.idle = false;
-        if !patience.is_zero() && state.items.len() > 1 {
+        if !linger.is_zero() && state.items.len() > 1 {
             let begun = Instant::now();
             while state.bytes < bytes_max && !state.closed {
-                let left = patience.saturating_sub(begun.elapsed());
+                let left = linger.saturating_sub(begun.elapsed());
                 if left.is_zero() || self.ready.wait_for(&mut state, left).timed_out() {
                     break;
                 }

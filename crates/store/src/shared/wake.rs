@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 /// A wake-up signal. Any number of [`notify`](WakeSignal::notify) calls before a wait cause one
 /// wake-up.
 #[derive(Debug, Default)]
-pub(crate) struct Wake {
+pub(crate) struct WakeSignal {
     state: Mutex<State>,
-    rang: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -17,17 +17,17 @@ struct State {
     closed: bool,
 }
 
-impl Wake {
+impl WakeSignal {
     /// Wakes the maintenance thread.
-    pub(crate) fn set(&self) {
+    pub(crate) fn notify(&self) {
         self.state.lock().set = true;
-        self.rang.notify_one();
+        self.changed.notify_one();
     }
 
     /// Tells the maintenance thread to exit.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.rang.notify_all();
+        self.changed.notify_all();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -35,17 +35,17 @@ impl Wake {
     }
 
     /// Sleeps for `time`, ignoring notifications. Returns early only if the signal is closed.
-    pub(crate) fn rest(&self, time: Duration) {
+    pub(crate) fn sleep(&self, time: Duration) {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
-        while !state.closed && !self.rang.wait_until(&mut state, until).timed_out() {}
+        while !state.closed && !self.changed.wait_until(&mut state, until).timed_out() {}
     }
 
     /// Waits for a notification or for `timeout`. Returns `false` once the signal is closed.
-    pub(crate) fn wait(&self, patience: Duration) -> bool {
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         if !state.set && !state.closed {
-            self.rang.wait_for(&mut state, patience);
+            self.changed.wait_for(&mut state, timeout);
         }
         state.set = false;
         !state.closed

@@ -4,7 +4,7 @@
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OsDisk, ScratchDisk};
 use crate::error::OpenError;
-use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, Tip};
+use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader, file_path};
 use danube_core::Incarnation;
 use std::io::{self, IoSlice};
@@ -41,38 +41,38 @@ pub enum RebuildError {
 }
 
 /// Writes a new log directory from a checkpoint and a sequence of WAL chunks.
-pub struct Rebuild {
+pub struct LogRebuilder {
     disk: &'static dyn Disk,
     file_len: u64,
     dir: PathBuf,
     checkpoint: Checkpoint,
-    tip: Tip,
+    tip: JournalTip,
     incarnation: u32,
     /// Sequence number of the next journal file.
     next: u64,
     /// The journal file that is being written: path, handle and length.
     file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
     /// Bytes that are not yet written to that file.
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Rebuild {
+impl LogRebuilder {
     /// Starts rebuilding in the empty directory `dir` from the checkpoint of a
     /// [`LogSnapshot`](crate::LogSnapshot).
     ///
     /// # Errors
     /// Returns [`RebuildError::Checkpoint`] if the checkpoint is invalid, or
     /// [`RebuildError::Disk`].
-    pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<Rebuild, RebuildError> {
+    pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<LogRebuilder, RebuildError> {
         let checkpoint = checkpoint::decode(checkpoint).and_then(|(_, content)| content);
         let checkpoint = checkpoint.ok_or(RebuildError::Checkpoint)?;
         OsDisk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
-        Ok(Rebuild {
+        Ok(LogRebuilder {
             disk: &OsDisk,
             file_len: FILE_LEN,
-            gathered: Vec::new(),
+            buffer: Vec::new(),
             dir: dir.to_path_buf(),
-            tip: Tip { lsn: checkpoint.journal_lsn, ..Tip::default() },
+            tip: JournalTip { lsn: checkpoint.journal_lsn, ..JournalTip::default() },
             incarnation: checkpoint.incarnation,
             next: checkpoint.journal_from,
             file: None,
@@ -82,12 +82,12 @@ impl Rebuild {
 
     /// Makes the rebuild skip all syncs, for a temporary log that need not survive a crash.
     #[must_use]
-    pub fn as_scratch(self) -> Rebuild {
-        Rebuild { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
+    pub fn as_scratch(self) -> LogRebuilder {
+        LogRebuilder { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
     }
 
     /// Returns the log sequence number of the next expected frame.
-    pub fn next(&self) -> u64 {
+    pub fn next_lsn(&self) -> u64 {
         self.tip.lsn
     }
 
@@ -101,21 +101,21 @@ impl Rebuild {
     /// # Errors
     /// Returns [`RebuildError`] for a corrupt chunk, a gap or a disk failure. The frames before the
     /// error are kept.
-    pub fn take(&mut self, cut: &[u8]) -> Result<(), RebuildError> {
-        let header = cut.first_chunk().and_then(FileHeader::decode);
+    pub fn append_chunk(&mut self, chunk: &[u8]) -> Result<(), RebuildError> {
+        let header = chunk.first_chunk().and_then(FileHeader::decode);
         let header = header.filter(|header| header.version == FORMAT_VERSION);
         let header = header.ok_or(RebuildError::Damaged(0))?;
         self.incarnation = self.incarnation.max(header.incarnation);
         let mut at = FILE_HEADER_LEN;
         let number = self.file(&header)?;
-        while at < cut.len() {
+        while at < chunk.len() {
             let damaged = RebuildError::Damaged(at);
-            let frame = cut[at..].first_chunk();
+            let frame = chunk[at..].first_chunk();
             let frame = frame.and_then(|bytes| FrameHeader::decode(bytes, header.sequence));
             let Some(frame) = frame else { return Err(damaged) };
             let from = at + FRAME_HEADER_LEN;
-            let payload = cut.get(from..from + frame.payload_len as usize);
-            let Some(payload) = payload.filter(|payload| frame.holds(payload)) else {
+            let payload = chunk.get(from..from + frame.payload_len as usize);
+            let Some(payload) = payload.filter(|payload| frame.matches_payload(payload)) else {
                 return Err(damaged);
             };
             at = from + payload.len();
@@ -125,10 +125,10 @@ impl Rebuild {
             if frame.lsn > self.tip.lsn {
                 return Err(RebuildError::Missing { expected: self.tip.lsn, found: frame.lsn });
             }
-            self.gathered.extend(frame.encode(number));
-            self.gathered.extend(payload);
-            self.tip = Tip { lsn: frame.lsn + 1, topic: frame.topic, extras: frame.extras };
-            if self.gathered.len() >= WRITE_LEN {
+            self.buffer.extend(frame.encode(number));
+            self.buffer.extend(payload);
+            self.tip = JournalTip { lsn: frame.lsn + 1, topic: frame.topic, extras: frame.extras };
+            if self.buffer.len() >= WRITE_LEN {
                 self.write()?;
             }
         }
@@ -150,7 +150,7 @@ impl Rebuild {
 
     /// Returns the number of the journal file for the next frames, starting a new file if
     /// necessary.
-    fn file(&mut self, cut: &FileHeader) -> Result<u64, RebuildError> {
+    fn file(&mut self, chunk: &FileHeader) -> Result<u64, RebuildError> {
         if self.file.as_ref().is_some_and(|(.., len)| *len >= self.file_len) {
             self.close()?;
         }
@@ -166,19 +166,19 @@ impl Rebuild {
                 checkpoint: self.checkpoint.id,
                 previous: self.tip.topic,
                 previous_extras: self.tip.extras,
-                ..*cut
+                ..*chunk
             };
-            self.gathered.extend(header.encode());
+            self.buffer.extend(header.encode());
         }
         Ok(self.next - 1)
     }
 
     fn write(&mut self) -> Result<(), RebuildError> {
         let Some((path, file, len)) = &mut self.file else { return Ok(()) };
-        let written = file.write_at(*len, &mut [IoSlice::new(&self.gathered)]);
+        let written = file.write_at(*len, &mut [IoSlice::new(&self.buffer)]);
         written.map_err(|error| OpenError::io("write", path, &error))?;
-        *len += self.gathered.len() as u64;
-        self.gathered.clear();
+        *len += self.buffer.len() as u64;
+        self.buffer.clear();
         Ok(())
     }
 

@@ -3,8 +3,8 @@
 use super::Store;
 use super::topic_log::TopicLog;
 use crate::error::AppendError;
-use crate::format::lineage::Branch;
-use crate::shared::{Command, Work, Write};
+use crate::format::lineage::BranchRecord;
+use crate::shared::{WriterCommand, WritePayload, WriteRequest};
 use danube_core::{Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -24,30 +24,30 @@ impl Store {
         done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
     ) {
         let state = branch.topic.state.lock();
-        let (is_there, level) = (state.recorded, state.persistence);
+        let (exists, level) = (state.recorded, state.persistence);
         drop(state);
-        if is_there {
+        if exists {
             return done(Ok(()));
         }
         // Recovery would report offsets beyond the source's end as lost.
         let end = end.min(source.bounds().next);
-        let (tell, answer) = mpsc::sync_channel(1);
-        let work = Work::Branch {
+        let (tx, rx) = mpsc::sync_channel(1);
+        let work = WritePayload::Branch {
             source: Arc::clone(&source.topic),
             end: end.0,
-            payload: Branch { source: source.id(), end: end.0 }.encode(),
-            done: Some(Box::new(move |outcome| drop(tell.send(outcome)))),
+            payload: BranchRecord { source: source.id(), end: end.0 }.encode(),
+            done: Some(Box::new(move |outcome| drop(tx.send(outcome)))),
         };
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
-        let write = Command::Write(Write { topic, epoch, sync, work, answer: Default::default() });
+        let write = WriterCommand::Write(WriteRequest { topic, epoch, sync, work, callback_footprint: Default::default() });
         // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
         // If the writer has exited, the command is dropped and `recv` fails.
         drop(self.shared.commands.push_always(write));
-        let written = answer.recv().unwrap_or(Err(AppendError::Closed));
+        let written = rx.recv().unwrap_or(Err(AppendError::Closed));
         drop(compactor);
-        match (written, self.shared.waits.of(level)) {
+        match (written, self.shared.deferred_acks.queue_for(level)) {
             (Ok(lsn), Some(waiting)) => waiting.push(lsn, Box::new(done)),
             (written, _) => done(written.map(drop)),
         }

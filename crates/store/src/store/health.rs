@@ -1,17 +1,17 @@
 //! Reports the health of the log's disk, and probes for recovery after a failure.
 
 use super::Store;
-use crate::shared::Command;
-use crate::shared::health::Failing;
+use crate::shared::WriterCommand;
+use crate::shared::health::DiskFailure;
 use std::io::IoSlice;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Store {
     /// Returns the current failure if the log cannot write at all.
-    pub fn failing(&self) -> Option<Failing> {
+    pub fn disk_failure(&self) -> Option<DiskFailure> {
         if self.shared.commands.is_closed() {
             let why = "the log is closed or its writer has stopped; restart the broker".to_owned();
-            return Some(Failing { since: self.shared.options.clock.wall(), why });
+            return Some(DiskFailure { since: self.shared.options.clock.wall(), why });
         }
         self.shared.health.failing.lock().clone()
     }
@@ -19,7 +19,7 @@ impl Store {
     /// Calls `done` once a sync of everything written so far has succeeded or failed. Drops it
     /// uncalled if the writer has exited.
     pub fn when_synced(&self, done: impl FnOnce() + Send + 'static) {
-        drop(self.shared.commands.push_always(Command::Sync(Box::new(|_| done()))));
+        drop(self.shared.commands.push_always(WriterCommand::Sync(Box::new(|_| done()))));
     }
 
     /// Returns whether the disk is so full that only small messages and acks are accepted.
@@ -30,15 +30,15 @@ impl Store {
     /// Returns how often a write has failed for lack of disk space. [`is_full`](Self::is_full)
     /// stays set until a large append succeeds, so watch this counter to see whether writes are
     /// still being rejected.
-    pub fn refusals(&self) -> u64 {
-        self.shared.health.refusals.load(Relaxed)
+    pub fn out_of_space_count(&self) -> u64 {
+        self.shared.health.out_of_space_count.load(Relaxed)
     }
 
     /// If the disk is failing, writes and syncs a small test file and clears the failure on
     /// success. Without this, a broker that gets no traffic because it is unhealthy would never
     /// recover. Blocks on the disk, but returns at once if another probe is running.
     pub fn probe(&self) {
-        let Some(_alone) = self.shared.health.probing.try_lock() else { return };
+        let Some(_guard) = self.shared.health.probing.try_lock() else { return };
         if self.shared.health.failing.lock().is_none() {
             return;
         }
@@ -51,7 +51,7 @@ impl Store {
         });
         let _ = disk.remove(&path);
         if written.is_ok() {
-            self.shared.disk_works();
+            self.shared.clear_disk_failure();
         }
     }
 }

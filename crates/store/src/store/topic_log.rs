@@ -6,13 +6,13 @@
 use crate::error::{Damage, ReadError};
 use crate::read::READ_COST;
 use crate::shared::queue::Refused;
-use crate::shared::{Read, Shared, Wanted};
+use crate::shared::{ReadRequest, SharedLog, ReadKind};
 use crate::topic::Topic;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;
 use danube_core::intent::Persistence;
-use danube_core::prefetch::Lines;
-use danube_core::sequence::Sequences;
+use danube_core::prefetch::CacheLines;
+use danube_core::sequence::ProducerSequences;
 use danube_core::small_map::SmallMap;
 use danube_core::{Epoch, Offset, Retention, SubscriptionId, TopicId, WallMs};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub(crate) mod copy;
 
 /// The range of readable offsets of a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct TopicBounds {
     /// First readable offset; equal to `next` if the topic is empty.
     pub start: Offset,
     /// One past the last readable offset.
@@ -37,7 +37,7 @@ pub struct Bounds {
 /// log is closed, its operations return errors.
 #[derive(Clone)]
 pub struct TopicLog {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedLog>,
     pub(crate) topic: Arc<Topic>,
     pub(crate) epoch: Epoch,
 }
@@ -48,13 +48,13 @@ impl TopicLog {
     }
 
     /// Returns the cache lines that a write touches on the caller's thread, for prefetching.
-    pub fn lines_of_write(&self) -> Lines {
-        Lines::counts(&self.topic)
+    pub fn lines_of_write(&self) -> CacheLines {
+        CacheLines::counts(&self.topic)
     }
 
     /// Returns the cache lines that a read touches first, for prefetching.
-    pub fn lines_of_read(&self) -> Lines {
-        Lines::of(&*self.topic)
+    pub fn lines_of_read(&self) -> CacheLines {
+        CacheLines::of(&*self.topic)
     }
 
     /// Reads records in order, starting at `from` or at [`TopicBounds::start`] if that is higher.
@@ -74,8 +74,8 @@ impl TopicLog {
         let from = from.max(Offset(self.topic.state.lock().purged()));
         self.shared.counters.reads_disk.fetch_add(1, Relaxed);
         let topic = Arc::clone(&self.topic);
-        let wanted = Wanted::Messages { from: from.0, limit, done: Box::new(done) };
-        self.ask(Read { topic, wanted });
+        let kind = ReadKind::Messages { from: from.0, limit, done: Box::new(done) };
+        self.submit_read(ReadRequest { topic, kind });
     }
 
     /// Serves a [`read`](Self::read) from memory. Returns `None` if it needs the disk.
@@ -86,7 +86,7 @@ impl TopicLog {
     ) -> Option<Result<ReadBatch, ReadError>> {
         let state = self.topic.state.lock();
         let outcome = if state.deleted {
-            Err(ReadError::Forgotten(self.topic.id))
+            Err(ReadError::TopicDeleted(self.topic.id))
         } else if let Some(damage) = &state.damage {
             Err(ReadError::Damaged(damage.clone()))
         } else {
@@ -108,8 +108,8 @@ impl TopicLog {
         let state = self.topic.state.lock();
         let purged = Offset(state.purged());
         let done = move |found: Result<Offset, _>| done(found.map(|offset| offset.max(purged)));
-        let known = if state.deleted {
-            Some(Err(ReadError::Forgotten(self.topic.id)))
+        let immediate = if state.deleted {
+            Some(Err(ReadError::TopicDeleted(self.topic.id)))
         } else if let Some(damage) = &state.damage {
             Some(Err(ReadError::Damaged(damage.clone())))
         } else if state.extents.back().is_some_and(|last| last.last_time >= time.0) {
@@ -118,18 +118,18 @@ impl TopicLog {
             Some(Ok(Offset(state.offset_at(time.0))))
         };
         drop(state);
-        match known {
+        match immediate {
             Some(outcome) => done(outcome),
             None => {
-                let wanted = Wanted::OffsetAt { time: time.0, done: Box::new(done) };
-                self.ask(Read { topic: Arc::clone(&self.topic), wanted });
+                let kind = ReadKind::OffsetAt { time: time.0, done: Box::new(done) };
+                self.submit_read(ReadRequest { topic: Arc::clone(&self.topic), kind });
             }
         }
     }
 
-    fn ask(&self, read: Read) {
+    fn submit_read(&self, read: ReadRequest) {
         if let Err((refused, read)) = self.shared.reads.push(read, READ_COST) {
-            read.wanted.refuse(match refused {
+            read.kind.fail(match refused {
                 Refused::Full => ReadError::Busy,
                 Refused::Closed => ReadError::Closed,
             });
@@ -154,19 +154,19 @@ impl TopicLog {
         &self,
         subscriptions: impl IntoIterator<Item = (SubscriptionId, Offset)>,
     ) {
-        let known: SmallMap<SubscriptionId, Offset> = subscriptions.into_iter().collect();
+        let current: SmallMap<SubscriptionId, Offset> = subscriptions.into_iter().collect();
         let mut state = self.topic.state.lock();
         // Offsets that a dropped subscription has acknowledged must not be reused.
         state.raise_offset_min();
         // Reserved subscription ids are internal to the broker and not in the catalog.
-        state.progress.retain(|id, _| id.is_reserved() || known.contains_key(id));
-        state.subscriptions = Some(known);
+        state.progress.retain(|id, _| id.is_reserved() || current.contains_key(id));
+        state.subscriptions = Some(current);
     }
 
     /// Returns the range of offsets that can be read now.
-    pub fn bounds(&self) -> Bounds {
+    pub fn bounds(&self) -> TopicBounds {
         let state = self.topic.state.lock();
-        Bounds { start: Offset(state.start()), next: Offset(state.committed_end) }
+        TopicBounds { start: Offset(state.start()), next: Offset(state.committed_end) }
     }
 
     /// Returns one past the last readable offset.
@@ -215,7 +215,7 @@ impl TopicLog {
 
     /// Returns the last stored sequence numbers of the topic's idempotent producers, including
     /// those whose messages have expired.
-    pub fn sequences(&self) -> Sequences {
+    pub fn sequences(&self) -> ProducerSequences {
         self.topic.state.lock().sequences.clone()
     }
 
@@ -226,7 +226,7 @@ impl TopicLog {
 
     /// Returns the number of the topic's extents in sealed segments, and the number of its messages
     /// in the unsealed journal.
-    pub fn parts(&self) -> (usize, u64) {
+    pub fn storage_counts(&self) -> (usize, u64) {
         let state = self.topic.state.lock();
         (state.extents.len(), state.index.iter().map(|batch| u64::from(batch.count)).sum())
     }

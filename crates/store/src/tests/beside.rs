@@ -3,8 +3,8 @@
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
-use crate::{Appends, RecordBatchBuilder};
-use danube_core::sequence::Origin;
+use crate::{PendingAppends, RecordBatchBuilder};
+use danube_core::sequence::BatchOrigin;
 use danube_core::{ProducerId, Retention};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ fn append_with(
     sync: WalSyncMode,
 ) -> Result<Appended, AppendError> {
     let (tell, answers) = mpsc::sync_channel(1);
-    let step = Step::Finished { first: Offset(0), end: Offset(1) };
+    let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
     let step = ProgressRecord { subscription: SubscriptionId(1), step };
     let also = also.iter().map(|log| ((*log).clone(), vec![step.clone()])).collect();
     let records = vec![Bytes::copy_from_slice(text.as_bytes())];
@@ -29,11 +29,11 @@ fn append_with(
 
 fn append_numbered(log: &TopicLog, texts: &[&str], first_sequence: u64) -> Appended {
     let (tell, answers) = mpsc::sync_channel(1);
-    let origin = Origin { producer: PRODUCER, epoch: 1, after: 0, first_sequence };
-    let mut batch = RecordBatchBuilder::numbered(origin, 0, 0);
+    let origin = BatchOrigin { producer: PRODUCER, epoch: 1, after: 0, first_sequence };
+    let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.extend_from_slice(text.as_bytes())));
     let batch = batch.build().expect("has a record");
-    log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut Appends::default(), move |outcome| {
+    log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut PendingAppends::default(), move |outcome| {
         tell.send(outcome).expect("somebody waits");
     });
     wait(&answers).expect("appends")
@@ -56,7 +56,7 @@ fn messages_and_progress_of_other_topics_outlive_the_process_together() {
         assert_eq!(texts(&topic(store, 1)), ["letter", "alone"]);
         assert!(has_finished(&topic(store, 2)) && has_finished(&topic(store, 3)));
     };
-    store.settle();
+    store.wait_idle();
     check(&store);
     store.close().expect("closes");
     check(&open(dir.path()));
@@ -71,7 +71,7 @@ fn whatever_refuses_one_of_them_refuses_all() {
     let gone = topic(&store, 2);
     let fenced = topic(&store, 3);
     let whole = topic(&store, 4);
-    store.forget_topic(TopicId(2));
+    store.delete_topic(TopicId(2));
     store.topic(TopicId(3), Epoch(2));
     let foreign = topic(&other, 5);
     for bad in [&gone, &fenced, &foreign] {
@@ -147,7 +147,7 @@ fn how_far_a_producer_has_come_outlives_journal_files_and_failed_syncs() {
         put(&topic(&store, 2), &full);
     }
     log.set_retention(Retention::FOREVER);
-    store.tend().expect("archives");
+    store.run_maintenance().expect("archives");
     drop(store);
     let store = open(dir.path());
     let log = topic(&store, 1);

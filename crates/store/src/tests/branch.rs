@@ -3,9 +3,9 @@
 use super::{files, open, options, put, read, record, start_append, texts, topic, wait};
 use crate::disk::OsDisk;
 use crate::topic::read_batch::ReadLimit;
-use crate::{Cut, Rebuild, Store, StoreOptions, TopicLog, doctor};
+use crate::{WalChunk, LogRebuilder, Store, StoreOptions, TopicLog, doctor};
 use bytes::Bytes;
-use danube_core::delivery::progress::Step;
+use danube_core::delivery::progress::ProgressStep;
 use danube_core::{Offset, Retention, SubscriptionId, WalSyncMode};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ fn branch(store: &Store, source: u32, id: u32, end: u64) -> TopicLog {
 
 /// Removes what the topic has below `to`, as far as files allow.
 fn purge(log: &TopicLog, to: u64) {
-    record(log, SubscriptionId::PURGED.0, Step::Moved { cursor: Offset(to) }).expect("records");
+    record(log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) }).expect("records");
     log.set_retention(Retention::FOREVER);
     log.set_subscriptions([]);
 }
@@ -123,17 +123,17 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
             }
             Op::Forget { topic } if model.len() > 1 => {
                 let id = pick(topic);
-                store.forget_topic(danube_core::TopicId(id));
+                store.delete_topic(danube_core::TopicId(id));
                 model.remove(&id);
             }
             Op::Forget { .. } => {}
-            Op::Tend => store.tend().expect("tends"),
+            Op::Tend => store.run_maintenance().expect("tends"),
             Op::Reopen => {
                 drop(store);
                 store = open(dir.path());
             }
             Op::Crash => {
-                store.settle();
+                store.wait_idle();
                 let copy = tempfile::tempdir().expect("directory");
                 for entry in fs::read_dir(dir.path()).expect("lists") {
                     let path = entry.expect("entry").path();
@@ -178,7 +178,7 @@ fn a_branch_copies_no_message_and_outlives_its_source() {
     let store = open(dir.path());
     let source = topic(&store, 1);
     fill(&source, 0..200);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let bytes = |store: &Store| store.stats().bytes;
     let before = bytes(&store);
     let log = branch(&store, 1, 2, 150);
@@ -187,18 +187,18 @@ fn a_branch_copies_no_message_and_outlives_its_source() {
     assert_eq!(branch(&store, 1, 2, 7).bounds().next.0, 150, "it is one already");
     put(&log, "its own");
     purge(&source, 200);
-    store.forget_topic(source.id());
-    store.tend().expect("tends");
+    store.delete_topic(source.id());
+    store.run_maintenance().expect("tends");
     drop(store);
     let store = open(dir.path());
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let texts = texts(&topic(&store, 2));
     assert_eq!((texts.len(), &*texts[150]), (151, "its own"));
-    store.forget_topic(log.id());
-    store.tend().expect("tends");
+    store.delete_topic(log.id());
+    store.run_maintenance().expect("tends");
     drop(store);
     let store = open(dir.path());
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().segments, 0, "nobody has the files any more");
 }
 
@@ -228,17 +228,17 @@ fn a_branch_is_there_where_both_checkpoints_are_lost_and_where_its_machine_is() 
         (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("two"));
     let store = open(home.path());
     fill(&topic(&store, 1), 0..100);
-    store.tend().expect("tends");
-    let (base, mut cutter) = (store.bases().take().expect("there is a base"), store.cutter());
+    store.run_maintenance().expect("tends");
+    let (base, mut cutter) = (store.snapshotter().take().expect("there is a base"), store.wal_reader());
     branch(&store, 1, 2, 90);
     fill(&topic(&store, 2), 90..200);
-    let mut new = Rebuild::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
+    let mut new = LogRebuilder::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
     for file in &base.files {
         fs::copy(&file.path, new.path(file.number)).expect("copies");
     }
-    while let Some(Cut { bytes, end, .. }) = cutter.next(0, 7, usize::MAX).expect("cuts") {
-        new.take(&bytes).expect("it follows");
-        cutter.shipped(end);
+    while let Some(WalChunk { bytes, end, .. }) = cutter.next_chunk(0, 7, usize::MAX).expect("cuts") {
+        new.append_chunk(&bytes).expect("it follows");
+        cutter.mark_uploaded(end);
     }
     new.finish().expect("it is written");
     let expected = texts(&topic(&store, 2));
@@ -246,7 +246,7 @@ fn a_branch_is_there_where_both_checkpoints_are_lost_and_where_its_machine_is() 
     assert!(texts(&topic(&open(away.path()), 2)) == expected);
 
     drop(cutter);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(files(home.path(), "compacted-").len() + files(home.path(), "journal-").len() > 1);
     drop(store);
     for copy in ["checkpoint.1", "checkpoint.2"] {

@@ -34,7 +34,7 @@ fn whatever_was_written_before_the_crash_is_there_and_nothing_else() {
         let id = 1 + (at % 3) as u32;
         put(&topic(&store, id), &format!("{id}: {at}"));
         ends.push((64 + store.stats().bytes, id));
-        record(&topic(&store, 9), 1, Step::Moved { cursor: Offset(at) }).expect("records");
+        record(&topic(&store, 9), 1, ProgressStep::Moved { cursor: Offset(at) }).expect("records");
     }
     let written = 64 + store.stats().bytes;
     for zeros in [0, 5000] {
@@ -66,7 +66,7 @@ fn whatever_was_written_before_the_crash_is_there_and_nothing_else() {
 fn a_cursor_never_sits_ahead_of_what_is_still_to_come() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let finished = Step::Finished { first: Offset(0), end: Offset(40) };
+    let finished = ProgressStep::Finished { first: Offset(0), end: Offset(40) };
     record(&topic(&store, 1), 1, finished).expect("records");
     drop(store);
     let store = open(dir.path());
@@ -83,7 +83,7 @@ fn a_crash_loop_does_not_fill_the_disk() {
     for round in 0..12_u64 {
         let store = open(dir.path());
         put(&topic(&store, 1), &round.to_string());
-        store.tend().expect("works");
+        store.run_maintenance().expect("works");
         // What a kill leaves behind is what is there now.
         let killed = tempfile::tempdir().expect("directory");
         for entry in fs::read_dir(dir.path()).expect("lists").map(|entry| entry.expect("reads")) {
@@ -102,7 +102,7 @@ fn a_crash_loop_does_not_fill_the_disk() {
         dir = killed;
     }
     let store = open(dir.path());
-    store.tend().expect("works");
+    store.run_maintenance().expect("works");
     let files = journal_files(dir.path()).len();
     assert!(files <= 4, "{files} journal files are left after 12 kills");
     let rounds: Vec<String> = (0..12).map(|round| round.to_string()).collect();

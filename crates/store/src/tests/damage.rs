@@ -169,7 +169,7 @@ fn a_topic_that_only_lost_frames_can_have_had_is_stopped_and_lost_progress_is_to
     let store = store.expect("opens");
     let place = store.lost_progress().expect("three frames are gone");
     assert!(place.contains(&format!("byte {} of ", sample.begins[3])), "{place}");
-    store.adopt((1..=11).map(TopicId));
+    store.register_topics((1..=11).map(TopicId));
     // Record n is the one of topic 1 + n % 10; records 4 to 6 are gone.
     let stopped: Vec<u32> = (1..=11).filter(|id| topic(&store, *id).damage().is_some()).collect();
     let before = [2, 3, 4];
@@ -187,7 +187,7 @@ fn a_topic_first_seen_behind_a_hole_by_its_progress_is_stopped() {
     put(&topic(&store, 2), "lost");
     put(&topic(&store, 1), "lost too");
     let end = 64 + store.stats().bytes as usize;
-    record(&topic(&store, 2), 1, Step::Finished { first: Offset(0), end: Offset(0) }).expect("");
+    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(0) }).expect("");
     store.close().expect("closes");
     let file = journal_files(dir.path()).remove(0);
     let mut bytes = fs::read(&file).expect("reads");

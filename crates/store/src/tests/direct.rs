@@ -36,7 +36,7 @@ fn what_goes_past_the_cache_and_what_does_not_stand_side_by_side() {
             }
         }
         if life == 1 {
-            store.tend().expect("compacts what is full");
+            store.run_maintenance().expect("compacts what is full");
         }
         let all = texts(&log);
         assert!(all.iter().enumerate().all(|(at, text)| *text == format!("{at:0>200}")));

@@ -157,7 +157,7 @@ fn what_failed_stays_void_when_the_topic_that_came_after_it_is_deleted() {
     for _ in 0..5 {
         put(&deleted, &text);
     }
-    store.forget_topic(TopicId(2));
+    store.delete_topic(TopicId(2));
     put(&kept, "after");
     assert_eq!(texts(&kept), ["kept", "after"]);
     drop(store);

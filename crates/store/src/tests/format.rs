@@ -2,10 +2,10 @@
 
 use super::failing_disk::FailingDisk;
 use super::*;
-use crate::{Appends, RecordBatchBuilder};
+use crate::{PendingAppends, RecordBatchBuilder};
 use danube_core::ProducerId;
 use danube_core::delivery::progress::Progress;
-use danube_core::sequence::Origin;
+use danube_core::sequence::BatchOrigin;
 use expect_test::expect_file;
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -35,24 +35,24 @@ fn a_journals_bytes_are_pinned() {
     put(&log, "zero");
     let records = vec![Bytes::from_static(b"one"), Bytes::new()];
     wait(&start_append(&log, records, WalSyncMode::FsyncBatch)).expect("appends");
-    record(&log, 8, Step::Moved { cursor: Offset(1) }).expect("records");
-    record(&log, 8, Step::Finished { first: Offset(2), end: Offset(3) }).expect("records");
+    record(&log, 8, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
+    record(&log, 8, ProgressStep::Finished { first: Offset(2), end: Offset(3) }).expect("records");
     let (offset, reason) = (Offset(1), "no".to_owned());
-    record(&log, 8, Step::Failed { offset, attempt: 2, blocked: true, reason }).expect("records");
+    record(&log, 8, ProgressStep::Failed { offset, attempt: 2, blocked: true, reason }).expect("records");
     let records = vec![Bytes::from_static(b"mine")];
     let producer = ProducerId(77);
     open_producer(&log, producer);
-    let origin = Origin { producer, epoch: 1, after: 0, first_sequence: 500 };
-    let mut batch = RecordBatchBuilder::numbered(origin, 0, 0);
+    let origin = BatchOrigin { producer, epoch: 1, after: 0, first_sequence: 500 };
+    let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     batch.push(|out| out.extend_from_slice(b"mine"));
     let batch = batch.build().expect("has a record");
-    log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut Appends::default(), |_| {});
+    log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut PendingAppends::default(), |_| {});
     let moved =
-        ProgressRecord { subscription: SubscriptionId(9), step: Step::Moved { cursor: Offset(3) } };
+        ProgressRecord { subscription: SubscriptionId(9), step: ProgressStep::Moved { cursor: Offset(3) } };
     let also = vec![(log.clone(), vec![moved])];
     topic(&store, 7).append_with(records, also, WalSyncMode::OsCacheFlush, |_| {});
     put(&topic(&store, 6), "soon gone");
-    store.forget_topic(TopicId(6));
+    store.delete_topic(TopicId(6));
     store.close().expect("closes");
     let bytes = fs::read(&journal_files(dir.path())[0]).expect("reads");
     expect_file!["testdata/journal.hex"].assert_eq(&hex(&bytes));
@@ -70,9 +70,9 @@ fn the_pinned_bytes_open() {
     assert_eq!(texts(&topic(&store, 7)), ["mine"]);
     assert_eq!(log.subscription(SubscriptionId(9), Offset(0)), Progress::at(Offset(3)));
     let mut progress = Progress::at(Offset(1));
-    progress.apply(&Step::Finished { first: Offset(2), end: Offset(3) });
+    progress.apply(&ProgressStep::Finished { first: Offset(2), end: Offset(3) });
     let (offset, reason) = (Offset(1), "no".to_owned());
-    progress.apply(&Step::Failed { offset, attempt: 2, blocked: true, reason });
+    progress.apply(&ProgressStep::Failed { offset, attempt: 2, blocked: true, reason });
     assert_eq!(log.subscription(SubscriptionId(8), Offset(0)), progress);
     assert_eq!(store.stats().topics, 2, "the third one is deleted");
 }

@@ -30,8 +30,8 @@ fn expected(range: std::ops::Range<u64>) -> Vec<String> {
     range.map(text).collect()
 }
 
-fn finished(first: u64, end: u64) -> Step {
-    Step::Finished { first: Offset(first), end: Offset(end) }
+fn finished(first: u64, end: u64) -> ProgressStep {
+    ProgressStep::Finished { first: Offset(first), end: Offset(end) }
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn history_is_read_from_compacted_files_journal_and_memory_without_a_seam() {
     for round in 0..4 {
         fill(&one, round * 20..round * 20 + 20);
         put(&two, &format!("two {round}"));
-        store.tend().expect("tends");
+        store.run_maintenance().expect("tends");
         assert_eq!(texts(&one), expected(0..round * 20 + 20), "round {round}");
     }
     let stats = store.stats();
@@ -57,7 +57,7 @@ fn history_is_read_from_compacted_files_journal_and_memory_without_a_seam() {
     drop(store);
     let store = open_small_after(dir.path(), &[1, 2], 80);
     fill(&topic(&store, 1), 80..100);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(texts(&topic(&store, 1)), expected(0..100));
 }
 
@@ -107,18 +107,18 @@ fn a_drained_work_queue_is_never_written_twice() {
     let log = topic(&store, 1);
     log.set_retention(Retention { drop_finished: true, ..Retention::FOREVER });
     fill(&log, 0..40);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(store.stats().segments > 0, "nobody has said that there are no subscriptions to come");
     log.set_subscriptions([(SubscriptionId(1), Offset(0)), (SubscriptionId(2), Offset(0))]);
     fill(&log, 40..80);
     record(&log, 1, finished(0, 80)).expect("records");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(store.stats().segments > 0, "the other one has finished nothing");
     // All but one, in the middle of what is in segments by now.
     record(&log, 2, finished(0, 17)).expect("records");
     record(&log, 2, finished(18, 80)).expect("records");
     fill(&log, 80..100);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let left = read(&log, 0, ALL).expect("reads");
     assert_eq!((left.start, left.records[0].0), (Offset(17), Offset(17)), "the gap is explicit");
     assert_eq!(left.records[1].0, Offset(80), "nothing of what is finished is left");
@@ -126,7 +126,7 @@ fn a_drained_work_queue_is_never_written_twice() {
     record(&log, 2, finished(17, 18)).expect("records");
     record(&log, 1, finished(80, 101)).expect("records");
     record(&log, 2, finished(80, 101)).expect("records");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().segments, 0);
     assert_eq!(files(dir.path(), "compacted-").len(), 0);
     drop(store);
@@ -145,11 +145,11 @@ fn progress_outlives_the_journal_files_it_was_written_to() {
         record(&log, 1, finished(at, at + 1)).expect("records");
     }
     let failed =
-        Step::Failed { offset: Offset(7), attempt: 3, blocked: true, reason: "no".to_owned() };
+        ProgressStep::Failed { offset: Offset(7), attempt: 3, blocked: true, reason: "no".to_owned() };
     record(&log, 1, failed).expect("records");
-    record(&log, 2, Step::Moved { cursor: Offset(5) }).expect("records");
+    record(&log, 2, ProgressStep::Moved { cursor: Offset(5) }).expect("records");
     fill(&topic(&store, 2), 0..30);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let before = log.subscriptions();
     assert!(!journal_files(dir.path()).iter().any(|path| path.ends_with(format!("{:020}.log", 0))));
     drop(store);
@@ -166,7 +166,7 @@ fn one_lost_checkpoint_is_no_loss_and_two_are_refused_by_name() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_small(dir.path());
     fill(&topic(&store, 1), 0..40);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(store.stats().checkpoint > 0);
     fill(&topic(&store, 1), 40..50);
     drop(store);
@@ -208,7 +208,7 @@ fn damage_in_a_compacted_file_stops_the_topic_that_it_hits_and_a_missing_one_all
     let store = open_small(dir.path());
     put(&topic(&store, 2), "other");
     fill(&topic(&store, 1), 0..40);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     drop(store);
     let compacted = |dir: &Path| files(dir, "compacted-").remove(0);
     let len = fs::metadata(compacted(dir.path())).expect("file").len();
@@ -262,7 +262,7 @@ fn journal_files_are_used_again_and_their_former_life_is_never_seen() {
     let store = Store::open(options(dir.path()), &mut |_| {}).expect("opens");
     let log = topic(&store, 1);
     fill(&log, 0..60);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let spares = || {
         let all =
             fs::read_dir(dir.path()).expect("lists").map(|entry| entry.expect("entry").path());
@@ -283,7 +283,7 @@ fn journal_files_are_used_again_and_their_former_life_is_never_seen() {
         }
     }
     assert_eq!(spares(), 0, "both are in use again");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(spares(), 2);
     assert_eq!(texts(&log), expected(0..100));
 }

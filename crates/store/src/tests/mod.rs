@@ -29,8 +29,8 @@ use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::{AppendError, ReadError, Store, StoreOptions};
 use crate::{Appended, TopicLog};
 use bytes::Bytes;
-use danube_core::delivery::progress::{ProgressRecord, Step};
-use danube_core::sequence::Opened;
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
+use danube_core::sequence::OpenedProducer;
 use danube_core::{Epoch, Incarnation, Offset, ProducerId, SubscriptionId, TopicId, WalSyncMode};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ fn wait<T>(answers: &Receiver<T>) -> T {
 }
 
 /// Opens a producer and waits until it is: only then are its batches taken.
-fn open_producer(log: &TopicLog, producer: ProducerId) -> Opened {
+fn open_producer(log: &TopicLog, producer: ProducerId) -> OpenedProducer {
     let (tell, answers) = mpsc::sync_channel(1);
     log.open_producer(producer, move |outcome| tell.send(outcome).expect("somebody waits"));
     wait(&answers).expect("opens")
@@ -90,7 +90,7 @@ fn put(log: &TopicLog, text: &str) -> Offset {
     append(log, text, WalSyncMode::OsCacheFlush).expect("appends").first
 }
 
-fn record(log: &TopicLog, subscription: u32, step: Step) -> Result<(), AppendError> {
+fn record(log: &TopicLog, subscription: u32, step: ProgressStep) -> Result<(), AppendError> {
     let (tell, answers) = mpsc::sync_channel(1);
     let records = vec![ProgressRecord { subscription: SubscriptionId(subscription), step }];
     log.record(records, WalSyncMode::OsCacheFlush, move |outcome| {

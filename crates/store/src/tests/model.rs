@@ -93,7 +93,7 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
                 assert_eq!(appended.first.0, known.len() as u64);
                 known.extend(records);
                 // An `async` append is visible only after the write that comes next.
-                record(&log, 7, Step::Moved { cursor: Offset(0) }).expect("records");
+                record(&log, 7, ProgressStep::Moved { cursor: Offset(0) }).expect("records");
             }
             Op::Read { topic, from, records_max, bytes_max } => {
                 model.check(&log(topic), from, ReadLimit { records_max, bytes_max });
@@ -102,16 +102,16 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
                 let log = log(topic);
                 let known = model.records.get(&log.id()).map_or(0, Vec::len) as u64;
                 let (first, end) = (Offset(first.min(known)), Offset((first + count).min(known)));
-                record(&log, 1, Step::Finished { first, end }).expect("records");
+                record(&log, 1, ProgressStep::Finished { first, end }).expect("records");
                 let progress = model.progress.entry(log.id()).or_default();
-                progress.apply(&Step::Finished { first, end });
+                progress.apply(&ProgressStep::Finished { first, end });
                 assert_eq!(log.subscriptions().get(&SubscriptionId(1)), Some(&*progress));
             }
             Op::Forget { topic } => {
-                store.as_ref().expect("open").forget_topic(model.id(topic));
+                store.as_ref().expect("open").delete_topic(model.id(topic));
                 *model.lives.entry(topic).or_default() += 1;
             }
-            Op::Tend => store.as_ref().expect("open").tend().expect("tends"),
+            Op::Tend => store.as_ref().expect("open").run_maintenance().expect("tends"),
             Op::Reopen => {
                 drop(store.take());
                 store = Some(reopen());

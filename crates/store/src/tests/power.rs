@@ -4,7 +4,7 @@ use super::failing_disk::{Condition, FailingDisk};
 use super::history::copy_dir;
 use super::*;
 use crate::format::frame::FRAME_HEADER_LEN;
-use crate::topic::PROMISED_MAX;
+use crate::topic::UNSYNCED_MESSAGES_MAX;
 use std::sync::Arc;
 
 /// A disk that cannot tell whether the power was lost.
@@ -91,22 +91,22 @@ fn offsets_go_on_far_above_what_may_have_been_promised_and_nowhere_else() {
     put(&topic(&store, 1), "zero");
     let copy = lose(dir.path(), 0..0);
     let (_disk, store) = open_unsure(copy.path());
-    store.adopt([TopicId(1), TopicId(7)]);
-    assert_eq!(put(&topic(&store, 1), "after"), Offset(1 + PROMISED_MAX));
-    let gap = vec![Offset(1)..Offset(1 + PROMISED_MAX)];
+    store.register_topics([TopicId(1), TopicId(7)]);
+    assert_eq!(put(&topic(&store, 1), "after"), Offset(1 + UNSYNCED_MESSAGES_MAX));
+    let gap = vec![Offset(1)..Offset(1 + UNSYNCED_MESSAGES_MAX)];
     assert_eq!(topic(&store, 1).gaps(), gap, "no message has these, so they are no backlog");
     let behind = topic(&store, 1).subscription(SubscriptionId(9), Offset(0));
     assert_eq!(behind.backlog(topic(&store, 1).bounds().next), 2, "`zero` and `after`");
-    assert_eq!(put(&topic(&store, 1), "after"), Offset(2 + PROMISED_MAX));
-    assert_eq!(put(&topic(&store, 7), "all of it may be lost"), Offset(PROMISED_MAX));
+    assert_eq!(put(&topic(&store, 1), "after"), Offset(2 + UNSYNCED_MESSAGES_MAX));
+    assert_eq!(put(&topic(&store, 7), "all of it may be lost"), Offset(UNSYNCED_MESSAGES_MAX));
     assert_eq!(put(&topic(&store, 8), "a new topic"), Offset(0));
     store.close().expect("closes");
     drop(store);
     let (_disk, store) = open_unsure(copy.path());
-    store.adopt([TopicId(1), TopicId(7), TopicId(8)]);
+    store.register_topics([TopicId(1), TopicId(7), TopicId(8)]);
     assert_eq!(topic(&store, 1).gaps(), gap);
-    store.tend().expect("writes a checkpoint");
-    assert_eq!(put(&topic(&store, 1), "after a clean close"), Offset(3 + PROMISED_MAX));
+    store.run_maintenance().expect("writes a checkpoint");
+    assert_eq!(put(&topic(&store, 1), "after a clean close"), Offset(3 + UNSYNCED_MESSAGES_MAX));
     assert_eq!(put(&topic(&store, 8), "after a clean close"), Offset(1));
     drop(store);
     let (_disk, store) = open_unsure(copy.path());
@@ -127,7 +127,7 @@ fn what_a_failed_sync_left_unsafe_is_written_again() {
     let (flushed, synced) = (topic(&store, 1), topic(&store, 2));
     append(&synced, "durable", WalSyncMode::FsyncBatch).expect("appends");
     put(&flushed, "acknowledged and unsafe");
-    record(&flushed, 3, Step::Moved { cursor: Offset(1) }).expect("records");
+    record(&flushed, 3, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
     disk.set(|condition| condition.fail_sync = true);
     append(&synced, "refused", WalSyncMode::FsyncBatch).expect_err("the disk refuses");
     append(&synced, "refused", WalSyncMode::FsyncBatch).expect_err("no new file can be synced");

@@ -4,7 +4,7 @@ use super::failing_disk::{Condition, FailingDisk};
 use super::history::copy_dir;
 use super::*;
 use crate::disk::{Disk, OsDisk};
-use crate::doctor::{self, Lost};
+use crate::doctor::{self, LostRange};
 use std::sync::Arc;
 
 /// Messages of each topic, and the one that is damaged.
@@ -36,8 +36,8 @@ fn patient(stays: bool) -> (tempfile::TempDir, PathBuf) {
             assert_eq!(put(&topic(&store, id), &text(id, at)), Offset(at));
         }
     }
-    store.tend().expect("tends");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().files_compacted > 0, !stays);
     drop(store);
     let mark = format!("1: {HIT}: ");
@@ -93,7 +93,7 @@ fn check_repaired(dir: &Path, stays: bool, damaged: &[u8], what: &str) {
     assert!(lost.contains(&HIT) && lost.len() <= if stays { 1 } else { 3 }, "{what}: {lost:?}");
     let two = read_all(&topic(&store, 2)).expect("reads");
     assert_eq!(two, (0..MESSAGES).collect::<Vec<_>>(), "{what}");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     drop(store);
     let kept = everything(&dir.join("quarantine"));
     assert!(kept.iter().any(|(_, bytes)| bytes == damaged), "{what}");
@@ -121,7 +121,7 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_and_the_next_one_goes_on() {
             // A start comes first, and removes what is left over.
             let store = Store::open(small(started.path(), stays), &mut |_| {}).expect("opens");
             let _ = read_all(&topic(&store, 1));
-            store.tend().expect("tends");
+            store.run_maintenance().expect("tends");
             drop(store);
             check_repaired(started.path(), stays, &damaged, &format!("{what}, and a start"));
             steps += 1;
@@ -198,11 +198,11 @@ fn a_file_with_gaps_loses_no_more_than_was_hit_and_progress_stays() {
     }
     // Every third message is still to be finished.
     for at in (0..messages).filter(|at| at % 3 != 0) {
-        let step = Step::Finished { first: Offset(at), end: Offset(at + 1) };
+        let step = ProgressStep::Finished { first: Offset(at), end: Offset(at + 1) };
         record(&log, 1, step).expect("records");
     }
-    store.tend().expect("tends");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("tends");
     drop(store);
     let mut files = everything(dir.path());
     files.retain(|(_, bytes)| bytes.windows(6).any(|it| it == b"1: 6: "));
@@ -213,7 +213,7 @@ fn a_file_with_gaps_loses_no_more_than_was_hit_and_progress_stays() {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let repaired = doctor::repair(&disk, dir.path()).expect("repairs");
     assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-    let lost = [Lost { topic: TopicId(1), first: 6, end: 7 }];
+    let lost = [LostRange { topic: TopicId(1), first: 6, end: 7 }];
     assert_eq!(repaired.before.problems[0].lost, lost);
     let store = Store::open(small(dir.path(), false), &mut |_| {}).expect("opens");
     let log = topic(&store, 1);

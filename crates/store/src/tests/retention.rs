@@ -59,7 +59,7 @@ fn filled(dir: &Path) -> (Arc<Hand>, Store, TopicLog) {
         put(&log, &format!("{at} {}", "x".repeat(5_000)));
         hand.pass(1_000);
     }
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(store.stats().segments > 5);
     (hand, store, log)
 }
@@ -103,7 +103,7 @@ fn age_takes_what_every_subscription_has_finished_and_reads_tell_the_gap() {
     let (hand, store, log) = filled(dir.path());
     log.set_retention(Retention { time_ms: Some(100_000), ..Retention::FOREVER });
     let tend_at_start = |store: &Store, log: &TopicLog| {
-        store.tend().expect("tends");
+        store.run_maintenance().expect("tends");
         log.bounds().start.0
     };
     hand.pass(70_000);
@@ -129,7 +129,7 @@ fn a_clock_that_jumps_takes_nothing() {
     log.set_retention(Retention { time_ms: Some(500_000), ..Retention::FOREVER });
     log.set_subscriptions([]);
     hand.wall.fetch_add(1 << 40, Ordering::Relaxed);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(log.bounds().start, Offset(0));
 }
 
@@ -139,13 +139,13 @@ fn size_takes_the_oldest_extents() {
     let (_hand, store, log) = filled(dir.path());
     log.set_subscriptions([]);
     log.set_retention(Retention { bytes: Some(100_000), ..Retention::FOREVER });
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let stats = store.stats();
     let start = log.bounds().start.0;
     assert!((30..=45).contains(&start), "{start} {stats:?}");
     log.set_subscriptions([(SubscriptionId(1), Offset(50))]);
     log.set_retention(Retention { bytes: Some(0), past_unfinished: true, ..Retention::FOREVER });
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().segments, 0, "the policy says so");
     assert_eq!(texts(&log).len() as u64, 60 - log.bounds().start.0);
 }
@@ -159,7 +159,7 @@ fn what_is_purged_is_gone_at_once_and_for_good() {
     log.set_retention(Retention::FOREVER);
     log.set_subscriptions([(SubscriptionId(1), Offset(0))]);
     let files = store.stats().segments;
-    let purge = |to| record(&log, SubscriptionId::PURGED.0, Step::Moved { cursor: Offset(to) });
+    let purge = |to| record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) });
     purge(42).expect("recorded");
     let check = |log: &TopicLog| {
         assert_eq!(log.bounds().start, Offset(42));
@@ -169,14 +169,14 @@ fn what_is_purged_is_gone_at_once_and_for_good() {
         assert_eq!((offset_at(log, 0), offset_at(log, 1_050_000)), (42, 50));
     };
     check(&log);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert!(store.stats().segments < files, "the disk has room again");
     check(&log);
     drop((store, log));
     let store = open_at(dir.path(), &hand);
     let log = topic(&store, 1);
     check(&log);
-    record(&log, SubscriptionId::PURGED.0, Step::Moved { cursor: Offset(60) }).expect("recorded");
+    record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(60) }).expect("recorded");
     assert_eq!((log.bounds().start, texts(&log).len()), (Offset(60), 0));
     assert_eq!(put(&log, "next"), Offset(60), "offsets go on");
     assert_eq!(texts(&log), ["next"]);

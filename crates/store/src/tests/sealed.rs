@@ -39,8 +39,8 @@ fn expected(id: u32, range: std::ops::Range<u64>) -> Vec<String> {
 
 /// The first pass makes the newest full file durable, so that the second can do without it.
 fn tend(store: &Store) {
-    store.tend().expect("tends");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("tends");
 }
 
 #[test]
@@ -89,14 +89,14 @@ fn a_file_goes_with_the_last_topic_that_needs_it() {
     }
     tend(&store);
     assert_eq!((store.stats().segments, files(dir.path(), "compacted-").len()), (2, 0));
-    store.forget_topic(TopicId(1));
-    store.tend().expect("tends");
+    store.delete_topic(TopicId(1));
+    store.run_maintenance().expect("tends");
     assert_eq!(texts(&topic(&store, 2)), expected(2, 0..15));
     drop(store);
     let store = open_large(dir.path());
     store.retain(&|id| id != TopicId(1));
     assert_eq!(texts(&topic(&store, 2)), expected(2, 0..15));
-    store.forget_topic(TopicId(2));
+    store.delete_topic(TopicId(2));
     tend(&store);
     assert_eq!((store.stats().segments, files(dir.path(), "compacted-").len()), (0, 0));
     assert_eq!(journal_files(dir.path()).len(), 1, "the one that says so");
@@ -116,7 +116,7 @@ fn a_little_that_is_kept_for_long_does_not_keep_the_whole_file() {
         topic(&store, id).set_retention(Retention { drop_finished: id == 2, ..Retention::FOREVER });
         topic(&store, id).set_subscriptions([(SubscriptionId(1), Offset(0))]);
     }
-    record(&topic(&store, 2), 1, Step::Finished { first: Offset(0), end: Offset(18) }).expect("");
+    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(18) }).expect("");
     tend(&store);
     assert_eq!(store.stats().files_compacted, 1, "what topic 1 has of both was written again");
     assert_eq!(journal_files(dir.path()).len(), 1, "and they are gone");
@@ -149,12 +149,12 @@ fn a_crash_between_sealing_and_the_checkpoint_changes_nothing() {
     let log = topic(&store, 1);
     log.set_retention(Retention::FOREVER);
     fill(&log, 0..25);
-    record(&log, 1, Step::Finished { first: Offset(0), end: Offset(7) }).expect("records");
+    record(&log, 1, ProgressStep::Finished { first: Offset(0), end: Offset(7) }).expect("records");
     // No checkpoint can be written.
     let in_the_way = dir.path().join("checkpoint.1.new");
     fs::create_dir(&in_the_way).expect("makes");
     for _ in 0..2 {
-        store.tend().expect_err("no checkpoint");
+        store.run_maintenance().expect_err("no checkpoint");
     }
     assert_eq!((store.stats().files_sealed, store.stats().checkpoint), (2, 0));
     assert_eq!(texts(&log), expected(1, 0..25));

@@ -2,10 +2,10 @@
 
 use super::failing_disk::FailingDisk;
 use super::*;
-use crate::{Appends, RecordBatchBuilder};
+use crate::{PendingAppends, RecordBatchBuilder};
 use bytes::BufMut;
 use danube_core::ProducerId;
-use danube_core::sequence::{Opened, Origin, SequenceRefusal};
+use danube_core::sequence::{OpenedProducer, BatchOrigin, SequenceRefusal};
 use std::sync::Arc;
 
 const P: ProducerId = ProducerId(9);
@@ -16,13 +16,13 @@ fn send(
     first_sequence: u64,
     texts: &[&str],
 ) -> Receiver<Result<Appended, AppendError>> {
-    let origin = Origin { producer: P, epoch, after: first_sequence - 1, first_sequence };
-    let mut batch = RecordBatchBuilder::numbered(origin, 0, 0);
+    let origin = BatchOrigin { producer: P, epoch, after: first_sequence - 1, first_sequence };
+    let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.put_slice(text.as_bytes())));
     let batch = batch.build().expect("has a record");
     let (tell, answers) = mpsc::sync_channel(1);
     let sync = WalSyncMode::FsyncBatch;
-    log.append_batch(batch, sync, &mut Appends::default(), move |outcome| {
+    log.append_batch(batch, sync, &mut PendingAppends::default(), move |outcome| {
         tell.send(outcome).expect("somebody waits");
     });
     answers
@@ -33,7 +33,7 @@ fn a_batch_sent_twice_is_stored_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let log = topic(&store, 1);
-    let Opened { epoch, last_sequence } = open_producer(&log, P);
+    let OpenedProducer { epoch, last_sequence } = open_producer(&log, P);
     assert_eq!(last_sequence, 0);
     let stored = Appended { first: Offset(0), count: 2 };
     assert_eq!(wait(&send(&log, epoch, 1, &["a", "b"])), Ok(stored));

@@ -69,12 +69,12 @@ fn progress_is_kept_per_subscription() {
     for at in 0..9 {
         put(&log, &at.to_string());
     }
-    let finished = |first, end| Step::Finished { first: Offset(first), end: Offset(end) };
-    record(&log, 1, Step::Moved { cursor: Offset(5) }).expect("records");
+    let finished = |first, end| ProgressStep::Finished { first: Offset(first), end: Offset(end) };
+    record(&log, 1, ProgressStep::Moved { cursor: Offset(5) }).expect("records");
     record(&log, 1, finished(5, 6)).expect("records");
     record(&log, 2, finished(4, 5)).expect("records");
     let failed =
-        Step::Failed { offset: Offset(7), attempt: 2, blocked: true, reason: "no".to_owned() };
+        ProgressStep::Failed { offset: Offset(7), attempt: 2, blocked: true, reason: "no".to_owned() };
     record(&log, 1, failed).expect("records");
     let (before, unknown) = (log.subscriptions(), log.subscription(SubscriptionId(3), Offset(8)));
     assert_eq!(unknown, Progress::at(Offset(8)));
@@ -178,13 +178,13 @@ fn files_roll_and_go_when_what_is_in_them_is_settled() {
     }
     let files = journal_files(dir.path());
     assert!(files.len() > 5, "{files:?}");
-    store.forget_topic(TopicId(1));
-    assert_eq!(append(&short, "x", WalSyncMode::Async), Err(AppendError::Forgotten(TopicId(1))));
-    assert_eq!(read(&short, 0, ALL), Err(ReadError::Forgotten(TopicId(1))));
+    store.delete_topic(TopicId(1));
+    assert_eq!(append(&short, "x", WalSyncMode::Async), Err(AppendError::TopicDeleted(TopicId(1))));
+    assert_eq!(read(&short, 0, ALL), Err(ReadError::TopicDeleted(TopicId(1))));
     put(&long, "after");
     // The first pass makes the newest full file durable, so that the second can do without it.
-    store.tend().expect("tends");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().segments, 1, "of the one that lives");
     store.close().expect("closes");
     let left = journal_files(dir.path());
@@ -194,7 +194,7 @@ fn files_roll_and_go_when_what_is_in_them_is_settled() {
     assert_eq!(texts(&topic(&store, 2)), ["keeps the first file", "after"]);
     assert_eq!(topic(&store, 1).bounds().next, Offset(0));
     store.retain(&|_| false);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(store.stats().segments, 0);
     store.close().expect("closes");
     assert_eq!(super::files(dir.path(), "").len(), 0, "nobody needs any");

@@ -32,17 +32,17 @@ fn they_are_made_once_when_somebody_has_waited_for_a_sync() {
     let store = open_sparing(dir.path());
     let log = topic(&store, 1);
     put_each(&log, 0..59, WalSyncMode::OsCacheFlush);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(spares(dir.path()).len(), 0, "nobody waits for syncs");
     put_each(&log, 59..60, WalSyncMode::FsyncBatch);
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let ready = spares(dir.path());
     assert_eq!(ready.len(), 2);
     for path in ready {
         let bytes = fs::read(path).expect("is read");
         assert!(bytes.len() == 64 << 10 && bytes.iter().all(|byte| *byte == 0));
     }
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     assert_eq!(spares(dir.path()).len(), 2, "no more of them");
     // Each of them is used, and what was killed meanwhile is whole.
     let large = Bytes::from(vec![b'l'; 20 << 10]);
@@ -70,7 +70,7 @@ fn one_that_is_not_whole_is_not_used() {
     let log = topic(&store, 1);
     put_each(&log, 0..30, WalSyncMode::FsyncBatch);
     assert!(!half.exists(), "it was to be the first, and is removed");
-    store.tend().expect("tends");
+    store.run_maintenance().expect("tends");
     let ready = spares(dir.path());
     assert_eq!(ready.len(), 2, "{ready:?}");
     assert_eq!(texts(&log), expected(0..30));
@@ -93,7 +93,7 @@ fn files_of_one_length_are_used_again_when_another_holds() {
                 .expect("appends");
             at += 1;
             if at % 16 == 0 {
-                store.tend().expect("tends");
+                store.run_maintenance().expect("tends");
             }
         }
         let begun = store.stats().rotations - before;
@@ -115,7 +115,7 @@ fn a_file_is_closed_on_request_unless_it_is_empty() {
     put_each(&topic(&store, 1), 0..1, WalSyncMode::FsyncBatch);
     for _ in 0..2 {
         store.rotate();
-        store.settle();
+        store.wait_idle();
         assert_eq!(store.stats().rotations, 1);
     }
 }

@@ -19,7 +19,7 @@ fn use_it(store: &Store, log: &TopicLog) {
     log.offset_at(danube_core::WallMs(1), move |found| tell.send(found).expect("somebody waits"));
     assert_eq!(wait(&answers), Ok(Offset(1)));
     assert_eq!(topic(store, 9).bounds().next, Offset(0));
-    store.forget_topic(TopicId(2));
+    store.delete_topic(TopicId(2));
     store.retain(&|id| id != TopicId(3));
     assert_eq!(store.stats().topics_damaged, 0);
 }
@@ -35,7 +35,7 @@ fn nobody_waits_for_a_disk_that_stalls_but_what_is_written_to_it() {
         let store = Arc::new(opened.expect("opens"));
         let log = topic(&store, 1);
         append(&log, "before", WalSyncMode::FsyncBatch).expect("appends");
-        store.settle();
+        store.wait_idle();
         disk.set(stall);
         let (tell, answers) = mpsc::sync_channel(1);
         let (serving, its_log) = (Arc::clone(&store), log.clone());
@@ -65,7 +65,7 @@ fn what_was_recorded_can_be_seen_by_the_time_it_is_answered() {
     let (before, next) = (topic(&store, 1), topic(&store, 1));
     append(&before, "message", WalSyncMode::FsyncBatch).expect("appends");
     disk.set(|condition| condition.stall_sync = true);
-    let step = Step::Finished { first: Offset(0), end: Offset(1) };
+    let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
     let finished = vec![ProgressRecord { subscription: SubscriptionId(1), step }];
     let (tell, answers) = mpsc::sync_channel(1);
     let seen = next.clone();

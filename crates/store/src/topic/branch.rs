@@ -4,8 +4,8 @@
 //! happens to the source.
 
 use super::TopicState;
-use crate::format::extent::{Batch, Extent};
-use crate::format::lineage::Whose;
+use crate::format::extent::{BatchLocation, Extent};
+use crate::format::lineage::TopicAncestry;
 use danube_core::{SubscriptionId, TopicId};
 
 impl TopicState {
@@ -13,7 +13,7 @@ impl TopicState {
     /// this topic's id.
     pub(crate) fn branch(&self, id: TopicId, end: u64) -> TopicState {
         let end = end.min(self.committed_end);
-        let whose = Whose { topic: id, lineage: self.lineage.clone() };
+        let ancestry = TopicAncestry { topic: id, lineage: self.lineage.clone() };
         let extents = self.extents.iter().filter(|extent| extent.base < end);
         let index = self.index.iter().filter(|batch| batch.first < end);
         let gaps = self.gaps.iter().filter(|(first, _)| *first < end);
@@ -28,7 +28,7 @@ impl TopicState {
             extents: extents.map(|extent| extent.below(end)).collect(),
             index: index.map(|batch| batch.below(end)).collect(),
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
-            lineage: whose.branch(end),
+            lineage: ancestry.branch(end),
             progress: purged.map(|tracked| (SubscriptionId::PURGED, tracked)).into_iter().collect(),
             ..TopicState::default()
         }
@@ -36,7 +36,7 @@ impl TopicState {
 
     /// Initializes this topic as a branch with the state `shared`. Anything already restored from a
     /// checkpoint takes precedence.
-    pub(crate) fn share(&mut self, shared: TopicState) {
+    pub(crate) fn init_branch(&mut self, shared: TopicState) {
         let TopicState { committed_end, time, mut index, .. } = shared;
         self.recorded = true;
         if committed_end == 0 {
@@ -57,7 +57,7 @@ impl TopicState {
     }
 
     /// Returns the first offset that should be in the journal but is missing, if any.
-    pub(crate) fn lacks(&self) -> Option<u64> {
+    pub(crate) fn first_missing_offset(&self) -> Option<u64> {
         let begin = if self.extents.is_empty() { self.start() } else { self.sealed };
         let is_gap = |from: u64, to: u64| self.gaps.iter().any(|gap| gap.0 <= from && to <= gap.1);
         let mut next = begin;
@@ -85,11 +85,11 @@ impl Extent {
     }
 }
 
-impl Batch {
+impl BatchLocation {
     /// Returns the part of the batch below offset `end`, which must be above its first offset.
-    fn below(&self, end: u64) -> Batch {
+    fn below(&self, end: u64) -> BatchLocation {
         let count = u64::from(self.count).min(end - self.first);
         // The count only shrinks, so it fits.
-        Batch { count: count as u32, ..*self }
+        BatchLocation { count: count as u32, ..*self }
     }
 }

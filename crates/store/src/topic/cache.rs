@@ -5,7 +5,7 @@
 
 use crate::format::batch::RecordBatch;
 use crate::topic::{CachedBatch, Topic};
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -32,12 +32,12 @@ impl TailCache {
 
     /// Returns the memory that caching `batch` takes, in bytes.
     pub(crate) fn cost(batch: &RecordBatch) -> usize {
-        batch.byte_len() + batch.places_len() + BATCH_OVERHEAD
+        batch.byte_len() + batch.index_bytes() + BATCH_OVERHEAD
     }
 
     /// Accounts for a new cached batch of `topic`, and evicts the oldest batches until the cache
     /// fits its budget.
-    pub(crate) fn note(&mut self, topic: &Arc<Topic>, cost: usize) {
+    pub(crate) fn record_insert(&mut self, topic: &Arc<Topic>, cost: usize) {
         self.order.push_back((Arc::clone(topic), cost));
         self.bytes += cost;
         while self.bytes > self.bytes_max {
@@ -56,11 +56,11 @@ impl TailCache {
     /// so each is fetched at a different distance.
     fn prefetch(&self) {
         let topic = |at: usize| self.order.get(at).map(|(topic, _)| topic);
-        let oldest = |at, lines: fn(&CachedBatch) -> Lines| {
+        let oldest = |at, lines: fn(&CachedBatch) -> CacheLines| {
             topic(at)?.state.lock().cached.front().map(lines)
         };
         let ahead =
-            [topic(6).map(Lines::shared), oldest(3, Lines::of), oldest(1, |it| it.batch.lines())];
-        ahead.into_iter().flatten().for_each(Lines::prefetch);
+            [topic(6).map(CacheLines::shared), oldest(3, CacheLines::of), oldest(1, |it| it.batch.lines())];
+        ahead.into_iter().flatten().for_each(CacheLines::prefetch);
     }
 }

@@ -44,8 +44,8 @@ impl ReadBatch {
         if self.records.is_empty() {
             self.start = Offset(first + skip as u64);
         }
-        let room = limit.records_max.saturating_sub(self.records.len());
-        self.records.reserve(room.min(batch.len() - skip));
+        let capacity = limit.records_max.saturating_sub(self.records.len());
+        self.records.reserve(capacity.min(batch.len() - skip));
         for at in skip..batch.len() {
             let bytes = self.bytes + batch.record_len(at);
             let over = self.records.len() >= limit.records_max || bytes > limit.bytes_max;

@@ -50,7 +50,7 @@ fn what_a_failed_sync_drops_is_no_damage_and_is_written_again() {
         if !(full && append(&log, "one")) {
             continue;
         }
-        let _ = store.tend();
+        let _ = store.run_maintenance();
         match read(&log) {
             Ok(batch) => assert_eq!(batch.records.len(), 1),
             Err(error @ ReadError::Io { .. }) => {

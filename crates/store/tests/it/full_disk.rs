@@ -6,7 +6,7 @@ use crate::sim::faults::{Crash, Fault, Plan};
 use crate::sim::life::{self, Request, Work};
 use crate::sim::random::Random;
 use bytes::Bytes;
-use danube_core::delivery::progress::{ProgressRecord, Step};
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Incarnation, Offset, Retention, SubscriptionId, TopicId, WalSyncMode};
 use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ impl Tight {
     }
 
     fn finish(&mut self) -> Result<(), AppendError> {
-        let step = Step::Finished { first: Offset(0), end: Offset(self.finished + 1) };
+        let step = ProgressStep::Finished { first: Offset(0), end: Offset(self.finished + 1) };
         let (tell, answer) = mpsc::sync_channel(1);
         let record = ProgressRecord { subscription: READER, step };
         self.log(BIG).record(vec![record], WalSyncMode::FsyncBatch, move |outcome| {
@@ -89,7 +89,7 @@ impl Tight {
 
     fn tend(&self) {
         // It may well fail for want of room, but nothing may come of that.
-        let _ = self.store.as_ref().expect("open").tend();
+        let _ = self.store.as_ref().expect("open").run_maintenance();
     }
 
     /// Appends until there is no room, and a good while longer.
@@ -202,7 +202,7 @@ fn what_is_finished_gives_its_room_back_on_a_full_disk() {
         for _ in 0..4 {
             tight.tend();
             // A pass may leave something to the writer.
-            tight.store.as_ref().expect("open").settle();
+            tight.store.as_ref().expect("open").wait_idle();
         }
         for _ in 0..4 {
             let outcome = tight.append(BIG, 50 << 10);
@@ -232,7 +232,7 @@ fn a_full_disk_whose_syncs_fail_stops_no_topic() {
         };
         let append = |len| Request::Append(vec![Bytes::from(vec![b'x'; len])]);
         let mark = Bytes::from_static(b"the mark of this group");
-        let finish = Step::Finished { first: Offset(0), end: Offset(1) };
+        let finish = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
         life::alone(None, &work(1, WalSyncMode::OsCacheFlush, append(40)));
         let group = [
             work(1, WalSyncMode::OsCacheFlush, Request::Append(vec![mark.clone()])),

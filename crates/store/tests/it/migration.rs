@@ -9,7 +9,7 @@ use bytes::Bytes;
 use danube_core::delivery::Progress;
 use danube_core::{Epoch, Incarnation, Offset, ProducerId, SubscriptionId, TopicId};
 use danube_store::disk::{Disk, OsDisk};
-use danube_store::started::{self, Started};
+use danube_store::started::{self, StartMarker};
 use danube_store::{OpenError, ReadLimit, Store, StoreOptions, doctor, migrate};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -329,7 +329,7 @@ fn the_doctor_examines_a_healthy_old_log_and_leaves_it_unchanged() {
 fn a_migrated_log_is_refused_with_an_empty_catalog() {
     let (disk, dir) = (disk_with(&OLD_LOG, 0), Path::new(DIR));
     run(&disk).unwrap();
-    let found = Started::read(&disk, dir).unwrap();
+    let found = StartMarker::read(&disk, dir).unwrap();
     assert!(started::check(dir, found, Incarnation(0), Incarnation(0)).is_err());
     assert_eq!(started::check(dir, found, Incarnation(2), Incarnation(0)), Ok(()));
 }
@@ -338,7 +338,7 @@ fn a_migrated_log_is_refused_with_an_empty_catalog() {
 fn the_migrated_log_is_compacted_and_reopened_like_any_other() {
     let disk = disk_with(&OLD_LOG, 0);
     run(&disk).unwrap();
-    open(&disk).unwrap().tend().unwrap();
+    open(&disk).unwrap().run_maintenance().unwrap();
     assert!(!run(&disk).unwrap());
     assert!(contents(&disk) == *EXPECTED);
     let shared: Arc<dyn Disk> = Arc::new(disk);

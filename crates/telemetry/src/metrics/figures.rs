@@ -9,22 +9,22 @@ use danube_store::{FLUSH_BOUNDS_US, StoreStats};
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Sample {
     pub(super) labels: Vec<(&'static str, String)>,
-    pub(super) value: Value,
+    pub(super) value: SampleValue,
 }
 
 /// A metric value in the unit in which it is exported.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Value {
-    Whole(u64),
-    Broken(f64),
+pub(super) enum SampleValue {
+    Integer(u64),
+    Float(f64),
     /// Histogram buckets as upper bound and non-cumulative count, followed by the sum of all
     /// observations.
-    Classed(Vec<(f64, u64)>, f64),
+    Histogram(Vec<(f64, u64)>, f64),
 }
 
 /// Broker-wide statistics, collected for one metrics scrape.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Figures {
+pub struct BrokerWideStats {
     pub node: NodeId,
     pub topics_owned: u64,
     pub topics_loaded: u64,
@@ -34,26 +34,26 @@ pub struct Figures {
     /// 1 while the local log cannot be written, otherwise 0.
     pub log_failing: u64,
     pub meta: MetaStats,
-    pub process: Process,
+    pub process: ProcessUsage,
     /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
     pub connections: [(u64, u64); 3],
     /// Failed TLS handshakes per reason, in the order of [`HANDSHAKE_FAILURE_LABELS`].
-    pub handshakes_failed: [u64; FAILURES.len()],
+    pub handshakes_failed: [u64; HANDSHAKE_FAILURE_LABELS.len()],
     /// Days until the server's TLS certificate expires; `None` without TLS.
     pub certificate_days: Option<f64>,
     pub certificates_refused: u64,
 }
 
 fn one(value: u64) -> Vec<Sample> {
-    vec![Sample { labels: Vec::new(), value: Value::Whole(value) }]
+    vec![Sample { labels: Vec::new(), value: SampleValue::Integer(value) }]
 }
 
-fn broken(value: f64) -> Vec<Sample> {
-    vec![Sample { labels: Vec::new(), value: Value::Broken(value) }]
+fn float_sample(value: f64) -> Vec<Sample> {
+    vec![Sample { labels: Vec::new(), value: SampleValue::Float(value) }]
 }
 
-fn with(label: &'static str, value_of: &str, value: u64) -> Sample {
-    Sample { labels: vec![(label, value_of.to_owned())], value: Value::Whole(value) }
+fn labelled_sample(label: &'static str, value_of: &str, value: u64) -> Sample {
+    Sample { labels: vec![(label, value_of.to_owned())], value: SampleValue::Integer(value) }
 }
 
 macro_rules! whole {
@@ -64,7 +64,7 @@ macro_rules! whole {
     };
 }
 
-impl Figures {
+impl BrokerWideStats {
     whole! {
         topics_owned: topics_owned;
         topics_loaded: topics_loaded;
@@ -80,7 +80,7 @@ impl Figures {
         segments: store.segments;
         segment_bytes: store.segment_bytes;
         cache_bytes: store.cache_bytes;
-        tend_failures: store.tend_failures;
+        tend_failures: store.maintenance_failures;
         damaged_topics: store.topics_damaged;
         term: meta.term;
         elections: meta.elections;
@@ -92,32 +92,32 @@ impl Figures {
     }
 
     pub(super) fn build(&self) -> Vec<Sample> {
-        vec![with("version", env!("CARGO_PKG_VERSION"), 1)]
+        vec![labelled_sample("version", env!("CARGO_PKG_VERSION"), 1)]
     }
 
     pub(super) fn connections(&self) -> Vec<Sample> {
-        let counts = ADDRESSES.into_iter().zip(self.connections);
-        counts.map(|(address, (open, _))| with("address", address, open)).collect()
+        let counts = LISTENER_LABELS.into_iter().zip(self.connections);
+        counts.map(|(address, (open, _))| labelled_sample("address", address, open)).collect()
     }
 
     pub(super) fn connections_refused(&self) -> Vec<Sample> {
-        let counts = ADDRESSES.into_iter().zip(self.connections);
-        counts.map(|(address, (_, refused))| with("address", address, refused)).collect()
+        let counts = LISTENER_LABELS.into_iter().zip(self.connections);
+        counts.map(|(address, (_, refused))| labelled_sample("address", address, refused)).collect()
     }
 
     pub(super) fn handshakes_failed(&self) -> Vec<Sample> {
-        let counts = FAILURES.into_iter().zip(self.handshakes_failed);
-        counts.map(|(reason, count)| with("reason", reason, count)).collect()
+        let counts = HANDSHAKE_FAILURE_LABELS.into_iter().zip(self.handshakes_failed);
+        counts.map(|(reason, count)| labelled_sample("reason", reason, count)).collect()
     }
 
     pub(super) fn certificate_days(&self) -> Vec<Sample> {
-        self.certificate_days.map_or_else(Vec::new, broken)
+        self.certificate_days.map_or_else(Vec::new, float_sample)
     }
 
     pub(super) fn assignments(&self) -> Vec<Sample> {
         let sample = |action: &str, count| Sample {
             labels: vec![("broker_id", self.node.to_string()), ("action", action.to_owned())],
-            value: Value::Whole(count),
+            value: SampleValue::Integer(count),
         };
         vec![sample("assign", self.loads), sample("unassign", self.unloads)]
     }
@@ -126,25 +126,25 @@ impl Figures {
         let times = &self.store.flushes;
         let shown = |us: u64| us as f64 / 1_000.0;
         let bounds = FLUSH_BOUNDS_US.iter().map(|us| shown(*us)).chain([f64::INFINITY]);
-        let classes = bounds.zip(times.classes).collect();
-        vec![Sample { labels: Vec::new(), value: Value::Classed(classes, shown(times.sum_us)) }]
+        let classes = bounds.zip(times.buckets).collect();
+        vec![Sample { labels: Vec::new(), value: SampleValue::Histogram(classes, shown(times.sum_us)) }]
     }
 
     pub(super) fn rotations(&self) -> Vec<Sample> {
-        vec![with("reason", "size", self.store.rotations)]
+        vec![labelled_sample("reason", "size", self.store.rotations)]
     }
 
     pub(super) fn deletions(&self) -> Vec<Sample> {
-        vec![with("reason", "retention", self.store.files_removed)]
+        vec![labelled_sample("reason", "retention", self.store.files_removed)]
     }
 
     pub(super) fn reads(&self) -> Vec<Sample> {
         let StoreStats { reads_cached, reads_disk, .. } = self.store;
-        vec![with("mode", "cache", reads_cached), with("mode", "disk", reads_disk)]
+        vec![labelled_sample("mode", "cache", reads_cached), labelled_sample("mode", "disk", reads_disk)]
     }
 
     pub(super) fn leads(&self) -> Vec<Sample> {
-        one(self.meta.leads.into())
+        one(self.meta.is_leader.into())
     }
 
     pub(super) fn apply_lag(&self) -> Vec<Sample> {
@@ -152,17 +152,17 @@ impl Figures {
     }
 
     pub(super) fn cpu_seconds(&self) -> Vec<Sample> {
-        broken(self.process.cpu_seconds)
+        float_sample(self.process.cpu_seconds)
     }
 
     pub(super) fn start_time(&self) -> Vec<Sample> {
-        broken(self.process.start_seconds)
+        float_sample(self.process.start_seconds)
     }
 }
 
 /// Resource usage of this process, as reported by `/proc`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Process {
+pub struct ProcessUsage {
     pub cpu_seconds: f64,
     pub resident_bytes: u64,
     pub(crate) open_files: u64,
@@ -170,18 +170,18 @@ pub struct Process {
     pub(crate) start_seconds: f64,
 }
 
-impl Process {
+impl ProcessUsage {
     /// Reads the current resource usage from `/proc`. Unavailable values are 0.
-    pub fn read() -> Process {
+    pub fn read() -> ProcessUsage {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, |fds| fds.count() as u64);
-        Process { open_files, ..Process::parse(&stat, &system).unwrap_or_default() }
+        ProcessUsage { open_files, ..ProcessUsage::parse(&stat, &system).unwrap_or_default() }
     }
 
     /// Parses the contents of `/proc/self/stat`. Its start time is in clock ticks since boot, so
     /// the boot time is taken from `system`, the contents of `/proc/stat`.
-    fn parse(stat: &str, system: &str) -> Option<Process> {
+    fn parse(stat: &str, system: &str) -> Option<ProcessUsage> {
         // The program name is in parentheses and may contain any character.
         let (_, fields) = stat.rsplit_once(')')?;
         let fields: Vec<f64> =
@@ -191,7 +191,7 @@ impl Process {
         let started = system.lines().find_map(|line| line.strip_prefix("btime "))?;
         let page = rustix::param::page_size() as f64;
         let ticks = rustix::param::clock_ticks_per_second() as f64;
-        Some(Process {
+        Some(ProcessUsage {
             cpu_seconds: (field(14)? + field(15)?) / ticks,
             resident_bytes: (field(24)? * page) as u64,
             open_files: 0,
@@ -201,9 +201,9 @@ impl Process {
 }
 
 /// Values of the `address` label of the connection metrics, one per listener.
-pub const ADDRESSES: [&str; 3] = ["broker", "admin", "http"];
+pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
 /// Values of the `reason` label of the metric for failed TLS handshakes.
-pub const FAILURES: [&str; 5] = ["too_many", "timeout", "closed", "refused", "protocol"];
+pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] = ["too_many", "timeout", "closed", "refused", "protocol"];
 
 #[cfg(test)]
 mod tests {
@@ -212,12 +212,12 @@ mod tests {
     #[test]
     fn a_process_with_a_hostile_name_is_read() {
         let stat = "7 (a) b ) R 1 7 7 0 -1 0 10 0 0 0 150 50 0 0 20 0 9 0 4200 1000000 25 0 0";
-        let read = Process::parse(stat, "cpu 1\nbtime 1000\n").expect("well formed");
+        let read = ProcessUsage::parse(stat, "cpu 1\nbtime 1000\n").expect("well formed");
         let ticks = rustix::param::clock_ticks_per_second() as f64;
         assert!((read.cpu_seconds - 200.0 / ticks).abs() < 1e-9);
         assert_eq!(read.resident_bytes, 25 * rustix::param::page_size() as u64);
         assert!((read.start_seconds - (1000.0 + 4200.0 / ticks)).abs() < 1e-9);
-        assert!(Process::parse("", "").is_none());
-        assert!(Process::parse("7 (a) R 1", "btime x").is_none());
+        assert!(ProcessUsage::parse("", "").is_none());
+        assert!(ProcessUsage::parse("7 (a) R 1", "btime x").is_none());
     }
 }

@@ -4,39 +4,39 @@
 //! period in which a series did not exist is a gap in its history.
 
 use super::Selector;
-use super::figures::Value;
-use super::list::{KEPT, METRICS, Metric, Source};
+use super::figures::SampleValue;
+use super::list::{HISTORY_METRICS, METRICS, Metric, Source};
 use super::scrape::Scrape;
-use super::shelf::Row;
+use super::shelf::ScrapeRow;
 use danube_core::WallMs;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Interval between two samples of the metric history.
-pub const PAUSE: Duration = Duration::from_secs(10);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of samples in the metric history, which covers one hour.
 const SAMPLES_MAX: usize = 360;
 
 /// Identifies a time series by metric name and ordered labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Series {
+pub struct SeriesKey {
     pub name: &'static str,
     pub labels: Vec<(&'static str, String)>,
 }
 
 /// The value of one time series at one sampling time.
 #[derive(Debug, Clone)]
-pub(super) struct Found {
-    series: Series,
+pub(super) struct SeriesValue {
+    series: SeriesKey,
     value: f64,
     /// Whether the series resumes after a gap, so that its value includes older counts.
-    is_back: bool,
+    is_resumed: bool,
 }
 
 /// A time series with its latest value and its recorded history.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Told {
-    pub series: Series,
+pub struct SeriesHistory {
+    pub series: SeriesKey,
     /// The metric type: `counter` or `gauge`.
     pub kind: &'static str,
     /// The current value, or the last recorded one if the series no longer exists.
@@ -50,25 +50,25 @@ type Changes = VecDeque<(u32, f64)>;
 
 /// The last hour of samples of the metrics in [`HISTORY_METRICS`].
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct MetricHistory {
     /// Time of each sample, in milliseconds since the Unix epoch.
     times: VecDeque<u64>,
     /// Number of the oldest retained sample, which equals the count of evicted samples.
     first: u32,
-    series: BTreeMap<Series, Changes>,
+    series: BTreeMap<SeriesKey, Changes>,
 }
 
-impl History {
+impl MetricHistory {
     /// Records the values sampled at time `at`, and evicts the oldest sample if the history is
     /// full.
-    pub(super) fn take(&mut self, at: WallMs, sample: Vec<Found>) {
+    pub(super) fn record(&mut self, at: WallMs, sample: Vec<SeriesValue>) {
         if self.times.len() == SAMPLES_MAX {
             self.times.pop_front();
             self.first += 1;
         }
         let (first, number) = (self.first, self.first + self.times.len() as u32);
         self.times.push_back(at.0);
-        let mut sample: BTreeMap<Series, Found> =
+        let mut sample: BTreeMap<SeriesKey, SeriesValue> =
             sample.into_iter().map(|found| (found.series.clone(), found)).collect();
         self.series.retain(|series, changes| {
             let found = sample.remove(series);
@@ -96,27 +96,27 @@ impl History {
 
     /// Returns the series that match `selectors` (all, if it is empty) with their history since
     /// `since`. `now` supplies the current values.
-    pub(super) fn tell(&self, now: Vec<Found>, selectors: &[Selector], since: WallMs) -> Vec<Told> {
-        let known = self.series.iter().map(|(series, changes)| {
+    pub(super) fn query(&self, now: Vec<SeriesValue>, selectors: &[Selector], since: WallMs) -> Vec<SeriesHistory> {
+        let recorded = self.series.iter().map(|(series, changes)| {
             let last = changes.iter().rev().find(|(_, value)| !value.is_nan());
             (series.clone(), last.map_or(0.0, |(_, value)| *value))
         });
         let now = now.into_iter().map(|found| (found.series, found.value));
-        let all: BTreeMap<Series, f64> = known.chain(now).collect();
+        let all: BTreeMap<SeriesKey, f64> = recorded.chain(now).collect();
         let wanted = all.into_iter().filter(|(series, _)| {
-            selectors.is_empty() || selectors.iter().any(|selector| selector.takes(series))
+            selectors.is_empty() || selectors.iter().any(|selector| selector.matches(series))
         });
-        let told = wanted.map(|(series, value)| Told {
-            kind: kept().find(|metric| metric.name == series.name).map_or("", Metric::kind),
-            history: self.past(&series, since),
+        let results = wanted.map(|(series, value)| SeriesHistory {
+            kind: history_metrics().find(|metric| metric.name == series.name).map_or("", Metric::kind),
+            history: self.samples_since(&series, since),
             series,
             value,
         });
-        told.collect()
+        results.collect()
     }
 
     /// Returns the time and value of each sample since `since` at which the series existed.
-    fn past(&self, series: &Series, since: WallMs) -> Vec<(u64, f64)> {
+    fn samples_since(&self, series: &SeriesKey, since: WallMs) -> Vec<(u64, f64)> {
         let mut changes = self.series.get(series).into_iter().flatten().copied().peekable();
         let (mut value, mut past) = (f64::NAN, Vec::new());
         for (number, at) in (self.first..).zip(&self.times) {
@@ -131,7 +131,7 @@ impl History {
     }
 }
 
-impl Found {
+impl SeriesValue {
     /// Records the first value of a new or resumed series. Per-topic series are skipped while they
     /// are 0.
     fn begin(&self, changes: &mut Changes, number: u32) {
@@ -140,7 +140,7 @@ impl Found {
             return;
         }
         // Give a new series a preceding zero, so that its first counts appear in a rate.
-        if !self.is_back && number > 0 {
+        if !self.is_resumed && number > 0 {
             changes.pop_back_if(|(since, _)| *since == number - 1);
             changes.push_back((number - 1, 0.0));
         }
@@ -149,20 +149,20 @@ impl Found {
 }
 
 /// Returns the metrics for which history is kept.
-fn kept() -> impl Iterator<Item = &'static Metric> {
-    METRICS.iter().filter(|metric| KEPT.contains(&metric.name))
+fn history_metrics() -> impl Iterator<Item = &'static Metric> {
+    METRICS.iter().filter(|metric| HISTORY_METRICS.contains(&metric.name))
 }
 
 /// Extracts from a scrape the current values of the metrics for which history is kept.
-pub(super) fn sample(scrape: &Scrape) -> Vec<Found> {
-    let of_rows = |metric: &'static Metric, rows: &[Row], value: &dyn Fn(&Row) -> f64| {
-        let found = rows.iter().map(|row| Found {
-            series: Series {
+pub(super) fn sample(scrape: &Scrape) -> Vec<SeriesValue> {
+    let of_rows = |metric: &'static Metric, rows: &[ScrapeRow], value: &dyn Fn(&ScrapeRow) -> f64| {
+        let found = rows.iter().map(|row| SeriesValue {
+            series: SeriesKey {
                 name: metric.name,
                 labels: metric.labels.iter().copied().zip(row.names.iter().cloned()).collect(),
             },
             value: value(row),
-            is_back: row.is_back,
+            is_resumed: row.is_resumed,
         });
         found.collect::<Vec<_>>()
     };
@@ -179,19 +179,19 @@ pub(super) fn sample(scrape: &Scrape) -> Vec<Found> {
             of_rows(metric, &scrape.subscriptions, &|row| row.gauges[*gauge as usize])
         }
         source => {
-            let found = scrape.of_broker(source).into_iter().map(|sample| Found {
-                series: Series { name: metric.name, labels: sample.labels },
+            let found = scrape.broker_samples(source).into_iter().map(|sample| SeriesValue {
+                series: SeriesKey { name: metric.name, labels: sample.labels },
                 value: match sample.value {
-                    Value::Whole(value) => value as f64,
-                    Value::Broken(value) => value,
-                    Value::Classed(_, sum) => sum,
+                    SampleValue::Integer(value) => value as f64,
+                    SampleValue::Float(value) => value,
+                    SampleValue::Histogram(_, sum) => sum,
                 },
-                is_back: false,
+                is_resumed: false,
             });
             found.collect()
         }
     };
-    kept().flat_map(of).collect()
+    history_metrics().flat_map(of).collect()
 }
 
 #[cfg(test)]
@@ -200,21 +200,21 @@ mod tests {
 
     const IN: &str = "danube_topic_messages_in_total";
 
-    fn series(topic: &str) -> Series {
-        Series { name: IN, labels: vec![("topic", topic.to_owned())] }
+    fn series(topic: &str) -> SeriesKey {
+        SeriesKey { name: IN, labels: vec![("topic", topic.to_owned())] }
     }
 
-    fn found(topic: &str, value: f64) -> Found {
-        Found { series: series(topic), value, is_back: false }
+    fn found(topic: &str, value: f64) -> SeriesValue {
+        SeriesValue { series: series(topic), value, is_resumed: false }
     }
 
-    fn values(history: &History, topic: &str) -> Vec<(u64, f64)> {
-        history.past(&series(topic), WallMs(0))
+    fn values(history: &MetricHistory, topic: &str) -> Vec<(u64, f64)> {
+        history.samples_since(&series(topic), WallMs(0))
     }
 
     #[test]
-    fn a_series_begins_at_nothing_and_ends_with_a_gap() {
-        let mut history = History::default();
+    fn a_series_starts_at_zero_and_ends_with_a_gap() {
+        let mut history = MetricHistory::default();
         for (at, sample) in [
             (10, vec![found("/n/a", 0.0)]),
             (20, vec![found("/n/a", 5.0)]),
@@ -223,27 +223,27 @@ mod tests {
             (50, vec![found("/n/a", 0.0)]),
             (60, vec![found("/n/a", 2.0)]),
         ] {
-            history.take(WallMs(at), sample);
+            history.record(WallMs(at), sample);
         }
         let all = [(10, 0.0), (20, 5.0), (30, 5.0), (50, 0.0), (60, 2.0)];
         assert_eq!(values(&history, "/n/a"), all);
-        assert_eq!(history.past(&series("/n/a"), WallMs(30)), all[2..]);
+        assert_eq!(history.samples_since(&series("/n/a"), WallMs(30)), all[2..]);
         // A resumed series gets no preceding zero, because its counts are not recent.
-        let back = Found { is_back: true, ..found("/n/b", 900.0) };
-        history.take(WallMs(70), vec![back]);
+        let back = SeriesValue { is_resumed: true, ..found("/n/b", 900.0) };
+        history.record(WallMs(70), vec![back]);
         assert_eq!(values(&history, "/n/b"), [(70, 900.0)]);
     }
 
     #[test]
-    fn a_quiet_topic_costs_nothing_and_an_hour_is_all_there_is() {
-        let mut history = History::default();
+    fn idle_topics_are_not_stored_and_history_is_limited_to_an_hour() {
+        let mut history = MetricHistory::default();
         let quiet = |index| found(&format!("/n/{index}"), 0.0);
         for at in 0..1_000 {
             let busy = found("/n/busy", (at + 1) as f64);
             let steady = found("/n/steady", 7.0);
             let once = (at == 0).then(|| found("/n/once", 1.0));
             let sample = (0..100).map(quiet).chain([busy, steady]).chain(once);
-            history.take(WallMs(at), sample.collect());
+            history.record(WallMs(at), sample.collect());
         }
         let names: Vec<_> = history.series.keys().map(|series| &*series.labels[0].1).collect();
         assert_eq!(names, ["/n/busy", "/n/steady"]);
@@ -255,23 +255,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_told_is_what_was_asked_for_and_stands_as_it_is_now() {
-        let mut history = History::default();
-        history.take(WallMs(10), vec![found("/n/gone", 3.0), found("/n/a", 1.0)]);
+    fn query_returns_selected_series_with_current_values() {
+        let mut history = MetricHistory::default();
+        history.record(WallMs(10), vec![found("/n/gone", 3.0), found("/n/a", 1.0)]);
         let only = Selector::parse(&format!("{IN}{{topic=\"/n/a\"}}")).expect("well formed");
-        let told = history.tell(vec![found("/n/a", 2.0)], &[only], WallMs(0));
+        let results = history.query(vec![found("/n/a", 2.0)], &[only], WallMs(0));
         let a =
-            Told { series: series("/n/a"), kind: "counter", value: 2.0, history: vec![(10, 1.0)] };
-        assert_eq!(told, [a]);
-        let all = history.tell(vec![found("/n/a", 2.0)], &[], WallMs(11));
-        let all: Vec<_> = all.iter().map(|told| (told.value, told.history.len())).collect();
+            SeriesHistory { series: series("/n/a"), kind: "counter", value: 2.0, history: vec![(10, 1.0)] };
+        assert_eq!(results, [a]);
+        let all = history.query(vec![found("/n/a", 2.0)], &[], WallMs(11));
+        let all: Vec<_> = all.iter().map(|results| (results.value, results.history.len())).collect();
         assert_eq!(all, [(2.0, 0), (3.0, 0)]);
     }
 
     #[test]
-    fn what_is_kept_is_in_the_list_and_one_number() {
-        assert_eq!(kept().count(), KEPT.len());
-        for metric in kept() {
+    fn history_metrics_are_listed_and_scalar() {
+        assert_eq!(history_metrics().count(), HISTORY_METRICS.len());
+        for metric in history_metrics() {
             let is_one = match metric.source {
                 Source::Calls | Source::TopicHistogram(_) | Source::SubscriptionHistogram(_) => {
                     false

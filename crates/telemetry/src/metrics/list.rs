@@ -5,8 +5,8 @@
 //! Every listed metric has a value from the first scrape on, except series for errors that have not
 //! occurred and certificate expiry without TLS.
 
-use super::figures::{Figures, Sample};
-use super::numbers::Classes;
+use super::figures::{BrokerWideStats, Sample};
+use super::numbers::HistogramBuckets;
 use danube_core::FaultKind;
 
 /// The Prometheus type of a metric.
@@ -54,7 +54,7 @@ pub(super) enum Source {
     /// The counter of completed RPCs, by service, method and result.
     Calls,
     /// A function of the broker-wide statistics.
-    Broker(fn(&Figures) -> Vec<Sample>),
+    Broker(fn(&BrokerWideStats) -> Vec<Sample>),
     /// A counter summed over all topics.
     Sum(TopicCounter),
     /// A counter summed over all subscriptions.
@@ -168,27 +168,27 @@ impl TopicCounter {
 }
 
 /// Buckets for publish latency, recorded in microseconds and exported in milliseconds.
-pub(super) static SEND_LATENCY: Classes = Classes {
+pub(super) static SEND_LATENCY: HistogramBuckets = HistogramBuckets {
     bounds: &[
         100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000,
         5_000_000,
     ],
-    per_shown: 1_000.0,
+    units_per_exported: 1_000.0,
 };
-pub(super) static MESSAGE_SIZE: Classes = Classes {
+pub(super) static MESSAGE_SIZE: HistogramBuckets = HistogramBuckets {
     bounds: &[64, 256, 1 << 10, 4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 4 << 20],
-    per_shown: 1.0,
+    units_per_exported: 1.0,
 };
 /// Buckets for the time from publish to delivery, recorded in milliseconds and exported in seconds.
-pub(super) static PUBLISH_TO_DELIVER: Classes = Classes {
+pub(super) static PUBLISH_TO_DELIVER: HistogramBuckets = HistogramBuckets {
     bounds: &[1, 5, 10, 25, 50, 100, 250, 1_000, 5_000, 30_000, 300_000, 3_600_000],
-    per_shown: 1_000.0,
+    units_per_exported: 1_000.0,
 };
 
 /// Buckets of each per-topic histogram, indexed by [`TopicHistogram`].
-pub(super) static TOPIC_CLASSES: [&Classes; TopicHistogram::LEN] = [&SEND_LATENCY, &MESSAGE_SIZE];
+pub(super) static TOPIC_BUCKETS: [&HistogramBuckets; TopicHistogram::LEN] = [&SEND_LATENCY, &MESSAGE_SIZE];
 /// Buckets of each per-subscription histogram, indexed by [`SubscriptionHistogram`].
-pub(super) static SUBSCRIPTION_CLASSES: [&Classes; SubscriptionHistogram::LEN] =
+pub(super) static SUBSCRIPTION_BUCKETS: [&HistogramBuckets; SubscriptionHistogram::LEN] =
     [&PUBLISH_TO_DELIVER];
 
 const PLAIN: PartLabels = &[];
@@ -220,20 +220,20 @@ use Source::{Broker, Calls, Sum};
 /// All metrics, in export order.
 pub(super) static METRICS: &[Metric] = &[
     // The broker.
-    metric!(Gauge "danube_build_info" ["version"] "1; the version is a label" Broker(Figures::build)),
+    metric!(Gauge "danube_build_info" ["version"] "1; the version is a label" Broker(BrokerWideStats::build)),
     metric!(Counter "danube_broker_rpc_total" ["service", "method", "result"] "Calls answered; streams count when they open" Calls),
-    metric!(Gauge "danube_broker_topics_owned" [] "Topics and topic partitions that this broker is there for, loaded or not" Broker(Figures::topics_owned)),
-    metric!(Gauge "danube_broker_topics_loaded" [] "Those in use, and those in which messages wait" Broker(Figures::topics_loaded)),
-    metric!(Counter "danube_broker_assignments_total" ["broker_id", "action"] "Topics taken into service (assign) and out of it (unassign) by this broker" Broker(Figures::assignments)),
+    metric!(Gauge "danube_broker_topics_owned" [] "Topics and topic partitions that this broker is there for, loaded or not" Broker(BrokerWideStats::topics_owned)),
+    metric!(Gauge "danube_broker_topics_loaded" [] "Those in use, and those in which messages wait" Broker(BrokerWideStats::topics_loaded)),
+    metric!(Counter "danube_broker_assignments_total" ["broker_id", "action"] "Topics taken into service (assign) and out of it (unassign) by this broker" Broker(BrokerWideStats::assignments)),
     metric!(Counter "danube_broker_messages_in_total" [] "Messages of all topics, stored or handed on" Sum(TopicCounter::MessagesIn)),
     metric!(Counter "danube_broker_messages_out_total" [] "Messages of all topics, handed to connections" Source::SubscriptionSum(SubscriptionCounter::MessagesOut)),
     metric!(Counter "danube_broker_acks_total" [] "Messages of all topics, acknowledged" Source::SubscriptionSum(SubscriptionCounter::Acks)),
     metric!(Gauge "danube_broker_backlog_messages" [] "Messages not finished, of all subscriptions; one that two have to finish counts twice" Source::SubscriptionTotal(SubscriptionGauge::Lag)),
-    metric!(Gauge "danube_connections" ["address"] "Connections at each address: broker (clients), admin, http" Broker(Figures::connections)),
-    metric!(Counter "danube_connections_refused_total" ["address"] "Connections closed at once because the limit of open files allows no more" Broker(Figures::connections_refused)),
-    metric!(Counter "danube_tls_handshakes_failed_total" ["reason"] "Connections that ended before it was known what they speak: too_many at a time, timeout, closed by the client, refused by it because of our certificate, no protocol in common" Broker(Figures::handshakes_failed)),
-    metric!(Gauge "danube_tls_certificate_days_left" [] "Days until clients refuse the certificate that is shown; only with TLS" Broker(Figures::certificate_days)),
-    metric!(Counter "danube_tls_certificates_refused_total" [] "Changed certificates or keys that could not be read, so that the old are still shown" Broker(Figures::certificates_refused)),
+    metric!(Gauge "danube_connections" ["address"] "Connections at each address: broker (clients), admin, http" Broker(BrokerWideStats::connections)),
+    metric!(Counter "danube_connections_refused_total" ["address"] "Connections closed at once because the limit of open files allows no more" Broker(BrokerWideStats::connections_refused)),
+    metric!(Counter "danube_tls_handshakes_failed_total" ["reason"] "Connections that ended before it was known what they speak: too_many at a time, timeout, closed by the client, refused by it because of our certificate, no protocol in common" Broker(BrokerWideStats::handshakes_failed)),
+    metric!(Gauge "danube_tls_certificate_days_left" [] "Days until clients refuse the certificate that is shown; only with TLS" Broker(BrokerWideStats::certificate_days)),
+    metric!(Counter "danube_tls_certificates_refused_total" [] "Changed certificates or keys that could not be read, so that the old are still shown" Broker(BrokerWideStats::certificates_refused)),
     metric!(Counter "danube_dispatcher_heartbeat_polls_total" [] "Turns of topics that a timer caused" Sum(TopicCounter::HeartbeatPolls)),
     metric!(Counter "danube_dispatcher_notifier_polls_total" [] "Turns of topics that a request or a completion caused" Sum(TopicCounter::NotifierPolls)),
     // Topics.
@@ -294,41 +294,41 @@ pub(super) static METRICS: &[Metric] = &[
     // The log.
     metric!(Counter "danube_wal_append_total" ["topic"] "Messages written to the log" Source::TopicCounters(&[(PLAIN, TopicCounter::Appends)])),
     metric!(Counter "danube_wal_append_bytes_total" ["topic"] "Bytes of messages written to the log" Source::TopicCounters(&[(PLAIN, TopicCounter::AppendBytes)])),
-    metric!(Counter "danube_wal_flush_total" [] "Group commits: one for all topics that wrote at the time" Broker(Figures::flushes)),
-    metric!(Histogram "danube_wal_flush_latency_ms" [] "Time of a group commit, its sync included if one was asked for, in milliseconds" Broker(Figures::flush_latency)),
-    metric!(Counter "danube_wal_sync_total" [] "Data syncs that a publish or an ack waited for" Broker(Figures::syncs)),
-    metric!(Counter "danube_wal_written_bytes_total" [] "Bytes written to the journal: messages, progress and their frames" Broker(Figures::written_bytes)),
-    metric!(Counter "danube_wal_frames_total" [] "Frames written to the journal" Broker(Figures::frames)),
-    metric!(Counter "danube_wal_failures_total" [] "Group commits that failed" Broker(Figures::failures)),
-    metric!(Gauge "danube_wal_failing" [] "1 while nothing can be written to the log, 0 otherwise" Broker(Figures::log_failing)),
-    metric!(Counter "danube_wal_refused_total" [] "Appends refused because too many were waiting" Broker(Figures::refused)),
-    metric!(Gauge "danube_wal_queued_bytes" [] "Bytes that wait to be written" Broker(Figures::queued_bytes)),
-    metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal files begun because the one before was full" Broker(Figures::rotations)),
-    metric!(Counter "danube_wal_delete_total" ["reason"] "Files of the log removed because nobody needs their messages any more" Broker(Figures::deletions)),
-    metric!(Counter "danube_wal_reads_total" ["mode"] "Reads of messages, answered from memory (cache) or from files (disk)" Broker(Figures::reads)),
-    metric!(Gauge "danube_wal_files" [] "Journal files" Broker(Figures::files)),
-    metric!(Gauge "danube_wal_segments" [] "Segments: files of the log that are full and stay" Broker(Figures::segments)),
-    metric!(Gauge "danube_wal_segment_bytes" [] "Bytes of messages that topics have in full files" Broker(Figures::segment_bytes)),
-    metric!(Gauge "danube_wal_cache_bytes" [] "Bytes of recent messages in memory" Broker(Figures::cache_bytes)),
-    metric!(Counter "danube_wal_background_failures_total" [] "Passes of background work (segments, checkpoints, retention) that failed" Broker(Figures::tend_failures)),
-    metric!(Gauge "danube_wal_damaged_topics" [] "Topics out of service because the log is damaged" Broker(Figures::damaged_topics)),
+    metric!(Counter "danube_wal_flush_total" [] "Group commits: one for all topics that wrote at the time" Broker(BrokerWideStats::flushes)),
+    metric!(Histogram "danube_wal_flush_latency_ms" [] "Time of a group commit, its sync included if one was asked for, in milliseconds" Broker(BrokerWideStats::flush_latency)),
+    metric!(Counter "danube_wal_sync_total" [] "Data syncs that a publish or an ack waited for" Broker(BrokerWideStats::syncs)),
+    metric!(Counter "danube_wal_written_bytes_total" [] "Bytes written to the journal: messages, progress and their frames" Broker(BrokerWideStats::written_bytes)),
+    metric!(Counter "danube_wal_frames_total" [] "Frames written to the journal" Broker(BrokerWideStats::frames)),
+    metric!(Counter "danube_wal_failures_total" [] "Group commits that failed" Broker(BrokerWideStats::failures)),
+    metric!(Gauge "danube_wal_failing" [] "1 while nothing can be written to the log, 0 otherwise" Broker(BrokerWideStats::log_failing)),
+    metric!(Counter "danube_wal_refused_total" [] "Appends refused because too many were waiting" Broker(BrokerWideStats::refused)),
+    metric!(Gauge "danube_wal_queued_bytes" [] "Bytes that wait to be written" Broker(BrokerWideStats::queued_bytes)),
+    metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal files begun because the one before was full" Broker(BrokerWideStats::rotations)),
+    metric!(Counter "danube_wal_delete_total" ["reason"] "Files of the log removed because nobody needs their messages any more" Broker(BrokerWideStats::deletions)),
+    metric!(Counter "danube_wal_reads_total" ["mode"] "Reads of messages, answered from memory (cache) or from files (disk)" Broker(BrokerWideStats::reads)),
+    metric!(Gauge "danube_wal_files" [] "Journal files" Broker(BrokerWideStats::files)),
+    metric!(Gauge "danube_wal_segments" [] "Segments: files of the log that are full and stay" Broker(BrokerWideStats::segments)),
+    metric!(Gauge "danube_wal_segment_bytes" [] "Bytes of messages that topics have in full files" Broker(BrokerWideStats::segment_bytes)),
+    metric!(Gauge "danube_wal_cache_bytes" [] "Bytes of recent messages in memory" Broker(BrokerWideStats::cache_bytes)),
+    metric!(Counter "danube_wal_background_failures_total" [] "Passes of background work (segments, checkpoints, retention) that failed" Broker(BrokerWideStats::tend_failures)),
+    metric!(Gauge "danube_wal_damaged_topics" [] "Topics out of service because the log is damaged" Broker(BrokerWideStats::damaged_topics)),
     // The catalog.
-    metric!(Gauge "danube_leader_election_state" [] "1 when this broker leads the catalog, 0 otherwise" Broker(Figures::leads)),
-    metric!(Gauge "danube_raft_term" [] "Term of the catalog's consensus" Broker(Figures::term)),
-    metric!(Counter "danube_raft_elections_total" [] "Elections since this broker started; 1 is its own" Broker(Figures::elections)),
-    metric!(Gauge "danube_raft_commit_index" [] "Entries of the catalog's log that this broker has" Broker(Figures::last_log_index)),
-    metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's log that this broker has and has not applied" Broker(Figures::apply_lag)),
-    metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot; 0 while there is none" Broker(Figures::snapshot_bytes)),
+    metric!(Gauge "danube_leader_election_state" [] "1 when this broker leads the catalog, 0 otherwise" Broker(BrokerWideStats::leads)),
+    metric!(Gauge "danube_raft_term" [] "Term of the catalog's consensus" Broker(BrokerWideStats::term)),
+    metric!(Counter "danube_raft_elections_total" [] "Elections since this broker started; 1 is its own" Broker(BrokerWideStats::elections)),
+    metric!(Gauge "danube_raft_commit_index" [] "Entries of the catalog's log that this broker has" Broker(BrokerWideStats::last_log_index)),
+    metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's log that this broker has and has not applied" Broker(BrokerWideStats::apply_lag)),
+    metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot; 0 while there is none" Broker(BrokerWideStats::snapshot_bytes)),
     // The process.
-    metric!(Counter "process_cpu_seconds_total" [] "Processor time of the broker, in seconds" Broker(Figures::cpu_seconds)),
-    metric!(Gauge "process_resident_memory_bytes" [] "Memory of the broker" Broker(Figures::resident_bytes)),
-    metric!(Gauge "process_open_fds" [] "Open files and connections" Broker(Figures::open_files)),
-    metric!(Gauge "process_start_time_seconds" [] "When the broker started, in seconds since 1970" Broker(Figures::start_time)),
+    metric!(Counter "process_cpu_seconds_total" [] "Processor time of the broker, in seconds" Broker(BrokerWideStats::cpu_seconds)),
+    metric!(Gauge "process_resident_memory_bytes" [] "Memory of the broker" Broker(BrokerWideStats::resident_bytes)),
+    metric!(Gauge "process_open_fds" [] "Open files and connections" Broker(BrokerWideStats::open_files)),
+    metric!(Gauge "process_start_time_seconds" [] "When the broker started, in seconds since 1970" Broker(BrokerWideStats::start_time)),
 ];
 
 /// Metrics for which the broker keeps an hour of history. Each must be a gauge or a single counter,
 /// not a histogram.
-pub(super) const KEPT: &[&str] = &[
+pub(super) const HISTORY_METRICS: &[&str] = &[
     "danube_broker_messages_in_total",
     "danube_broker_messages_out_total",
     "danube_broker_acks_total",

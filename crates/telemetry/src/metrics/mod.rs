@@ -21,25 +21,25 @@ mod shelf;
 #[cfg(test)]
 mod tests;
 
-pub use figures::{ADDRESSES, FAILURES, Figures, Process};
-pub use history::{PAUSE as HISTORY_PAUSE, Told};
+pub use figures::{LISTENER_LABELS, HANDSHAKE_FAILURE_LABELS, BrokerWideStats, ProcessUsage};
+pub use history::{SAMPLE_INTERVAL as HISTORY_PAUSE, SeriesHistory};
 pub use selector::Selector;
 
-use danube_core::delivery::{Note, Stats};
-use danube_core::prefetch::Lines;
+use danube_core::delivery::{DeliveryNotice, DeliveryStats};
+use danube_core::prefetch::CacheLines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};
-use history::History;
+use history::MetricHistory;
 use list::{
-    SUBSCRIPTION_CLASSES, SubscriptionCounter, SubscriptionGauge, SubscriptionHistogram,
-    TOPIC_CLASSES, TopicCounter, TopicGauge, TopicHistogram,
+    SUBSCRIPTION_BUCKETS, SubscriptionCounter, SubscriptionGauge, SubscriptionHistogram,
+    TOPIC_BUCKETS, TopicCounter, TopicGauge, TopicHistogram,
 };
-use numbers::{Block, Layout, Number};
+use numbers::{MetricBlock, MetricBlockLayout, MetricCell};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use scrape::Scrape;
-use shelf::{Gauges, Names, Ranking, Shelf};
+use shelf::{GaugeExportRules, RowLabelValues, Ranking, MetricBlockRegistry};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,26 +64,26 @@ pub fn metrics_contract() -> String {
 /// All metrics of one broker.
 pub struct Metrics {
     calls: Family<CallLabels, Counter>,
-    topics: Arc<Shelf>,
-    subscriptions: Arc<Shelf>,
-    loads: Number,
-    unloads: Arc<Number>,
-    history: Mutex<History>,
+    topics: Arc<MetricBlockRegistry>,
+    subscriptions: Arc<MetricBlockRegistry>,
+    loads: MetricCell,
+    unloads: Arc<MetricCell>,
+    history: Mutex<MetricHistory>,
 }
 
-static TOPIC: Layout =
-    Layout { gauges: TopicGauge::LEN, counters: TopicCounter::LEN, histograms: &TOPIC_CLASSES };
+static TOPIC: MetricBlockLayout =
+    MetricBlockLayout { gauges: TopicGauge::LEN, counters: TopicCounter::LEN, histograms: &TOPIC_BUCKETS };
 
-static SUBSCRIPTION: Layout = Layout {
+static SUBSCRIPTION: MetricBlockLayout = MetricBlockLayout {
     gauges: SubscriptionGauge::LEN,
     counters: SubscriptionCounter::LEN,
-    histograms: &SUBSCRIPTION_CLASSES,
+    histograms: &SUBSCRIPTION_BUCKETS,
 };
 
 /// Converts a stored subscription gauge to its exported value. The publish time of the oldest
 /// unacknowledged message becomes an age in seconds.
-fn show_subscription_gauge(place: usize, stored: u64, wall_ms: u64) -> f64 {
-    if place == SubscriptionGauge::OldestAt as usize && stored > 0 {
+fn show_subscription_gauge(index: usize, stored: u64, wall_ms: u64) -> f64 {
+    if index == SubscriptionGauge::OldestAt as usize && stored > 0 {
         return wall_ms.saturating_sub(stored) as f64 / 1_000.0;
     }
     stored as f64
@@ -92,31 +92,31 @@ fn show_subscription_gauge(place: usize, stored: u64, wall_ms: u64) -> f64 {
 impl Metrics {
     pub fn new(options: &MetricsOptions) -> Metrics {
         let plain: fn(usize, u64, u64) -> f64 = |_, stored, _| stored as f64;
-        let topics = Shelf::new(
+        let topics = MetricBlockRegistry::new(
             options.topics_max as usize,
             1,
             &TOPIC,
-            Ranking { traffic: TopicCounter::MessagesIn as usize, trouble: None },
-            Gauges { show: plain, is_max: |_| false },
+            Ranking { traffic: TopicCounter::MessagesIn as usize, attention_gauge: None },
+            GaugeExportRules { show: plain, is_max: |_| false },
         );
-        let subscriptions = Shelf::new(
+        let subscriptions = MetricBlockRegistry::new(
             options.subscriptions_max as usize,
             2,
             &SUBSCRIPTION,
             Ranking {
                 traffic: SubscriptionCounter::MessagesOut as usize,
-                trouble: Some(SubscriptionGauge::TerminalBlocked as usize),
+                attention_gauge: Some(SubscriptionGauge::TerminalBlocked as usize),
             },
-            Gauges {
+            GaugeExportRules {
                 show: show_subscription_gauge,
-                is_max: |place| place == SubscriptionGauge::OldestAt as usize,
+                is_max: |index| index == SubscriptionGauge::OldestAt as usize,
             },
         );
         Metrics {
             calls: Family::default(),
             topics: Arc::new(topics),
             subscriptions: Arc::new(subscriptions),
-            loads: Number::default(),
+            loads: MetricCell::default(),
             unloads: Arc::default(),
             history: Mutex::default(),
         }
@@ -134,7 +134,7 @@ impl Metrics {
         Arc::new(TopicMetrics {
             block: self.topics.add(names.clone()),
             names,
-            shelf: Arc::clone(&self.topics),
+            registry: Arc::clone(&self.topics),
             unloads: Arc::clone(&self.unloads),
         })
     }
@@ -149,15 +149,15 @@ impl Metrics {
         SubscriptionMetrics {
             block: self.subscriptions.add(names.clone()),
             names,
-            shelf: Arc::clone(&self.subscriptions),
+            registry: Arc::clone(&self.subscriptions),
         }
     }
 
     /// Takes a snapshot of all metrics. `now` is the elapsed time on the broker's monotonic clock.
-    fn scrape(&self, figures: Figures, now: Duration, wall: WallMs) -> Scrape {
+    fn scrape(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) -> Scrape {
         Scrape {
             calls: self.calls.clone(),
-            figures: Figures { loads: self.loads.get(), unloads: self.unloads.get(), ..figures },
+            figures: BrokerWideStats { loads: self.loads.get(), unloads: self.unloads.get(), ..figures },
             topics: self.topics.rows(now, wall.0),
             subscriptions: self.subscriptions.rows(now, wall.0),
             topic_sums: self.topics.sums(),
@@ -166,40 +166,40 @@ impl Metrics {
     }
 
     /// Renders all metrics as OpenMetrics text.
-    pub fn render(&self, figures: Figures, now: Duration, wall: WallMs) -> String {
+    pub fn render(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) -> String {
         self.scrape(figures, now, wall).text()
     }
 
     /// Adds a sample to the one-hour metric history.
-    pub fn keep(&self, figures: Figures, now: Duration, wall: WallMs) {
+    pub fn record_history(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) {
         let sample = history::sample(&self.scrape(figures, now, wall));
-        self.history.lock().take(wall, sample);
+        self.history.lock().record(wall, sample);
     }
 
     /// Returns the current value and the history since `since` of each series that matches
     /// `selectors`. An empty list selects all metrics for which history is kept.
-    pub fn tell(
+    pub fn query_history(
         &self,
-        (figures, now, wall): (Figures, Duration, WallMs),
+        (figures, now, wall): (BrokerWideStats, Duration, WallMs),
         selectors: &[Selector],
         since: WallMs,
-    ) -> Vec<Told> {
+    ) -> Vec<SeriesHistory> {
         let sample = history::sample(&self.scrape(figures, now, wall));
-        self.history.lock().tell(sample, selectors, since)
+        self.history.lock().query(sample, selectors, since)
     }
 }
 
 /// The metrics of one loaded topic.
 pub struct TopicMetrics {
-    block: Block,
-    names: Names,
-    shelf: Arc<Shelf>,
-    unloads: Arc<Number>,
+    block: MetricBlock,
+    names: RowLabelValues,
+    registry: Arc<MetricBlockRegistry>,
+    unloads: Arc<MetricCell>,
 }
 
 impl Drop for TopicMetrics {
     fn drop(&mut self) {
-        self.shelf.remove(&self.names, &self.block);
+        self.registry.remove(&self.names, &self.block);
         self.unloads.add(1);
     }
 }
@@ -213,20 +213,20 @@ impl TopicMetrics {
         self.block.gauges()[gauge as usize].set(value);
     }
 
-    fn observe(&self, place: TopicHistogram, value: u64, times: u64) {
-        self.block.observe(place as usize, value, times, Number::add);
+    fn observe(&self, index: TopicHistogram, value: u64, times: u64) {
+        self.block.observe(index as usize, value, times, MetricCell::add);
     }
 
     /// Returns the cache lines written when a message is counted, for prefetching.
-    pub fn lines(&self) -> [Lines; 2] {
-        [Lines::of(&self.block), self.block.lines(TopicCounter::NotifierPolls as usize)]
+    pub fn cache_lines(&self) -> [CacheLines; 2] {
+        [CacheLines::of(&self.block), self.block.cache_lines(TopicCounter::NotifierPolls as usize)]
     }
 
     /// Returns the cache lines written in each iteration of the topic's actor, for prefetching.
-    pub fn lines_of_turn(&self) -> [Lines; 2] {
+    pub fn actor_cache_lines(&self) -> [CacheLines; 2] {
         [
-            Lines::of(&self.block),
-            Lines::of(&self.block.counters()[TopicCounter::NotifierPolls as usize]),
+            CacheLines::of(&self.block),
+            CacheLines::of(&self.block.counters()[TopicCounter::NotifierPolls as usize]),
         ]
     }
 
@@ -257,7 +257,7 @@ impl TopicMetrics {
     }
 
     /// Counts a message that was validated against its topic's schema.
-    pub fn checked(&self, policy: ValidationPolicy) {
+    pub fn schema_validated(&self, policy: ValidationPolicy) {
         let counter = match policy {
             ValidationPolicy::Enforce => TopicCounter::CheckedEnforce,
             ValidationPolicy::Warn | ValidationPolicy::None => TopicCounter::CheckedWarn,
@@ -266,24 +266,24 @@ impl TopicMetrics {
     }
 
     /// Counts a message that failed schema validation.
-    pub fn misfit(&self, misfit: MisfitKind) {
+    pub fn schema_violation(&self, misfit: SchemaViolationKind) {
         let counter = match misfit {
-            MisfitKind::MissingSchemaId => TopicCounter::MissingSchemaId,
-            MisfitKind::SubjectMismatch => TopicCounter::SubjectMismatch,
-            MisfitKind::UnknownVersion => TopicCounter::UnknownVersion,
-            MisfitKind::PayloadInvalid => TopicCounter::PayloadInvalid,
-            MisfitKind::UnknownSubject => TopicCounter::UnknownSubject,
-            MisfitKind::SchemaUnusable => TopicCounter::SchemaUnusable,
+            SchemaViolationKind::MissingSchemaId => TopicCounter::MissingSchemaId,
+            SchemaViolationKind::SubjectMismatch => TopicCounter::SubjectMismatch,
+            SchemaViolationKind::UnknownVersion => TopicCounter::UnknownVersion,
+            SchemaViolationKind::PayloadInvalid => TopicCounter::PayloadInvalid,
+            SchemaViolationKind::UnknownSubject => TopicCounter::UnknownSubject,
+            SchemaViolationKind::SchemaUnusable => TopicCounter::SchemaUnusable,
         };
         self.count(counter, 1);
     }
 
     /// Counts one iteration of the topic's actor. Only that actor may call this, because the
     /// increment is not atomic.
-    pub fn turn(&self, by_timer: bool) {
+    pub fn actor_iteration(&self, by_timer: bool) {
         let counter =
             if by_timer { TopicCounter::HeartbeatPolls } else { TopicCounter::NotifierPolls };
-        self.block.counters()[counter as usize].add_alone(1);
+        self.block.counters()[counter as usize].add_single_writer(1);
     }
 
     pub fn producers(&self, count: usize) {
@@ -306,7 +306,7 @@ impl TopicMetrics {
 
 /// The reason why a message failed schema validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MisfitKind {
+pub enum SchemaViolationKind {
     MissingSchemaId,
     SubjectMismatch,
     UnknownVersion,
@@ -318,25 +318,25 @@ pub enum MisfitKind {
 /// The metrics of one subscription. Only the topic's actor may update them, because increments are
 /// not atomic.
 pub struct SubscriptionMetrics {
-    block: Block,
-    names: Names,
-    shelf: Arc<Shelf>,
+    block: MetricBlock,
+    names: RowLabelValues,
+    registry: Arc<MetricBlockRegistry>,
 }
 
 impl Drop for SubscriptionMetrics {
     fn drop(&mut self) {
-        self.shelf.remove(&self.names, &self.block);
+        self.registry.remove(&self.names, &self.block);
     }
 }
 
 impl SubscriptionMetrics {
     /// Returns the cache lines written when a delivery is counted, for prefetching.
-    pub fn lines(&self) -> Lines {
-        self.block.lines(0)
+    pub fn cache_lines(&self) -> CacheLines {
+        self.block.cache_lines(0)
     }
 
     fn count(&self, counter: SubscriptionCounter, count: u64) {
-        self.block.counters()[counter as usize].add_alone(count);
+        self.block.counters()[counter as usize].add_single_writer(count);
     }
 
     fn counted(&self, counter: SubscriptionCounter) -> u64 {
@@ -355,11 +355,11 @@ impl SubscriptionMetrics {
 
     /// Records the latency from publish to first delivery for `count` messages. Messages without a
     /// publish time are skipped.
-    pub fn took(&self, published: WallMs, now: WallMs, count: usize) {
+    pub fn delivery_latency(&self, published: WallMs, now: WallMs, count: usize) {
         if published.0 > 0 {
             let ms = now.0.saturating_sub(published.0);
-            let place = SubscriptionHistogram::PublishToDeliver as usize;
-            self.block.observe(place, ms, count as u64, Number::add_alone);
+            let index = SubscriptionHistogram::PublishToDeliver as usize;
+            self.block.observe(index, ms, count as u64, MetricCell::add_single_writer);
         }
     }
 
@@ -367,21 +367,21 @@ impl SubscriptionMetrics {
         self.count(SubscriptionCounter::Dropped, count);
     }
 
-    pub fn note(&self, note: Note) {
+    pub fn note(&self, note: DeliveryNotice) {
         let counter = match note {
-            Note::Nack(_) => SubscriptionCounter::Nacks,
-            Note::AckTimeout(_) => SubscriptionCounter::AckTimeouts,
-            Note::Redelivery(_) => SubscriptionCounter::Redeliveries,
-            Note::RetryExhausted(_) => SubscriptionCounter::Exhausted,
-            Note::DeadLetter(_) => SubscriptionCounter::DeadLetters,
-            Note::Dropped(_) => SubscriptionCounter::Dropped,
-            Note::Unmatched(_) => SubscriptionCounter::Unmatched,
-            Note::Gap { first, end } => {
+            DeliveryNotice::Nack(_) => SubscriptionCounter::Nacks,
+            DeliveryNotice::AckTimeout(_) => SubscriptionCounter::AckTimeouts,
+            DeliveryNotice::Redelivery(_) => SubscriptionCounter::Redeliveries,
+            DeliveryNotice::RetryExhausted(_) => SubscriptionCounter::Exhausted,
+            DeliveryNotice::DeadLetter(_) => SubscriptionCounter::DeadLetters,
+            DeliveryNotice::Dropped(_) => SubscriptionCounter::Dropped,
+            DeliveryNotice::Unmatched(_) => SubscriptionCounter::Unmatched,
+            DeliveryNotice::Gap { first, end } => {
                 self.count(SubscriptionCounter::GapMessages, end.0.saturating_sub(first.0));
                 SubscriptionCounter::Gaps
             }
             // These events are visible in the gauges and log output, and have no counter.
-            Note::ConsumerGone(_) | Note::DeadLetterFailed(_) | Note::Blocked(_) => return,
+            DeliveryNotice::ConsumerGone(_) | DeliveryNotice::DeadLetterFailed(_) | DeliveryNotice::Blocked(_) => return,
         };
         self.count(counter, 1);
     }
@@ -415,7 +415,7 @@ impl SubscriptionMetrics {
         self.gauge(SubscriptionGauge::ActiveConsumers, count);
     }
 
-    pub fn measure(&self, stats: &Stats) {
+    pub fn measure(&self, stats: &DeliveryStats) {
         self.active_consumers(stats.consumers);
         self.gauge(SubscriptionGauge::Lag, stats.backlog);
         self.gauge(SubscriptionGauge::InFlight, stats.queued + stats.in_flight);
@@ -424,7 +424,7 @@ impl SubscriptionMetrics {
     }
 
     /// Sets the publish time of the oldest unacknowledged message; 0 means that there is none.
-    pub fn oldest(&self, published: WallMs) {
+    pub fn oldest_unacked(&self, published: WallMs) {
         self.gauge(SubscriptionGauge::OldestAt, published.0);
     }
 }

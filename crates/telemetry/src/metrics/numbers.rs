@@ -4,16 +4,16 @@
 //! lock, lookup or allocation. Only a value with a single writer may use
 //! [`MetricCell::add_single_writer`]; all others must use [`MetricCell::add`].
 
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The atomic value of one counter, gauge or histogram bucket.
 #[derive(Debug, Default)]
-pub(super) struct Number(AtomicU64);
+pub(super) struct MetricCell(AtomicU64);
 
-impl Number {
+impl MetricCell {
     /// Adds `count` atomically; safe with concurrent writers.
     pub(super) fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
@@ -21,7 +21,7 @@ impl Number {
 
     /// Adds `count` with a plain load and store, at half the cost of an atomic add. The caller must
     /// be the only writer.
-    pub(super) fn add_alone(&self, count: u64) {
+    pub(super) fn add_single_writer(&self, count: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(count), Relaxed);
     }
 
@@ -36,14 +36,14 @@ impl Number {
 
 /// The bucket bounds and export unit of a histogram.
 #[derive(Debug)]
-pub(super) struct Classes {
+pub(super) struct HistogramBuckets {
     /// Inclusive upper bounds in the recorded unit. Larger values go into an extra overflow bucket.
     pub(super) bounds: &'static [u64],
     /// Recorded units per exported unit, such as 1000 for microseconds exported as milliseconds.
-    pub(super) per_shown: f64,
+    pub(super) units_per_exported: f64,
 }
 
-impl Classes {
+impl HistogramBuckets {
     /// Returns the number of cells in the histogram: one per bound, the overflow bucket and the
     /// sum.
     fn len(&self) -> usize {
@@ -53,133 +53,133 @@ impl Classes {
 
 /// The layout of a metric block: gauges first, then counters, then histograms.
 #[derive(Debug)]
-pub(super) struct Layout {
+pub(super) struct MetricBlockLayout {
     pub(super) gauges: usize,
     pub(super) counters: usize,
-    pub(super) histograms: &'static [&'static Classes],
+    pub(super) histograms: &'static [&'static HistogramBuckets],
 }
 
 /// The metric values of one topic or subscription, stored contiguously to reduce cache misses.
 /// Clones share the same values.
 #[derive(Debug, Clone)]
-pub(super) struct Block {
-    layout: &'static Layout,
-    numbers: Arc<[Number]>,
+pub(super) struct MetricBlock {
+    layout: &'static MetricBlockLayout,
+    numbers: Arc<[MetricCell]>,
 }
 
-impl Block {
-    pub(super) fn new(layout: &'static Layout) -> Block {
+impl MetricBlock {
+    pub(super) fn new(layout: &'static MetricBlockLayout) -> MetricBlock {
         let classes: usize = layout.histograms.iter().map(|classes| classes.len()).sum();
         let len = layout.gauges + layout.counters + classes;
-        Block { layout, numbers: (0..len).map(|_| Number::default()).collect() }
+        MetricBlock { layout, numbers: (0..len).map(|_| MetricCell::default()).collect() }
     }
 
-    pub(super) fn is(&self, other: &Block) -> bool {
+    pub(super) fn ptr_eq(&self, other: &MetricBlock) -> bool {
         Arc::ptr_eq(&self.numbers, &other.numbers)
     }
 
-    pub(super) fn gauges(&self) -> &[Number] {
+    pub(super) fn gauges(&self) -> &[MetricCell] {
         &self.numbers[..self.layout.gauges]
     }
 
-    pub(super) fn counters(&self) -> &[Number] {
+    pub(super) fn counters(&self) -> &[MetricCell] {
         &self.numbers[self.layout.gauges..][..self.layout.counters]
     }
 
-    fn histogram(&self, place: usize) -> &[Number] {
-        let Layout { gauges, counters, histograms } = self.layout;
-        let before: usize = histograms[..place].iter().map(|classes| classes.len()).sum();
-        &self.numbers[gauges + counters + before..][..histograms[place].len()]
+    fn histogram(&self, index: usize) -> &[MetricCell] {
+        let MetricBlockLayout { gauges, counters, histograms } = self.layout;
+        let before: usize = histograms[..index].iter().map(|classes| classes.len()).sum();
+        &self.numbers[gauges + counters + before..][..histograms[index].len()]
     }
 
     /// Returns the cache lines that hold the histograms and the counters from index `first` on.
-    pub(super) fn lines(&self, first: usize) -> Lines {
-        Lines::of(&self.numbers[self.layout.gauges + first..])
+    pub(super) fn cache_lines(&self, first: usize) -> CacheLines {
+        CacheLines::of(&self.numbers[self.layout.gauges + first..])
     }
 
     /// Records `times` observations of `value` in a histogram. `add` selects the atomic or the
     /// single-writer increment.
-    pub(super) fn observe(&self, place: usize, value: u64, times: u64, add: fn(&Number, u64)) {
-        let (bounds, numbers) = (self.layout.histograms[place].bounds, self.histogram(place));
+    pub(super) fn observe(&self, index: usize, value: u64, times: u64, add: fn(&MetricCell, u64)) {
+        let (bounds, numbers) = (self.layout.histograms[index].bounds, self.histogram(index));
         add(&numbers[bounds.partition_point(|bound| *bound < value)], times);
         add(&numbers[bounds.len() + 1], value.saturating_mul(times));
     }
 
     /// Returns a snapshot of the counters and histograms.
-    pub(super) fn counted(&self) -> Counted {
-        let read = |numbers: &[Number]| numbers.iter().map(Number::get).collect();
-        let histograms = (0..self.layout.histograms.len()).map(|place| read(self.histogram(place)));
-        Counted { counters: read(self.counters()), histograms: histograms.collect() }
+    pub(super) fn snapshot(&self) -> CounterSnapshot {
+        let read = |numbers: &[MetricCell]| numbers.iter().map(MetricCell::get).collect();
+        let histograms = (0..self.layout.histograms.len()).map(|index| read(self.histogram(index)));
+        CounterSnapshot { counters: read(self.counters()), histograms: histograms.collect() }
     }
 }
 
 /// A snapshot of counters and histograms. Snapshots can be added and subtracted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Counted {
+pub(super) struct CounterSnapshot {
     pub(super) counters: Vec<u64>,
     /// For each histogram, the bucket counts followed by the sum.
     pub(super) histograms: Vec<Vec<u64>>,
 }
 
-impl Counted {
+impl CounterSnapshot {
     /// Adds `other` element by element, growing this snapshot if `other` has more values.
-    pub(super) fn add(&mut self, other: &Counted) {
+    pub(super) fn add(&mut self, other: &CounterSnapshot) {
         add(&mut self.counters, &other.counters);
         self.histograms.resize_with(self.histograms.len().max(other.histograms.len()), Vec::new);
-        for (mine, theirs) in self.histograms.iter_mut().zip(&other.histograms) {
-            add(mine, theirs);
+        for (left, right) in self.histograms.iter_mut().zip(&other.histograms) {
+            add(left, right);
         }
     }
 
     /// Returns this snapshot minus `other`, saturating at zero.
-    pub(super) fn without(&self, other: &Counted) -> Counted {
+    pub(super) fn without(&self, other: &CounterSnapshot) -> CounterSnapshot {
         let empty = Vec::new();
         let histograms = self.histograms.iter().enumerate();
-        Counted {
+        CounterSnapshot {
             counters: without(&self.counters, &other.counters),
             histograms: histograms
-                .map(|(index, mine)| without(mine, other.histograms.get(index).unwrap_or(&empty)))
+                .map(|(index, left)| without(left, other.histograms.get(index).unwrap_or(&empty)))
                 .collect(),
         }
     }
 }
 
-fn add(mine: &mut Vec<u64>, theirs: &[u64]) {
-    mine.resize(mine.len().max(theirs.len()), 0);
-    for (mine, theirs) in mine.iter_mut().zip(theirs) {
-        *mine = mine.wrapping_add(*theirs);
+fn add(left: &mut Vec<u64>, right: &[u64]) {
+    left.resize(left.len().max(right.len()), 0);
+    for (left, right) in left.iter_mut().zip(right) {
+        *left = left.wrapping_add(*right);
     }
 }
 
-fn without(mine: &[u64], theirs: &[u64]) -> Vec<u64> {
-    let theirs = theirs.iter().chain(std::iter::repeat(&0));
-    mine.iter().zip(theirs).map(|(mine, theirs)| mine.saturating_sub(*theirs)).collect()
+fn without(left: &[u64], right: &[u64]) -> Vec<u64> {
+    let right = right.iter().chain(std::iter::repeat(&0));
+    left.iter().zip(right).map(|(left, right)| left.saturating_sub(*right)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    static CLASSES: Classes = Classes { bounds: &[10, 100], per_shown: 1.0 };
+    static CLASSES: HistogramBuckets = HistogramBuckets { bounds: &[10, 100], units_per_exported: 1.0 };
 
     #[test]
-    fn what_is_counted_adds_up() {
-        static LAYOUT: Layout = Layout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
-        let block = Block::new(&LAYOUT);
+    fn snapshots_add_and_subtract() {
+        static LAYOUT: MetricBlockLayout = MetricBlockLayout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
+        let block = MetricBlock::new(&LAYOUT);
         block.gauges()[0].set(9);
         block.counters()[0].add(3);
-        block.counters()[1].add_alone(4);
-        block.observe(0, 10, 1, Number::add);
-        block.observe(0, 11, 2, Number::add);
-        block.observe(0, 1_000, 1, Number::add_alone);
-        let before = block.counted();
+        block.counters()[1].add_single_writer(4);
+        block.observe(0, 10, 1, MetricCell::add);
+        block.observe(0, 11, 2, MetricCell::add);
+        block.observe(0, 1_000, 1, MetricCell::add_single_writer);
+        let before = block.snapshot();
         assert_eq!(before.counters, [3, 4]);
         assert_eq!(before.histograms, [[1, 2, 1, 1_032]]);
         block.counters()[0].add(1);
-        let after = block.counted();
+        let after = block.snapshot();
         assert_eq!(after.without(&before).counters, [1, 0]);
-        assert_eq!(after.without(&Counted::default()), after);
-        let mut sum = Counted::default();
+        assert_eq!(after.without(&CounterSnapshot::default()), after);
+        let mut sum = CounterSnapshot::default();
         sum.add(&before);
         sum.add(&after.without(&before));
         assert_eq!(sum, after);

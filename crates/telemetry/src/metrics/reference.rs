@@ -1,6 +1,6 @@
 //! Generates the metrics reference page and the golden file from the metric definitions.
 
-use super::list::{KEPT, METRICS};
+use super::list::{HISTORY_METRICS, METRICS};
 use std::fmt::Write as _;
 
 /// Returns one line per metric with its name, type and labels.
@@ -60,6 +60,6 @@ pub(super) fn page() -> String {
         writeln!(page, "| `{name}` | {kind} | {labels} | {help} |")
             .expect("writing to a string does not fail");
     }
-    let kept: Vec<String> = KEPT.iter().map(|name| format!("- `{name}`\n")).collect();
+    let kept: Vec<String> = HISTORY_METRICS.iter().map(|name| format!("- `{name}`\n")).collect();
     page + HOUR + &kept.concat() + TAIL
 }

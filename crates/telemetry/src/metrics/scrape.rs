@@ -2,10 +2,10 @@
 //! `prometheus_client` does the escaping and formatting.
 
 use super::CallLabels;
-use super::figures::{Figures, Sample, Value};
-use super::list::{Kind, METRICS, Metric, PartLabels, SUBSCRIPTION_CLASSES, Source, TOPIC_CLASSES};
-use super::numbers::Classes;
-use super::shelf::Row;
+use super::figures::{BrokerWideStats, Sample, SampleValue};
+use super::list::{Kind, METRICS, Metric, PartLabels, SUBSCRIPTION_BUCKETS, Source, TOPIC_BUCKETS};
+use super::numbers::HistogramBuckets;
+use super::shelf::ScrapeRow;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -19,9 +19,9 @@ use std::fmt;
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub(super) calls: Family<CallLabels, Counter>,
-    pub(super) figures: Figures,
-    pub(super) topics: Vec<Row>,
-    pub(super) subscriptions: Vec<Row>,
+    pub(super) figures: BrokerWideStats,
+    pub(super) topics: Vec<ScrapeRow>,
+    pub(super) subscriptions: Vec<ScrapeRow>,
     /// Counters summed over all topics, by counter index.
     pub(super) topic_sums: Vec<u64>,
     /// Counters summed over all subscriptions, by counter index.
@@ -41,8 +41,8 @@ impl Scrape {
     }
 
     /// Returns the samples of a broker-wide metric, or none for any other kind of `source`.
-    pub(super) fn of_broker(&self, source: &Source) -> Vec<Sample> {
-        let sum = |sums: &[u64], place: usize| sums.get(place).copied().unwrap_or(0);
+    pub(super) fn broker_samples(&self, source: &Source) -> Vec<Sample> {
+        let sum = |sums: &[u64], index: usize| sums.get(index).copied().unwrap_or(0);
         let value = match source {
             Source::Broker(samples) => return samples(&self.figures),
             Source::Sum(counter) => sum(&self.topic_sums, *counter as usize),
@@ -53,7 +53,7 @@ impl Scrape {
             }
             _ => return Vec::new(),
         };
-        vec![Sample { labels: Vec::new(), value: Value::Whole(value) }]
+        vec![Sample { labels: Vec::new(), value: SampleValue::Integer(value) }]
     }
 
     fn encode_metric(&self, metric: &Metric, mut to: MetricEncoder<'_>) -> fmt::Result {
@@ -63,8 +63,8 @@ impl Scrape {
             | Source::Sum(_)
             | Source::SubscriptionSum(_)
             | Source::SubscriptionTotal(_) => {
-                let samples = self.of_broker(&metric.source);
-                samples.iter().try_for_each(|sample| whole(metric, &mut to, sample))
+                let samples = self.broker_samples(&metric.source);
+                samples.iter().try_for_each(|sample| encode_broker_sample(metric, &mut to, sample))
             }
             Source::TopicCounters(parts) => {
                 let parts = parts.iter().map(|(labels, counter)| (*labels, *counter as usize));
@@ -78,13 +78,13 @@ impl Scrape {
             Source::SubscriptionGauge(gauge) => {
                 gauges(metric, &mut to, &self.subscriptions, *gauge as usize)
             }
-            Source::TopicHistogram(place) => {
-                let classes = TOPIC_CLASSES[*place as usize];
-                histograms(metric, &mut to, &self.topics, (*place as usize, classes))
+            Source::TopicHistogram(index) => {
+                let classes = TOPIC_BUCKETS[*index as usize];
+                histograms(metric, &mut to, &self.topics, (*index as usize, classes))
             }
-            Source::SubscriptionHistogram(place) => {
-                let classes = SUBSCRIPTION_CLASSES[*place as usize];
-                histograms(metric, &mut to, &self.subscriptions, (*place as usize, classes))
+            Source::SubscriptionHistogram(index) => {
+                let classes = SUBSCRIPTION_BUCKETS[*index as usize];
+                histograms(metric, &mut to, &self.subscriptions, (*index as usize, classes))
             }
         }
     }
@@ -107,7 +107,7 @@ impl Collector for Scrape {
 }
 
 /// Returns the topic and subscription labels of `row`, followed by the fixed labels in `part`.
-fn labels<'a>(metric: &Metric, row: &'a Row, part: PartLabels) -> Labels<'a> {
+fn labels<'a>(metric: &Metric, row: &'a ScrapeRow, part: PartLabels) -> Labels<'a> {
     let names = metric.labels.iter().copied().zip(row.names.iter().map(String::as_str));
     names.chain(part.iter().copied()).collect()
 }
@@ -115,7 +115,7 @@ fn labels<'a>(metric: &Metric, row: &'a Row, part: PartLabels) -> Labels<'a> {
 fn counters(
     metric: &Metric,
     to: &mut MetricEncoder<'_>,
-    rows: &[Row],
+    rows: &[ScrapeRow],
     parts: impl Iterator<Item = (PartLabels, usize)> + Clone,
 ) -> fmt::Result {
     for row in rows {
@@ -133,15 +133,15 @@ fn counters(
     Ok(())
 }
 
-fn gauges(metric: &Metric, to: &mut MetricEncoder<'_>, rows: &[Row], place: usize) -> fmt::Result {
+fn gauges(metric: &Metric, to: &mut MetricEncoder<'_>, rows: &[ScrapeRow], index: usize) -> fmt::Result {
     rows.iter().try_for_each(|row| {
         let labels = labels(metric, row, &[]);
-        number(&mut to.encode_family(&labels)?, row.gauges.get(place).copied().unwrap_or(0.0))
+        encode_gauge_value(&mut to.encode_family(&labels)?, row.gauges.get(index).copied().unwrap_or(0.0))
     })
 }
 
 /// Encodes a gauge, writing whole numbers without a fraction.
-fn number(to: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
+fn encode_gauge_value(to: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
     if value.fract() == 0.0 && value.abs() < 9e15 {
         return to.encode_gauge(&(value as i64));
     }
@@ -151,37 +151,37 @@ fn number(to: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
 fn histograms(
     metric: &Metric,
     to: &mut MetricEncoder<'_>,
-    rows: &[Row],
-    (place, classes): (usize, &Classes),
+    rows: &[ScrapeRow],
+    (index, classes): (usize, &HistogramBuckets),
 ) -> fmt::Result {
     rows.iter().try_for_each(|row| {
-        let counted = row.counted.histograms.get(place).map_or(&[][..], Vec::as_slice);
+        let counted = row.counted.histograms.get(index).map_or(&[][..], Vec::as_slice);
         let (sum, counts) = counted.split_last().unwrap_or((&0, &[]));
-        let bounds = classes.bounds.iter().map(|bound| *bound as f64 / classes.per_shown);
+        let bounds = classes.bounds.iter().map(|bound| *bound as f64 / classes.units_per_exported);
         let buckets: Vec<(f64, u64)> =
             bounds.chain([f64::INFINITY]).zip(counts.iter().copied()).collect();
         let labels = labels(metric, row, &[]);
-        classed(&mut to.encode_family(&labels)?, &buckets, *sum as f64 / classes.per_shown)
+        encode_buckets(&mut to.encode_family(&labels)?, &buckets, *sum as f64 / classes.units_per_exported)
     })
 }
 
-fn classed(to: &mut MetricEncoder<'_>, buckets: &[(f64, u64)], sum: f64) -> fmt::Result {
+fn encode_buckets(to: &mut MetricEncoder<'_>, buckets: &[(f64, u64)], sum: f64) -> fmt::Result {
     let count = buckets.iter().map(|(_, count)| count).sum();
     to.encode_histogram::<NoLabelSet>(sum, count, buckets, None)
 }
 
 /// Encodes one sample of a broker-wide metric.
-fn whole(metric: &Metric, to: &mut MetricEncoder<'_>, sample: &Sample) -> fmt::Result {
+fn encode_broker_sample(metric: &Metric, to: &mut MetricEncoder<'_>, sample: &Sample) -> fmt::Result {
     let mut to = to.encode_family(&sample.labels)?;
     match (&sample.value, metric.kind) {
-        (Value::Whole(value), Kind::Counter) => {
+        (SampleValue::Integer(value), Kind::Counter) => {
             to.encode_counter::<NoLabelSet, u64, u64>(value, None)
         }
-        (Value::Broken(value), Kind::Counter) => {
+        (SampleValue::Float(value), Kind::Counter) => {
             to.encode_counter::<NoLabelSet, f64, u64>(value, None)
         }
-        (Value::Whole(value), _) => to.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
-        (Value::Broken(value), _) => to.encode_gauge(value),
-        (Value::Classed(buckets, sum), _) => classed(&mut to, buckets, *sum),
+        (SampleValue::Integer(value), _) => to.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
+        (SampleValue::Float(value), _) => to.encode_gauge(value),
+        (SampleValue::Histogram(buckets, sum), _) => encode_buckets(&mut to, buckets, *sum),
     }
 }

@@ -1,7 +1,7 @@
 //! Selects series of the metric history with Prometheus syntax: `name` or `name{label="value"}`.
 
-use super::history::Series;
-use super::list::{KEPT, METRICS};
+use super::history::SeriesKey;
+use super::list::{HISTORY_METRICS, METRICS};
 use danube_core::{Fault, TopicName};
 
 /// A metric name and the label values that a matching series must have.
@@ -29,9 +29,9 @@ impl Selector {
             }
         };
         let known =
-            METRICS.iter().find(|metric| KEPT.contains(&metric.name) && metric.name == name);
+            METRICS.iter().find(|metric| HISTORY_METRICS.contains(&metric.name) && metric.name == name);
         let metric = known.ok_or_else(|| {
-            invalid(format!("no history is kept of it; it is of {}", KEPT.join(", ")))
+            invalid(format!("no history is kept of it; it is of {}", HISTORY_METRICS.join(", ")))
         })?;
         let labels = labels.split(',').map(str::trim).filter(|label| !label.is_empty());
         let labels = labels.map(|label| {
@@ -53,11 +53,11 @@ impl Selector {
 
     /// Returns whether `series` matches. The name of a partitioned topic matches all its
     /// partitions.
-    pub(super) fn takes(&self, series: &Series) -> bool {
+    pub(super) fn matches(&self, series: &SeriesKey) -> bool {
         let has = |(label, wanted): &(&str, String)| {
             let mut values = series.labels.iter().filter(|(known, _)| known == label);
             values.any(|(_, value)| {
-                value == wanted || base(value).is_some_and(|base| base == *wanted)
+                value == wanted || parent_topic(value).is_some_and(|base| base == *wanted)
             })
         };
         self.name == series.name && self.labels.iter().all(has)
@@ -65,7 +65,7 @@ impl Selector {
 }
 
 /// Returns the name of the partitioned topic if `name` is one of its partitions.
-fn base(name: &str) -> Option<String> {
+fn parent_topic(name: &str) -> Option<String> {
     let (base, _) = TopicName::parse(name).ok()?.partition()?;
     Some(base.to_string())
 }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_series_is_named_by_its_metric_and_labels() {
-        let series = |topic: &str, subscription: &str| Series {
+        let series = |topic: &str, subscription: &str| SeriesKey {
             name: "danube_subscription_lag_messages",
             labels: vec![("topic", topic.to_owned()), ("subscription", subscription.to_owned())],
         };
@@ -94,12 +94,12 @@ mod tests {
             ),
         ] {
             let selector = Selector::parse(selector).expect(selector);
-            assert_eq!(selector.takes(&series(topic, subscription)), takes, "{selector:?} {topic}");
+            assert_eq!(selector.matches(&series(topic, subscription)), takes, "{selector:?} {topic}");
         }
     }
 
     #[test]
-    fn what_is_not_there_is_refused_with_what_is() {
+    fn invalid_selector_error_lists_valid_choices() {
         for (selector, says) in [
             ("danube_nonsense", "it is of danube_broker_messages_in_total, "),
             ("danube_wal_flush_latency_ms", "no history is kept of it"),

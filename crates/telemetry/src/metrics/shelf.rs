@@ -3,8 +3,8 @@
 //!
 //! The registry's lock is taken only to load, unload and scrape, never to count a message.
 
-use super::chosen::{Standing, choose};
-use super::numbers::{Block, Counted, Layout};
+use super::chosen::{SeriesRank, choose};
+use super::numbers::{MetricBlock, CounterSnapshot, MetricBlockLayout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use std::time::Duration;
 pub(super) const REST: &str = "_rest";
 
 /// The label values that identify a row: the topic and, if applicable, the subscription.
-pub(super) type Names = Vec<String>;
+pub(super) type RowLabelValues = Vec<String>;
 
 /// Rules for exporting gauges and for aggregating them in the `_rest` row.
-pub(super) struct Gauges {
+pub(super) struct GaugeExportRules {
     /// Computes a gauge's exported value from its index, its stored value and the wall-clock time
     /// in milliseconds.
     pub(super) show: fn(usize, u64, u64) -> f64,
@@ -30,84 +30,84 @@ pub(super) struct Ranking {
     /// Index of the counter that measures traffic.
     pub(super) traffic: usize,
     /// Index of a gauge that, when above 0, gives the block priority regardless of traffic.
-    pub(super) trouble: Option<usize>,
+    pub(super) attention_gauge: Option<usize>,
 }
 
 /// The scraped values of one topic or subscription, or of the `_rest` aggregate.
 #[derive(Debug)]
-pub(super) struct Row {
-    pub(super) names: Names,
-    pub(super) counted: Counted,
+pub(super) struct ScrapeRow {
+    pub(super) names: RowLabelValues,
+    pub(super) counted: CounterSnapshot,
     pub(super) gauges: Vec<f64>,
     /// Whether the row's series resume after a gap, so that their values include older counts.
-    pub(super) is_back: bool,
+    pub(super) is_resumed: bool,
 }
 
 struct Entry {
-    block: Block,
-    standing: Standing,
+    block: MetricBlock,
+    rank: SeriesRank,
 }
 
 #[derive(Default)]
 struct Entries {
-    by_name: BTreeMap<Names, Entry>,
+    by_name: BTreeMap<RowLabelValues, Entry>,
     /// Counts that unregistered blocks contributed to the `_rest` row.
-    departed: Counted,
+    removed_rest: CounterSnapshot,
     /// Counter totals of all unregistered blocks, whichever row reported them.
-    gone: Vec<u64>,
-    looked_at: Option<Duration>,
+    removed_totals: Vec<u64>,
+    last_scrape_at: Option<Duration>,
     /// Whether a `_rest` row has been exported. From then on, every scrape includes it.
     has_rest: bool,
 }
 
 /// The metric blocks of all loaded topics, or of all loaded subscriptions.
-pub(super) struct Shelf {
+pub(super) struct MetricBlockRegistry {
     own_max: usize,
     /// Number of labels that identify a block.
     names: usize,
-    layout: &'static Layout,
+    layout: &'static MetricBlockLayout,
     ranking: Ranking,
-    gauges: Gauges,
+    gauges: GaugeExportRules,
     entries: Mutex<Entries>,
 }
 
-impl Shelf {
+impl MetricBlockRegistry {
     pub(super) fn new(
         own_max: usize,
         names: usize,
-        layout: &'static Layout,
+        layout: &'static MetricBlockLayout,
         ranking: Ranking,
-        gauges: Gauges,
-    ) -> Shelf {
-        Shelf { own_max, names, layout, ranking, gauges, entries: Mutex::default() }
+        gauges: GaugeExportRules,
+    ) -> MetricBlockRegistry {
+        MetricBlockRegistry { own_max, names, layout, ranking, gauges, entries: Mutex::default() }
     }
 
     /// Registers a new metric block under `names`, replacing any existing one.
-    pub(super) fn add(&self, names: Names) -> Block {
-        let block = Block::new(self.layout);
-        let entry = Entry { block: block.clone(), standing: Standing::default() };
+    pub(super) fn add(&self, names: RowLabelValues) -> MetricBlock {
+        let block = MetricBlock::new(self.layout);
+        let entry = Entry { block: block.clone(), rank: SeriesRank::default() };
         let mut entries = self.entries.lock();
         if let Some(before) = entries.by_name.insert(names, entry) {
-            entries.depart(&before);
+            entries.account_removed(&before);
         }
         block
     }
 
     /// Unregisters `block`, unless a newer block has already replaced it.
-    pub(super) fn remove(&self, names: &Names, block: &Block) {
+    pub(super) fn remove(&self, names: &RowLabelValues, block: &MetricBlock) {
         let mut entries = self.entries.lock();
-        let is_there = |entry: &Entry| entry.block.is(block);
+        let is_there = |entry: &Entry| entry.block.ptr_eq(block);
         if entries.by_name.get(names).is_some_and(is_there)
             && let Some(gone) = entries.by_name.remove(names)
         {
-            entries.depart(&gone);
+            entries.account_removed(&gone);
         }
     }
 
     /// Returns each counter summed over all blocks, including unregistered ones.
     pub(super) fn sums(&self) -> Vec<u64> {
         let entries = self.entries.lock();
-        let mut sum = entries.gone.clone();
+        let mut sum = entries.removed_totals.clone();
         for entry in entries.by_name.values() {
             sum.resize(sum.len().max(entry.block.counters().len()), 0);
             for (sum, counter) in sum.iter_mut().zip(entry.block.counters()) {
@@ -119,81 +119,81 @@ impl Shelf {
 
     /// Updates the ranking and returns the rows of a scrape. `now` is monotonic time and `wall_ms`
     /// is wall-clock time.
-    pub(super) fn rows(&self, now: Duration, wall_ms: u64) -> Vec<Row> {
+    pub(super) fn rows(&self, now: Duration, wall_ms: u64) -> Vec<ScrapeRow> {
         let mut entries = self.entries.lock();
-        let passed = now.saturating_sub(entries.looked_at.unwrap_or(now));
-        entries.looked_at = Some(now);
-        for Entry { block, standing } in entries.by_name.values_mut() {
+        let passed = now.saturating_sub(entries.last_scrape_at.unwrap_or(now));
+        entries.last_scrape_at = Some(now);
+        for Entry { block, rank: standing } in entries.by_name.values_mut() {
             let troubled =
-                self.ranking.trouble.is_some_and(|gauge| block.gauges()[gauge].get() > 0);
-            standing.look(block.counters()[self.ranking.traffic].get(), troubled, passed);
+                self.ranking.attention_gauge.is_some_and(|gauge| block.gauges()[gauge].get() > 0);
+            standing.update(block.counters()[self.ranking.traffic].get(), troubled, passed);
         }
         let own = {
-            let standings: Vec<&Standing> =
-                entries.by_name.values().map(|entry| &entry.standing).collect();
-            choose(&standings, self.own_max)
+            let ranks: Vec<&SeriesRank> =
+                entries.by_name.values().map(|entry| &entry.rank).collect();
+            choose(&ranks, self.own_max)
         };
         let mut rows = Vec::with_capacity(own.len().min(self.own_max) + 1);
-        let mut rest = Rest { counted: entries.departed.clone(), ..Rest::default() };
-        for ((names, Entry { block, standing }), own) in entries.by_name.iter_mut().zip(own) {
-            let counted = block.counted();
-            standing.place(own, &counted);
+        let mut rest = RestAggregate { counted: entries.removed_rest.clone(), ..RestAggregate::default() };
+        for ((names, Entry { block, rank: standing }), own) in entries.by_name.iter_mut().zip(own) {
+            let counted = block.snapshot();
+            standing.assign(own, &counted);
             let (in_own, in_rest) = standing.split(&counted);
             rest.counted.add(&in_rest);
             let gauges = block.gauges().iter().enumerate();
             let gauges =
-                gauges.map(|(index, known)| (self.gauges.show)(index, known.get(), wall_ms));
+                gauges.map(|(index, current)| (self.gauges.show)(index, current.get(), wall_ms));
             if own {
                 let gauges = gauges.collect();
-                let (names, is_back) = (names.clone(), standing.is_back());
-                rows.push(Row { names, counted: in_own, gauges, is_back });
+                let (names, is_back) = (names.clone(), standing.is_resumed());
+                rows.push(ScrapeRow { names, counted: in_own, gauges, is_resumed: is_back });
             } else {
-                rest.take(gauges, self.gauges.is_max);
+                rest.add_gauges(gauges, self.gauges.is_max);
             }
         }
         entries.has_rest |= rest.is_used || rest.counted.counters.iter().any(|count| *count > 0);
         if entries.has_rest {
-            rows.push(rest.row(self.names, &Block::new(self.layout)));
+            rows.push(rest.row(self.names, &MetricBlock::new(self.layout)));
         }
         rows
     }
 }
 
 impl Entries {
-    fn depart(&mut self, gone: &Entry) {
-        let counted = gone.block.counted();
-        let (_, in_rest) = gone.standing.split(&counted);
-        self.departed.add(&in_rest);
-        let mut all = Counted { counters: std::mem::take(&mut self.gone), histograms: Vec::new() };
-        all.add(&Counted { histograms: Vec::new(), ..counted });
-        self.gone = all.counters;
+    fn account_removed(&mut self, gone: &Entry) {
+        let counted = gone.block.snapshot();
+        let (_, in_rest) = gone.rank.split(&counted);
+        self.removed_rest.add(&in_rest);
+        let mut all = CounterSnapshot { counters: std::mem::take(&mut self.removed_totals), histograms: Vec::new() };
+        all.add(&CounterSnapshot { histograms: Vec::new(), ..counted });
+        self.removed_totals = all.counters;
     }
 }
 
 /// Accumulates the `_rest` row from the blocks that have no series of their own.
 #[derive(Default)]
-struct Rest {
-    counted: Counted,
+struct RestAggregate {
+    counted: CounterSnapshot,
     gauges: Vec<f64>,
     is_used: bool,
 }
 
-impl Rest {
-    fn take(&mut self, gauges: impl Iterator<Item = f64>, is_max: fn(usize) -> bool) {
+impl RestAggregate {
+    fn add_gauges(&mut self, gauges: impl Iterator<Item = f64>, is_max: fn(usize) -> bool) {
         self.is_used = true;
         for (index, value) in gauges.enumerate() {
             match self.gauges.get_mut(index) {
-                Some(known) if is_max(index) => *known = known.max(value),
-                Some(known) => *known += value,
+                Some(current) if is_max(index) => *current = current.max(value),
+                Some(current) => *current += value,
                 None => self.gauges.push(value),
             }
         }
     }
 
-    fn row(mut self, names: usize, empty: &Block) -> Row {
-        self.counted.add(&empty.counted());
+    fn row(mut self, names: usize, empty: &MetricBlock) -> ScrapeRow {
+        self.counted.add(&empty.snapshot());
         self.gauges.resize(empty.gauges().len(), 0.0);
         let names = vec![REST.to_owned(); names];
-        Row { names, counted: self.counted, gauges: self.gauges, is_back: false }
+        ScrapeRow { names, counted: self.counted, gauges: self.gauges, is_resumed: false }
     }
 }

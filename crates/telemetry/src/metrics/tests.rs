@@ -18,10 +18,10 @@ fn subscription(name: &str) -> SubscriptionName {
 }
 
 fn render(metrics: &Metrics) -> String {
-    let figures = Figures {
-        node: danube_core::NodeId::ALONE,
+    let figures = BrokerWideStats {
+        node: danube_core::NodeId::STANDALONE,
         certificate_days: Some(90.5),
-        ..Figures::default()
+        ..BrokerWideStats::default()
     };
     metrics.render(figures, Duration::ZERO, WallMs(10_000))
 }
@@ -45,15 +45,15 @@ fn names_types_and_labels_are_pinned() {
 }
 
 #[test]
-fn what_is_shown_is_what_the_list_says() {
+fn scrape_matches_the_metric_definitions() {
     let metrics = Metrics::new(&MetricsOptions::default());
     metrics.call("Discovery", "topic_lookup", "ok");
     let jobs = metrics.topic(&topic("/default/jobs"));
     jobs.refused(FaultKind::Invalid, 1);
-    jobs.checked(ValidationPolicy::Enforce);
-    jobs.misfit(MisfitKind::PayloadInvalid);
+    jobs.schema_validated(ValidationPolicy::Enforce);
+    jobs.schema_violation(SchemaViolationKind::PayloadInvalid);
     let workers = metrics.subscription(&topic("/default/jobs"), &subscription("wo\"rk\\ers"));
-    workers.note(Note::DeadLetter(danube_core::Offset(0)));
+    workers.note(DeliveryNotice::DeadLetter(danube_core::Offset(0)));
     let text = render(&metrics);
     assert!(text.ends_with("# EOF\n"), "{text}");
     assert!(text.contains(r#"subscription="wo\"rk\\ers""#), "{text}");
@@ -83,9 +83,9 @@ fn ages_and_latencies_are_in_the_units_that_their_names_say() {
     let jobs = metrics.topic(&name);
     jobs.published(2, 2_000, Duration::from_micros(1_500));
     let workers = metrics.subscription(&name, &subscription("w"));
-    workers.oldest(WallMs(7_500));
-    workers.took(WallMs(9_000), WallMs(9_250), 1);
-    workers.took(WallMs(0), WallMs(9_250), 1);
+    workers.oldest_unacked(WallMs(7_500));
+    workers.delivery_latency(WallMs(9_000), WallMs(9_250), 1);
+    workers.delivery_latency(WallMs(0), WallMs(9_250), 1);
     let text = render(&metrics);
     let latency = "danube_producer_send_latency_ms";
     assert_eq!(value(&text, &format!("{latency}_sum{{topic=\"/default/jobs\"}}")), 1.5);
@@ -126,8 +126,8 @@ fn twenty_thousand_topics_do_not_explode_the_scrape() {
         {
             numbers.refused(kind, 1);
         }
-        numbers.checked(ValidationPolicy::Enforce);
-        numbers.misfit(MisfitKind::PayloadInvalid);
+        numbers.schema_validated(ValidationPolicy::Enforce);
+        numbers.schema_violation(SchemaViolationKind::PayloadInvalid);
         let workers = metrics.subscription(&name, &subscription(long));
         workers.delivered(1, 1_000);
         kept.push((numbers, workers));
@@ -146,7 +146,7 @@ fn twenty_thousand_topics_do_not_explode_the_scrape() {
 }
 
 #[test]
-fn a_sum_never_goes_back_when_the_busiest_change_or_go() {
+fn rest_series_never_decreases_on_reranking_or_unload() {
     let metrics = Metrics::new(&MetricsOptions { topics_max: 1, subscriptions_max: 1 });
     let (a, b) = (metrics.topic(&topic("/default/a")), metrics.topic(&topic("/default/b")));
     let publish = |topic: &TopicMetrics, count| topic.published(count, count, Duration::ZERO);
@@ -173,7 +173,7 @@ fn a_sum_never_goes_back_when_the_busiest_change_or_go() {
 }
 
 #[test]
-fn a_topic_that_is_loaded_again_takes_the_place_of_its_former_self() {
+fn a_reloaded_topic_replaces_its_earlier_metrics() {
     let metrics = Metrics::new(&MetricsOptions::default());
     let before = metrics.topic(&topic("/default/a"));
     before.published(3, 3, Duration::ZERO);

@@ -13,35 +13,35 @@ use std::sync::Arc;
 
 /// A defect that the faulty test object store simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lie {
+enum StoreDefect {
     /// Ignores the condition of a create-if-absent.
     Overwrites,
     /// Checks for existence and then writes, not atomically.
-    LooksFirst,
+    ChecksThenWrites,
     /// Omits an object from listings.
     ListsLate,
     /// Fails every write with a connection error.
-    IsAway,
+    Unreachable,
 }
 
 #[derive(Debug)]
-struct Liar(InMemory, Lie);
+struct FaultyStore(InMemory, StoreDefect);
 
-impl std::fmt::Display for Liar {
+impl std::fmt::Display for FaultyStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:?}", self.1)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Liar {
+impl ObjectStore for FaultyStore {
     async fn put_opts(&self, at: &Path, content: PutPayload, how: PutOptions) -> Answer<PutResult> {
         match self.1 {
-            Lie::IsAway => {
+            StoreDefect::Unreachable => {
                 return Err(Error::Generic { store: "liar", source: "connection refused".into() });
             }
-            Lie::LooksFirst if self.0.head(at).await.is_err() => tokio::task::yield_now().await,
-            Lie::Overwrites => {}
+            StoreDefect::ChecksThenWrites if self.0.head(at).await.is_err() => tokio::task::yield_now().await,
+            StoreDefect::Overwrites => {}
             _ => return self.0.put_opts(at, content, how).await,
         }
         self.0.put_opts(at, content, PutMode::Overwrite.into()).await
@@ -68,7 +68,7 @@ impl ObjectStore for Liar {
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Answer<ObjectMeta>> {
         match self.1 {
-            Lie::ListsLate => self.0.list(prefix).skip(1).boxed(),
+            StoreDefect::ListsLate => self.0.list(prefix).skip(1).boxed(),
             _ => self.0.list(prefix),
         }
     }
@@ -82,18 +82,18 @@ impl ObjectStore for Liar {
     }
 }
 
-async fn faults(store: &Store) -> Vec<&'static str> {
-    let Report(findings) = probe(store).await;
+async fn faults(store: &RemoteStore) -> Vec<&'static str> {
+    let ProbeReport(findings) = probe(store).await;
     let wrong = findings.into_iter().filter(|finding| finding.fault.is_some());
     wrong.map(|finding| finding.check.as_str()).collect()
 }
 
 #[tokio::test]
-async fn a_store_that_keeps_its_word_is_trusted_and_left_as_it_was() {
+async fn correct_store_passes_and_is_left_empty() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let place = format!("file://{}", home.path().display());
-    let place = crate::Place::parse(&place, std::collections::BTreeMap::new()).expect("a place");
-    for store in [Arc::new(InMemory::new()) as Store, place.open().expect("it is there")] {
+    let place = crate::StorageLocation::parse(&place, std::collections::BTreeMap::new()).expect("a place");
+    for store in [Arc::new(InMemory::new()) as RemoteStore, place.open().expect("it is there")] {
         let report = probe(&store).await;
         assert_eq!((report.0.len(), report.fault()), (CHECKS.len(), None));
         assert_eq!(store.list(None).count().await, 0, "{store}");
@@ -101,14 +101,14 @@ async fn a_store_that_keeps_its_word_is_trusted_and_left_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_store_that_lies_is_found_out() {
-    for (lie, found) in [
-        (Lie::Overwrites, &["create", "race", "read", "range"][..]),
-        (Lie::LooksFirst, &["race"]),
-        (Lie::ListsLate, &["list"]),
-        (Lie::IsAway, &["create"]),
+async fn faulty_store_fails_the_matching_checks() {
+    for (defect, found) in [
+        (StoreDefect::Overwrites, &["create", "race", "read", "range"][..]),
+        (StoreDefect::ChecksThenWrites, &["race"]),
+        (StoreDefect::ListsLate, &["list"]),
+        (StoreDefect::Unreachable, &["create"]),
     ] {
-        let store = Arc::new(Liar(InMemory::new(), lie)) as Store;
-        assert_eq!(faults(&store).await, found, "{lie:?}");
+        let store = Arc::new(FaultyStore(InMemory::new(), defect)) as RemoteStore;
+        assert_eq!(faults(&store).await, found, "{defect:?}");
     }
 }

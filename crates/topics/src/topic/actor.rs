@@ -7,23 +7,23 @@
 //! Invariant: a turn never blocks. It only starts slow work, which wakes the actor on completion.
 
 use super::describe::{ConsumerDescription, TopicDescription};
-use super::dispatch::{Dispatch, Refusal};
-use super::entrance::Turned;
+use super::dispatch::{Dispatch, AttachRefusal};
+use super::entrance::PublishAdmitError;
 use super::fanout::FanoutTopic;
-use super::handle::Shared;
-use super::message::{AccessMode, BatchFault, Message, OpenedStream, PublishBatch, Subscribe};
-use super::ownership::Ownership;
+use super::handle::TopicShared;
+use super::message::{AccessMode, BatchFault, TopicMessage, OpenedStream, PublishBatch, Subscribe};
+use super::ownership::OwnershipCheck;
 use super::reliable::ReliableTopic;
-use super::stream::{Ended, Wire};
+use super::stream::{StreamEndReason, ConsumerProtocol};
 use super::tasks::TaskCall;
-use super::vitals::Measured;
+use super::vitals::RateBaseline;
 use crate::Few;
 use danube_catalog as catalog;
 use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
 use danube_core::name::{ConsumerName, ProducerName};
-use danube_core::ownership::Drain;
-use danube_core::prefetch::{Footprint, Lines};
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::{Footprint, CacheLines};
 use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
@@ -50,10 +50,10 @@ struct Consumer {
 
 /// The owner of one topic partition's state.
 pub(super) struct TopicActor {
-    shared: Arc<Shared>,
+    shared: Arc<TopicShared>,
     dispatch: Box<dyn Dispatch>,
     consumers: SmallMap<ConsumerId, Consumer>,
-    measured: Measured,
+    measured: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
     /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
@@ -70,16 +70,16 @@ impl Drop for TopicActor {
 }
 
 impl TopicActor {
-    pub(super) fn load(shared: &Arc<Shared>, record: &catalog::Topic) -> TopicActor {
-        let Shared { deps, topic, metrics, signals, vitals, .. } = &**shared;
+    pub(super) fn load(shared: &Arc<TopicShared>, record: &catalog::Topic) -> TopicActor {
+        let TopicShared { deps, topic, metrics, signals, vitals, .. } = &**shared;
         let mut consumers = SmallMap::default();
         for (name, subscription) in &record.subscriptions {
-            for (consumer, known) in &subscription.consumers {
+            for (consumer, subscription_record) in &subscription.consumers {
                 let id = ConsumerId::derive(topic.id, name.as_str(), consumer.as_str());
                 let consumer = Consumer {
                     name: consumer.clone(),
                     subscription: name.clone(),
-                    key_filters: known.key_filters.clone(),
+                    key_filters: subscription_record.key_filters.clone(),
                     pattern: None,
                 };
                 consumers.insert(id, consumer);
@@ -96,7 +96,7 @@ impl TopicActor {
         metrics.subscriptions(dispatch.subscription_count());
         let (tick, published) = (deps.clock.now(), dispatch.range().next.0);
         let sums = dispatch.measure(tick);
-        let mut measured = Measured::start(published, &sums);
+        let mut measured = RateBaseline::start(published, &sums);
         measured.write(vitals, tick, MEASURE_DELAY_MS, published, 0, &sums);
         TopicActor {
             shared: Arc::clone(shared),
@@ -118,8 +118,8 @@ impl TopicActor {
                 break why;
             }
             let deadline = self.dispatch.next_deadline().into_iter().chain(self.measure_at).min();
-            self.shared.vitals.rest(deadline.is_none());
-            signals.set_turn_ahead(self.measure_at.is_some());
+            self.shared.vitals.set_idle(deadline.is_none());
+            signals.set_turn_scheduled(self.measure_at.is_some());
             signals.set_waiting(true);
             // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
             // resetting on every iteration is expensive.
@@ -149,8 +149,8 @@ impl TopicActor {
             }
             // Mark the topic active before replying: a caller that has its reply may drop the last
             // pinning handle.
-            self.shared.vitals.rest(false);
-            self.shared.metrics.turn(by_timer);
+            self.shared.vitals.set_idle(false);
+            self.shared.metrics.actor_iteration(by_timer);
             self.turn(self.shared.mailbox.take());
             // Yield, so that a constantly busy topic does not starve other tasks.
             consume_budget().await;
@@ -162,7 +162,7 @@ impl TopicActor {
         self.consumers.keys().copied().collect()
     }
 
-    fn turn(&mut self, requests: Few<Message>) {
+    fn turn(&mut self, requests: Few<TopicMessage>) {
         let now = self.shared.deps.clock.now();
         for message in requests {
             self.on_message(now, message);
@@ -182,62 +182,62 @@ impl TopicActor {
                 self.shared.metrics.consumers(sums.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
                 let (published, producers) =
-                    (self.dispatch.range().next.0, self.shared.entrance.producer_count());
+                    (self.dispatch.range().next.0, self.shared.admission.producer_count());
                 self.measured.write(&self.shared.vitals, now, span_ms, published, producers, &sums);
                 self.measure_at = None;
             }
             Some(_) => {}
             None => {
                 self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS));
-                self.footprint = self.lines().collect();
+                self.footprint = self.cache_lines().collect();
             }
         }
     }
 
-    fn lines(&self) -> impl Iterator<Item = Lines> {
-        let Shared { signals, topic, metrics, .. } = &*self.shared;
+    fn cache_lines(&self) -> impl Iterator<Item = CacheLines> {
+        let TopicShared { signals, topic, metrics, .. } = &*self.shared;
         let own = [
-            Lines::shared(signals),
-            Lines::of(&*self.shared),
-            Lines::of(&*self.dispatch),
-            Lines::shared(topic),
+            CacheLines::shared(signals),
+            CacheLines::of(&*self.shared),
+            CacheLines::of(&*self.dispatch),
+            CacheLines::shared(topic),
         ];
-        own.into_iter().chain(metrics.lines_of_turn()).chain(self.dispatch.lines())
+        own.into_iter().chain(metrics.actor_cache_lines()).chain(self.dispatch.lines())
     }
 
-    fn on_message(&mut self, now: Tick, message: Message) {
+    fn on_message(&mut self, now: Tick, message: TopicMessage) {
         match message {
-            Message::CreateProducer { name, mode, reply } => {
+            TopicMessage::CreateProducer { name, mode, reply } => {
                 let _ = reply.send(self.attach_producer(now, name, mode));
             }
-            Message::Publish(name, batch) => self.on_publish(now, &name, *batch),
-            Message::OpenProducer { name, mode, reply } => {
+            TopicMessage::Publish(name, batch) => self.on_publish(now, &name, *batch),
+            TopicMessage::OpenProducer { name, mode, reply } => {
                 match self.attach_producer(now, name, mode) {
                     Ok(id) => {
-                        self.shared.entrance.streams(id);
+                        self.shared.admission.mark_streaming(id);
                         self.dispatch.open_producer(id, reply);
                     }
                     Err(fault) => drop(reply.send(Err(fault))),
                 }
             }
-            Message::Admit { wish, reply } => {
-                let admitted = self.admit(now, &wish);
+            TopicMessage::Admit { request, reply } => {
+                let admitted = self.admit(now, &request);
                 let _ = reply.send(admitted.map(|_| self.dispatch.range().next));
             }
-            Message::Attach { wish, record, reply } => {
-                let _ = reply.send(self.attach(now, *wish, &record));
+            TopicMessage::Attach { request, record, reply } => {
+                let _ = reply.send(self.attach(now, *request, &record));
             }
-            Message::Open { consumer, wire, reply } => {
+            TopicMessage::Open { consumer, wire, reply } => {
                 let _ = reply.send(self.open(now, consumer, wire));
             }
-            Message::Settle { subscription, claims, done } => {
+            TopicMessage::Settle { subscription, claims, done } => {
                 self.dispatch.settle(now, &subscription, claims, done);
             }
-            Message::ConsumerHealth { consumer, reply } => {
-                let _ = reply.send(self.known(consumer).map(|_| ()));
+            TopicMessage::ConsumerHealth { consumer, reply } => {
+                let _ = reply.send(self.find_consumer(consumer).map(|_| ()));
             }
-            Message::ProducerHealth { producer, reply } => {
-                let lives = self.shared.entrance.lives(now, producer);
+            TopicMessage::ProducerHealth { producer, reply } => {
+                let lives = self.shared.admission.record_activity(now, producer);
                 let _ = reply.send(lives.then_some(()).ok_or_else(|| {
                     Fault::not_found(format!(
                         "topic `{}` has no producer {producer}",
@@ -245,16 +245,16 @@ impl TopicActor {
                     ))
                 }));
             }
-            Message::CatalogChanged => self.follow(now),
-            Message::Seek { subscription, to, before, reply } => {
+            TopicMessage::CatalogChanged => self.apply_catalog(now),
+            TopicMessage::Seek { subscription, to, before, reply } => {
                 if let Some(old) = self.dispatch.seek(now, &subscription, to, reply) {
                     // The caller may have dropped the receiver.
                     let _ = before.send(old);
                 }
             }
-            Message::Purge { to, reply } => self.dispatch.purge(now, to, reply),
-            Message::Tasks(call) => self.on_tasks(now, *call),
-            Message::Describe { reply } => {
+            TopicMessage::Purge { to, reply } => self.dispatch.purge(now, to, reply),
+            TopicMessage::Tasks(call) => self.on_tasks(now, *call),
+            TopicMessage::Describe { reply } => {
                 let _ = reply.send(Ok(self.describe(now)));
             }
         }
@@ -264,7 +264,7 @@ impl TopicActor {
         if let TaskCall::Interrupted { .. } = call {
             // Apply the cancellation before replying, even if the catalog change notification has
             // not arrived yet.
-            self.follow(now);
+            self.apply_catalog(now);
         }
         let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
         self.dispatch.tasks(now, call, &|id| {
@@ -273,21 +273,21 @@ impl TopicActor {
     }
 
     /// Applies the topic's current settings, cancellations and subscriptions from the catalog.
-    fn follow(&mut self, now: Tick) {
+    fn apply_catalog(&mut self, now: Tick) {
         let view = self.shared.deps.catalog.view();
         // If the topic was deleted, this actor is about to stop.
         let Some((_, record)) = view.topic_by_id(self.shared.topic.id) else { return };
-        self.shared.entrance.settings_changed();
+        self.shared.admission.settings_changed();
         self.dispatch.cancel(now, &record.cancelled);
         self.dispatch.settings_changed(now);
         for (name, id) in self.dispatch.subscriptions() {
             // A subscription that was deleted and recreated has a new id.
-            if record.subscriptions.get(&name).is_none_or(|known| known.id != id) {
-                self.unsubscribed(&name);
+            if record.subscriptions.get(&name).is_none_or(|subscription_record| subscription_record.id != id) {
+                self.remove_subscription(&name);
             }
         }
-        for (name, known) in &record.subscriptions {
-            self.dispatch.follow(now, name, known);
+        for (name, subscription_record) in &record.subscriptions {
+            self.dispatch.sync_subscription(now, name, subscription_record);
         }
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
     }
@@ -298,38 +298,38 @@ impl TopicActor {
         name: ProducerName,
         mode: AccessMode,
     ) -> Result<ProducerId, Fault> {
-        let (attached, count) = self.shared.entrance.attach(now, name, mode);
+        let (attached, count) = self.shared.admission.attach(now, name, mode);
         self.shared.metrics.producers(count);
         attached
     }
 
     fn on_publish(&mut self, now: Tick, name: &ProducerName, batch: PublishBatch) {
         let count = batch.batch.len() as u64;
-        match self.shared.entrance.admit(now, batch.producer, name, count) {
+        match self.shared.admission.admit(now, batch.producer, name, count) {
             Ok(()) => self.dispatch.publish(batch),
             // Unreachable in practice: admission closes only after this actor has stopped.
-            Err(Turned::Away) => {}
-            Err(Turned::Down(fault)) => (batch.done)(Err(BatchFault::Fault(fault))),
+            Err(PublishAdmitError::Closed) => {}
+            Err(PublishAdmitError::Rejected(fault)) => (batch.done)(Err(BatchFault::Fault(fault))),
         }
     }
 
-    fn admit(&self, now: Tick, wish: &Subscribe) -> Result<ConsumerId, Fault> {
+    fn admit(&self, now: Tick, request: &Subscribe) -> Result<ConsumerId, Fault> {
         let consumer = ConsumerId::derive(
             self.shared.topic.id,
-            wish.subscription.as_str(),
-            wish.consumer.as_str(),
+            request.subscription.as_str(),
+            request.consumer.as_str(),
         );
-        let Subscribe { subscription, kind, .. } = wish;
+        let Subscribe { subscription, kind, .. } = request;
         let admitted = self.dispatch.admit(now, consumer, subscription, Some(*kind));
-        admitted.map_err(|refusal| self.refused(subscription, refusal))?;
-        self.check_limits(wish, consumer)?;
+        admitted.map_err(|refusal| self.refusal_fault(subscription, refusal))?;
+        self.check_limits(request, consumer)?;
         Ok(consumer)
     }
 
-    fn refused(&self, subscription: &SubscriptionName, refusal: Refusal) -> Fault {
+    fn refusal_fault(&self, subscription: &SubscriptionName, refusal: AttachRefusal) -> Fault {
         let topic = &self.shared.topic.name;
         Fault::precondition(match refusal {
-            Refusal::Held(holder) => {
+            AttachRefusal::Held(holder) => {
                 let holder = self.consumers.get(&holder);
                 let holder = holder.map_or("another consumer", |holder| holder.name.as_str());
                 format!(
@@ -337,14 +337,14 @@ impl TopicActor {
                      it; wait until that consumer is gone, or use another subscription"
                 )
             }
-            Refusal::InUse(kind) => format!(
+            AttachRefusal::InUse(kind) => format!(
                 "subscription `{subscription}` of `{topic}` is {kind:?} and has consumers; it can \
                  take another type once they are gone"
             ),
         })
     }
 
-    fn check_limits(&self, wish: &Subscribe, consumer: ConsumerId) -> Result<(), Fault> {
+    fn check_limits(&self, request: &Subscribe, consumer: ConsumerId) -> Result<(), Fault> {
         let settings = self.shared.topic.settings.load();
         let check = |limit: Limit, count: usize| {
             let Setting { value: max, origin } = settings.limit(limit);
@@ -358,14 +358,14 @@ impl TopicActor {
                 origin.as_str()
             )))
         };
-        if !self.dispatch.has(&wish.subscription) {
+        if !self.dispatch.has_subscription(&request.subscription) {
             let count = self.dispatch.subscription_count();
             check(Limit::MaxSubscriptionsPerTopic, count)?;
         }
         if self.consumers.contains_key(&consumer) {
             return Ok(());
         }
-        let on_same = self.consumers.values().filter(|c| c.subscription == wish.subscription);
+        let on_same = self.consumers.values().filter(|c| c.subscription == request.subscription);
         check(Limit::MaxConsumersPerSubscription, on_same.count())?;
         check(Limit::MaxConsumersPerTopic, self.consumers.len())
     }
@@ -373,19 +373,19 @@ impl TopicActor {
     fn attach(
         &mut self,
         now: Tick,
-        wish: Subscribe,
+        request: Subscribe,
         record: &catalog::Subscription,
     ) -> Result<ConsumerId, Fault> {
         // Check again: another consumer may have attached during the catalog update.
-        let id = self.admit(now, &wish)?;
-        self.dispatch.attach(now, id, &wish, record);
-        let Subscribe { subscription, consumer: name, key_filters, pattern, .. } = wish;
+        let id = self.admit(now, &request)?;
+        self.dispatch.attach(now, id, &request, record);
+        let Subscribe { subscription, consumer: name, key_filters, pattern, .. } = request;
         self.consumers.insert(id, Consumer { name, subscription, key_filters, pattern });
         self.shared.metrics.subscriptions(self.dispatch.subscription_count());
         Ok(id)
     }
 
-    fn known(&self, consumer: ConsumerId) -> Result<&Consumer, Fault> {
+    fn find_consumer(&self, consumer: ConsumerId) -> Result<&Consumer, Fault> {
         self.consumers.get(&consumer).ok_or_else(|| {
             Fault::not_found(format!(
                 "topic `{}` has no consumer {consumer}",
@@ -395,25 +395,25 @@ impl TopicActor {
     }
 
     /// Opens the stream of a consumer that is attached, or was attached before the last restart.
-    fn open(&mut self, now: Tick, consumer: ConsumerId, wire: Wire) -> Result<OpenedStream, Fault> {
-        let known = self.known(consumer)?;
-        let (subscription, filters) = (known.subscription.clone(), known.key_filters.clone());
+    fn open(&mut self, now: Tick, consumer: ConsumerId, wire: ConsumerProtocol) -> Result<OpenedStream, Fault> {
+        let attached = self.find_consumer(consumer)?;
+        let (subscription, filters) = (attached.subscription.clone(), attached.key_filters.clone());
         let admitted = self.dispatch.admit(now, consumer, &subscription, None);
-        admitted.map_err(|refusal| self.refused(&subscription, refusal))?;
+        admitted.map_err(|refusal| self.refusal_fault(&subscription, refusal))?;
         let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
-        let Shared { deps, topic, .. } = &*self.shared;
-        if let Some(ownership) = Ownership::of(deps, (topic.id, topic.epoch)) {
+        let TopicShared { deps, topic, .. } = &*self.shared;
+        if let Some(ownership) = OwnershipCheck::of(deps, (topic.id, topic.epoch)) {
             let view = deps.catalog.view();
-            let known =
+            let subscription_record =
                 view.topic_by_id(topic.id).and_then(|(_, it)| it.subscriptions.get(&subscription));
-            let is_ordered = known.is_some_and(|it| it.kind != SubscriptionType::Shared);
-            let is_worker = matches!(wire, Wire::Native { concurrency: Some(_), .. });
+            let is_ordered = subscription_record.is_some_and(|it| it.kind != SubscriptionType::Shared);
+            let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             opened.reader.guard(ownership, is_ordered || is_worker);
         }
         Ok(opened)
     }
 
-    fn unsubscribed(&mut self, subscription: &SubscriptionName) {
+    fn remove_subscription(&mut self, subscription: &SubscriptionName) {
         let fault = Fault::retry(format!(
             "subscription `{subscription}` of topic `{}` was removed",
             self.shared.topic.name
@@ -427,7 +427,7 @@ impl TopicActor {
     /// catalog.
     fn expire(&mut self, subscription: SubscriptionName) {
         let is_listed = self.dispatch.subscriptions().iter().any(|(name, _)| *name == subscription);
-        self.unsubscribed(&subscription);
+        self.remove_subscription(&subscription);
         if !is_listed {
             return;
         }
@@ -471,19 +471,19 @@ impl TopicActor {
         TopicDescription { start: range.start, next: range.next, subscriptions, producers }
     }
 
-    fn end_streams(&mut self, why: Drain) {
+    fn end_streams(&mut self, why: DrainReason) {
         let name = &self.shared.topic.name;
-        let stopped = |why: String| Ended::Stopped(Fault::retry(why));
+        let stopped = |why: String| StreamEndReason::Stopped(Fault::retry(why));
         self.dispatch.stop(&match why {
-            Drain::Delete => Ended::Deleted(Fault::retry(format!("topic `{name}` was deleted"))),
-            Drain::Idle => {
-                Ended::Rests(Fault::retry(format!("topic `{name}` was unloaded; look it up again")))
+            DrainReason::Delete => StreamEndReason::Deleted(Fault::retry(format!("topic `{name}` was deleted"))),
+            DrainReason::Idle => {
+                StreamEndReason::UnloadedIdle(Fault::retry(format!("topic `{name}` was unloaded; look it up again")))
             }
-            Drain::Unload => stopped(format!("topic `{name}` was unloaded; look it up again")),
-            Drain::Move(node) => {
+            DrainReason::Unload => stopped(format!("topic `{name}` was unloaded; look it up again")),
+            DrainReason::Move(node) => {
                 stopped(format!("broker {node} serves topic `{name}` now; look it up again"))
             }
-            Drain::Shutdown => stopped("the broker is stopping; connect again".to_owned()),
+            DrainReason::Shutdown => stopped("the broker is stopping; connect again".to_owned()),
         });
     }
 }

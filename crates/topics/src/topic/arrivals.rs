@@ -8,7 +8,7 @@
 //! Invariant: a quiet topic is woken immediately. A busy topic is queued at most once, for no
 //! longer than [`WAIT_MS_MAX`] plus one scheduler round.
 
-use super::stream::Signals;
+use super::stream::ActorSignals;
 use danube_broker_telemetry::Clock;
 use danube_core::Tick;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Number of topics woken per scheduler round, per runtime worker thread.
-const AT_ONCE: usize = 8;
+const WAKES_PER_WORKER: usize = 8;
 /// Maximum time from the arrival of a message until its topic's actor is woken, regardless of load.
 const WAIT_MS_MAX: u64 = 50;
 /// Cap on how long a topic counts as busy after its last batch. Each batch adds [`WAIT_MS_MAX`], so
@@ -28,48 +28,48 @@ const BUSY_MS_MAX: u64 = 500;
 
 /// Wakes the actors of topics that have new messages, pacing busy topics so that their messages are
 /// batched.
-pub(crate) struct Arrivals {
-    line: Arc<Line>,
+pub(crate) struct ReadyQueue {
+    queue: Arc<ReadyTopics>,
     _waking: AbortOnDropHandle<()>,
 }
 
 /// Per-topic state of the ready queue.
 #[derive(Debug, Default)]
-pub(super) struct Place {
+pub(super) struct ReadyQueueSlot {
     /// The tick at which the topic stops counting as busy.
     quiet_at: AtomicU64,
-    is_taken: AtomicBool,
+    is_queued: AtomicBool,
 }
 
 #[derive(Default)]
-struct Line {
+struct ReadyTopics {
     /// Queued topics, each with the deadline by which it must be woken.
-    topics: Mutex<VecDeque<(Arc<Signals>, Tick)>>,
+    topics: Mutex<VecDeque<(Arc<ActorSignals>, Tick)>>,
     /// Notified when the queue becomes non-empty.
-    bell: Notify,
+    non_empty: Notify,
 }
 
-impl Arrivals {
+impl ReadyQueue {
     /// Creates an empty ready queue and spawns the task that drains it.
-    pub(crate) fn start(clock: Clock) -> Arrivals {
-        let line = Arc::<Line>::default();
-        let waking = tokio::spawn(Arc::clone(&line).work_off(clock));
-        Arrivals { line, _waking: AbortOnDropHandle::new(waking) }
+    pub(crate) fn start(clock: Clock) -> ReadyQueue {
+        let line = Arc::<ReadyTopics>::default();
+        let waking = tokio::spawn(Arc::clone(&line).run(clock));
+        ReadyQueue { queue: line, _waking: AbortOnDropHandle::new(waking) }
     }
 
     /// Schedules a wake-up for a topic whose log has grown. `arrived` is when the messages reached
     /// the broker.
-    pub(super) fn add(&self, topic: &Arc<Signals>, arrived: Tick) {
-        if topic.listens() && self.line.add(topic, arrived) {
-            self.line.bell.notify_one();
+    pub(super) fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) {
+        if topic.listens() && self.queue.add(topic, arrived) {
+            self.queue.non_empty.notify_one();
         }
     }
 }
 
-impl Line {
+impl ReadyTopics {
     /// Wakes a quiet topic or enqueues a busy one. Returns whether this made the queue non-empty.
-    fn add(&self, topic: &Arc<Signals>, arrived: Tick) -> bool {
-        let (Place { quiet_at, is_taken }, until) = (&topic.place, arrived.after_ms(WAIT_MS_MAX));
+    fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) -> bool {
+        let (ReadyQueueSlot { quiet_at, is_queued: is_taken }, until) = (&topic.ready_slot, arrived.after_ms(WAIT_MS_MAX));
         let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
         quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
         if busy_ms == 0 {
@@ -84,10 +84,10 @@ impl Line {
         topics.len() == 1
     }
 
-    async fn work_off(self: Arc<Line>, clock: Clock) {
-        let at_once = AT_ONCE * tokio::runtime::Handle::current().metrics().num_workers();
+    async fn run(self: Arc<ReadyTopics>, clock: Clock) {
+        let at_once = WAKES_PER_WORKER * tokio::runtime::Handle::current().metrics().num_workers();
         loop {
-            self.bell.notified().await;
+            self.non_empty.notified().await;
             while self.wake(at_once, clock.now()) {
                 tokio::task::yield_now().await;
             }
@@ -106,7 +106,7 @@ impl Line {
         for (topic, _) in due {
             // Clear the flag before waking, so that a message that the turn misses enqueues the
             // topic again.
-            topic.place.is_taken.store(false, Ordering::SeqCst);
+            topic.ready_slot.is_queued.store(false, Ordering::SeqCst);
             topic.wake();
         }
         has_more
@@ -120,14 +120,14 @@ mod tests {
     use std::task::{Context, Waker};
 
     /// Returns the indexes of the topics woken since the last call.
-    fn woken(topics: &[Arc<Signals>]) -> Vec<usize> {
+    fn woken(topics: &[Arc<ActorSignals>]) -> Vec<usize> {
         let cx = Context::from_waker(Waker::noop());
         (0..topics.len()).filter(|at| topics[*at].poll_woken(&cx).is_ready()).collect()
     }
 
     #[test]
-    fn busy_topics_are_woken_in_their_order_once_and_quiet_ones_pass_them() {
-        let (line, topics) = (Line::default(), [(); 4].map(|()| Arc::<Signals>::default()));
+    fn busy_topics_wake_once_in_order_and_quiet_topics_skip_the_queue() {
+        let (line, topics) = (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip([0, 30, 30, 30]) {
             assert!(!line.add(topic, Tick(arrived)));
         }
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn after_a_burst_a_topic_is_busy_for_a_while_and_not_for_ever() {
         for (pause_ms, is_quiet) in [(BUSY_MS_MAX - 1, false), (BUSY_MS_MAX, true)] {
-            let (line, topics) = (Line::default(), [Arc::<Signals>::default()]);
+            let (line, topics) = (ReadyTopics::default(), [Arc::<ActorSignals>::default()]);
             (0..1_000).for_each(|_| _ = line.add(&topics[0], Tick(0)));
             line.wake(1, Tick(0));
             woken(&topics);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn all_that_have_waited_long_enough_are_woken_in_one_round() {
-        let (line, topics) = (Line::default(), [(); 4].map(|()| Arc::<Signals>::default()));
+        let (line, topics) = (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip(0..) {
             line.add(topic, Tick(0));
             line.add(topic, Tick(arrived));
@@ -166,9 +166,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_that_is_longer_than_a_round_is_worked_off_without_another_message() {
-        let arrivals = Arrivals::start(Clock::start());
-        let topics = [(); 3 * AT_ONCE].map(|()| Arc::<Signals>::default());
+    async fn queue_longer_than_one_round_drains_without_new_messages() {
+        let arrivals = ReadyQueue::start(Clock::start());
+        let topics = [(); 3 * WAKES_PER_WORKER].map(|()| Arc::<ActorSignals>::default());
         for topic in &topics {
             topic.listen(true);
             (0..2).for_each(|_| arrivals.add(topic, Tick(1 << 40)));

@@ -7,19 +7,19 @@
 //! Invariant: an outcome is reported only after it is journaled.
 
 use super::message::Reply;
-use super::stream::Granted;
+use super::stream::PendingGrant;
 use crate::Few;
 use danube_broker_access::peer::Connection;
-use danube_core::delivery::{Answer, AttemptId, Event, Park, REASON_LEN_MAX, Report};
+use danube_core::delivery::{EventOutcome, AttemptId, EngineEvent, ParkOptions, REASON_LEN_MAX, TaskHeartbeat};
 use danube_core::{ConsumerId, Fault, Offset};
 use std::sync::Arc;
 
 /// Maximum number of messages that one request may settle.
-pub(crate) const CLAIMED_LEN_MAX: u64 = 10_000;
+pub(crate) const SETTLED_LEN_MAX: u64 = 10_000;
 
 /// A client's ack, nack or other disposition for a contiguous range of delivered messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct ClientSettlement {
     /// First offset of the range.
     pub first: Offset,
     /// Exclusive end of the range.
@@ -29,12 +29,12 @@ pub struct Claim {
     /// The connection that sent the settlement, for protocols that do not identify delivery
     /// attempts.
     pub connection: Option<Connection>,
-    pub verdict: Verdict,
+    pub verdict: ClientDisposition,
 }
 
 /// What a client wants done with a delivered message: ack, nack, extend its lease, and so on.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClientDisposition {
     /// The message was processed.
     Ack,
     /// Processing of the message failed.
@@ -48,9 +48,9 @@ pub enum Verdict {
     /// an attempt.
     Extend { by_ms: u64 },
     /// Reports the progress of a task that is still running.
-    Report(Box<Report>),
+    Report(Box<TaskHeartbeat>),
     /// Suspends the task until a person responds.
-    Park(Box<Park>),
+    Park(Box<ParkOptions>),
     /// Resumes a parked task with this response payload.
     Resume(Arc<[u8]>),
     /// Signals that the worker has listed every task that it still holds. Applies to no particular
@@ -59,71 +59,71 @@ pub enum Verdict {
 }
 
 /// Builds the disposition that parks a task. A `timeout_ms` of 0 means no timeout.
-pub fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> Verdict {
+pub fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> ClientDisposition {
     let timeout_ms = Some(timeout_ms).filter(|ms| *ms > 0);
-    Verdict::Park(Box::new(Park { reason: words(reason), timeout_ms, default: default.into() }))
+    ClientDisposition::Park(Box::new(ParkOptions { reason: truncate_reason(reason), timeout_ms, default: default.into() }))
 }
 
 /// Truncates human-readable text to at most `REASON_LEN_MAX` bytes, at a character boundary.
-pub fn words(text: &str) -> Arc<str> {
+pub fn truncate_reason(text: &str) -> Arc<str> {
     text[..text.floor_char_boundary(REASON_LEN_MAX)].into()
 }
 
 /// The result of applying one settlement (ack, nack or lease extension).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SettlementOutcome {
     /// Offsets whose delivery the client no longer holds; the settlement had no effect on them.
     pub stale: Vec<Offset>,
     /// The shortest lease extension that was granted, in milliseconds.
     pub held_ms: Option<u64>,
 }
 
-impl Claim {
+impl ClientSettlement {
     /// Creates a settlement of one message, for a client that cannot identify the delivery attempt.
-    pub fn of(offset: Offset, verdict: Verdict) -> Claim {
-        Claim { first: offset, end: offset.next(), attempt: None, connection: None, verdict }
+    pub fn of(offset: Offset, verdict: ClientDisposition) -> ClientSettlement {
+        ClientSettlement { first: offset, end: offset.next(), attempt: None, connection: None, verdict }
     }
 
     /// Returns one subscription engine event per message in the range.
-    pub(super) fn events(&self) -> impl Iterator<Item = Event> {
+    pub(super) fn events(&self) -> impl Iterator<Item = EngineEvent> {
         (self.first.0..self.end.0).map(|offset| self.event(Offset(offset)))
     }
 
-    fn event(&self, offset: Offset) -> Event {
+    fn event(&self, offset: Offset) -> EngineEvent {
         let attempt = self.attempt;
         match &self.verdict {
-            Verdict::Ack => Event::Acked { offset, attempt },
-            Verdict::Nack { delay_ms, reason } => {
-                Event::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
+            ClientDisposition::Ack => EngineEvent::Acked { offset, attempt },
+            ClientDisposition::Nack { delay_ms, reason } => {
+                EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
             }
-            Verdict::Extend { by_ms } => Event::Extended { offset, attempt, by_ms: *by_ms },
-            Verdict::Report(report) => Event::Reported { offset, attempt, report: report.clone() },
-            Verdict::Park(park) => Event::Parked { offset, attempt, park: park.clone() },
-            Verdict::Resume(answer) => Event::Resumed { offset, answer: Arc::clone(answer) },
-            Verdict::Reclaim(consumer) => Event::Reclaimed { consumer: *consumer },
+            ClientDisposition::Extend { by_ms } => EngineEvent::Extended { offset, attempt, by_ms: *by_ms },
+            ClientDisposition::Report(report) => EngineEvent::Reported { offset, attempt, report: report.clone() },
+            ClientDisposition::Park(park) => EngineEvent::Parked { offset, attempt, park: park.clone() },
+            ClientDisposition::Resume(answer) => EngineEvent::Resumed { offset, answer: Arc::clone(answer) },
+            ClientDisposition::Reclaim(consumer) => EngineEvent::LeasesReclaimed { consumer: *consumer },
         }
     }
 }
 
 /// Rejects a request that settles more than [`SETTLED_LEN_MAX`] messages, which would occupy the
 /// topic's actor for too long.
-pub(super) fn check(claims: &[Claim]) -> Result<(), Fault> {
+pub(super) fn check(claims: &[ClientSettlement]) -> Result<(), Fault> {
     let lens = claims.iter().map(|claim| claim.end.0.saturating_sub(claim.first.0));
     let len = lens.fold(0_u64, u64::saturating_add);
-    if len <= CLAIMED_LEN_MAX {
+    if len <= SETTLED_LEN_MAX {
         return Ok(());
     }
     Err(Fault::invalid(format!(
-        "a request settles `{len}` messages, and at most {CLAIMED_LEN_MAX} are allowed; split it"
+        "a request settles `{len}` messages, and at most {SETTLED_LEN_MAX} are allowed; split it"
     )))
 }
 
-impl Outcome {
-    pub(super) fn add(&mut self, offset: Offset, answer: Answer) {
+impl SettlementOutcome {
+    pub(super) fn add(&mut self, offset: Offset, answer: EventOutcome) {
         match answer {
-            Answer::Taken | Answer::Unchanged => {}
-            Answer::Stale => self.stale.push(offset),
-            Answer::Extended { for_ms } => {
+            EventOutcome::Applied | EventOutcome::Unchanged => {}
+            EventOutcome::Stale => self.stale.push(offset),
+            EventOutcome::Extended { for_ms } => {
                 self.held_ms = Some(self.held_ms.map_or(for_ms, |held_ms| held_ms.min(for_ms)));
             }
         }
@@ -132,28 +132,28 @@ impl Outcome {
 
 /// Callback invoked once, on any thread, with the outcomes of a request's settlements. It is
 /// dropped without being called if the topic's actor fails or is unreachable.
-pub(crate) type Settling = Box<dyn FnOnce(Result<Few<Outcome>, Fault>) + Send>;
+pub(crate) type SettleCallback = Box<dyn FnOnce(Result<Few<SettlementOutcome>, Fault>) + Send>;
 
 /// A reply or delivery that is deferred until the current actor turn's progress is journaled.
-pub(super) enum Waiting {
+pub(super) enum JournalWaiter {
     /// The reply to a request that moved a cursor.
-    Moved(Reply<()>),
+    CursorMoved(Reply<()>),
     /// The callback and outcomes of a settlement request.
-    Claimed(Settling, Few<Outcome>),
+    Settled(SettleCallback, Few<SettlementOutcome>),
     /// Deliveries whose leases were granted to a worker.
-    Granted(Granted),
+    Granted(PendingGrant),
 }
 
-impl Waiting {
+impl JournalWaiter {
     /// Completes the deferred reply with the result of the journal write.
-    pub(super) fn answer(self, result: Result<(), Fault>) {
+    pub(super) fn complete(self, result: Result<(), Fault>) {
         // The caller may have dropped the receiver.
         match self {
-            Waiting::Moved(reply) => drop(reply.send(result)),
-            Waiting::Claimed(done, outcomes) => done(result.map(|()| outcomes)),
+            JournalWaiter::CursorMoved(reply) => drop(reply.send(result)),
+            JournalWaiter::Settled(done, outcomes) => done(result.map(|()| outcomes)),
             // Release even if the write failed, so that workers can drain a queue when the disk is
             // full.
-            Waiting::Granted(granted) => granted.release(),
+            JournalWaiter::Granted(granted) => granted.release(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The broker services that a topic actor depends on.
 
-use super::{Arrivals, TopicHandle, VolatileOffsets};
+use super::{ReadyQueue, TopicHandle, VolatileOffsets};
 use crate::cluster_hooks::BrokerLease;
 use danube_broker_node::CatalogClient;
 use danube_broker_node::storage::RemoteStorage;
@@ -17,13 +17,13 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
 /// Lets a topic's actor reach other topics, for example to publish dead letters.
-pub(crate) trait Route: Send + Sync {
+pub(crate) trait TopicRouter: Send + Sync {
     /// Returns the topic's current actor, loading the topic if necessary; `None` if the topic was
     /// deleted.
     fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>>;
 
     /// Returns, without waiting, a topic that writes to this broker's log.
-    fn neighbour(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
+    fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
 
     /// Publishes to a topic on whichever broker owns it.
     fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
@@ -50,8 +50,8 @@ pub(crate) struct TopicDeps {
     /// `None` on a standalone broker.
     pub(crate) lease: Option<Arc<dyn BrokerLease>>,
     /// Weak, because the table of topics owns the actors.
-    pub(crate) route: Weak<dyn Route>,
-    pub(crate) arrivals: Arrivals,
+    pub(crate) route: Weak<dyn TopicRouter>,
+    pub(crate) ready_queue: ReadyQueue,
 }
 
 impl TopicDeps {
@@ -59,7 +59,7 @@ impl TopicDeps {
     ///
     /// # Errors
     /// `Retry` if the broker is shutting down.
-    pub(super) fn route(&self) -> Result<Arc<dyn Route>, Fault> {
+    pub(super) fn route(&self) -> Result<Arc<dyn TopicRouter>, Fault> {
         self.route.upgrade().ok_or_else(|| Fault::retry("the broker is stopping; connect again"))
     }
 

@@ -1,6 +1,6 @@
 //! Snapshots of a topic's state for `describe` and metrics, built by the topic's actor on request.
 
-use danube_core::delivery::Failing;
+use danube_core::delivery::FailingMessage;
 use danube_core::name::ConsumerName;
 use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicPattern};
 
@@ -42,7 +42,7 @@ pub struct SubscriptionDescription {
     pub why_code: &'static str,
     /// A sample of messages that failed and are still unfinished. Those that block the subscription
     /// come first.
-    pub failing: Vec<Failing>,
+    pub failing: Vec<FailingMessage>,
 }
 
 /// A snapshot of a consumer's state.

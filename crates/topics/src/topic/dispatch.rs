@@ -6,14 +6,14 @@
 //! Invariant: no method blocks. The results of slow work are collected later by
 //! [`Dispatch::advance`].
 
-use super::claim::{Claim, Settling};
+use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::SubscriptionDescription;
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
-use super::stream::{Ended, Wire};
+use super::stream::{StreamEndReason, ConsumerProtocol};
 use super::tasks::TaskCall;
-use super::vitals::Sums;
+use super::vitals::SubscriptionTotals;
 use danube_catalog as catalog;
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
@@ -21,14 +21,14 @@ use danube_core::{
 /// A topic's readable offsets, from the oldest retained message up to the next offset to be
 /// assigned.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Range {
+pub(super) struct ReadableRange {
     pub(super) start: Offset,
     pub(super) next: Offset,
 }
 
 /// Why a consumer may not attach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum AttachRefusal {
     /// The subscription is exclusive, and the given consumer holds it.
     Held(ConsumerId),
     /// The subscription has a different type and still has consumers.
@@ -46,7 +46,7 @@ pub(super) trait Dispatch: Send {
     fn open_producer(&mut self, producer: ProducerId, reply: Reply<OpenedProducer>);
 
     /// Returns the range of readable offsets. A new subscription starts at its end.
-    fn range(&self) -> Range;
+    fn range(&self) -> ReadableRange;
 
     /// Checks whether `consumer` may attach to `subscription` with type `kind`, or with the
     /// existing type if `kind` is `None`.
@@ -59,17 +59,17 @@ pub(super) trait Dispatch: Send {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         kind: Option<SubscriptionType>,
-    ) -> Result<(), Refusal>;
+    ) -> Result<(), AttachRefusal>;
 
     /// Returns whether the topic has a subscription with this name.
-    fn has(&self, subscription: &SubscriptionName) -> bool;
+    fn has_subscription(&self, subscription: &SubscriptionName) -> bool;
 
     /// Attaches an admitted consumer to the subscription whose catalog entry is `record`.
     fn attach(
         &mut self,
         now: Tick,
         consumer: ConsumerId,
-        wish: &Subscribe,
+        request: &Subscribe,
         record: &catalog::Subscription,
     );
 
@@ -83,7 +83,7 @@ pub(super) trait Dispatch: Send {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         key_filters: &[String],
-        wire: Wire,
+        wire: ConsumerProtocol,
     ) -> Result<OpenedStream, Fault>;
 
     /// Applies a client's acks, nacks and lease extensions, and reports their outcomes to `done`.
@@ -91,15 +91,15 @@ pub(super) trait Dispatch: Send {
         &mut self,
         now: Tick,
         subscription: &SubscriptionName,
-        claims: Vec<Claim>,
-        done: Settling,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
     );
 
     /// Applies the topic's current settings.
     fn settings_changed(&mut self, now: Tick);
 
     /// Updates a subscription from its catalog entry, creating it if no consumer has attached yet.
-    fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription);
+    fn sync_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription);
 
     /// Returns the loaded subscriptions that have a catalog entry.
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)>;
@@ -138,7 +138,7 @@ pub(super) trait Dispatch: Send {
     fn next_deadline(&self) -> Option<Tick>;
 
     /// Returns the cache lines, apart from `self`, to prefetch before handling a message.
-    fn lines(&self) -> Vec<Lines> {
+    fn lines(&self) -> Vec<CacheLines> {
         Vec::new()
     }
 
@@ -148,7 +148,7 @@ pub(super) trait Dispatch: Send {
     fn connected(&self) -> u64;
 
     /// Updates the subscriptions' gauges and returns their totals.
-    fn measure(&mut self, now: Tick) -> Sums;
+    fn measure(&mut self, now: Tick) -> SubscriptionTotals;
 
     /// Returns a snapshot of each subscription, without its consumers; see [`Dispatch::consumer`].
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription>;
@@ -157,5 +157,5 @@ pub(super) trait Dispatch: Send {
     fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64);
 
     /// Ends all consumer streams because the topic is stopping.
-    fn stop(&mut self, end: &Ended);
+    fn stop(&mut self, end: &StreamEndReason);
 }

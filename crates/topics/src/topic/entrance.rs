@@ -18,33 +18,33 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 /// Publish admission control for one topic: its producers and its rate limit.
-pub(super) struct Entrance {
+pub(super) struct PublishAdmission {
     topic: Arc<TopicIdentity>,
-    state: Mutex<State>,
+    state: Mutex<AdmissionState>,
 }
 
-struct State {
+struct AdmissionState {
     producers: Producers,
     rate: RateLimit,
     is_closed: bool,
 }
 
 /// Why a publish was not admitted.
-pub(super) enum Turned {
+pub(super) enum PublishAdmitError {
     /// The topic's actor has stopped; the caller must look the topic up again.
-    Away,
+    Closed,
     /// The publish was rejected with this error.
-    Down(Fault),
+    Rejected(Fault),
 }
 
-impl Entrance {
-    pub(super) fn new(topic: &Arc<TopicIdentity>) -> Entrance {
-        let state = State {
+impl PublishAdmission {
+    pub(super) fn new(topic: &Arc<TopicIdentity>) -> PublishAdmission {
+        let state = AdmissionState {
             producers: Producers::new(topic.id, topic.limit(Limit::MaxProducersPerTopic)),
             rate: RateLimit::new(topic.limit(Limit::MaxPublishRate)),
             is_closed: false,
         };
-        Entrance { topic: Arc::clone(topic), state: Mutex::new(state) }
+        PublishAdmission { topic: Arc::clone(topic), state: Mutex::new(state) }
     }
 
     /// Applies the topic's current rate and producer limits.
@@ -65,18 +65,18 @@ impl Entrance {
         producer: ProducerId,
         name: &ProducerName,
         count: u64,
-    ) -> Result<(), Turned> {
+    ) -> Result<(), PublishAdmitError> {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(Turned::Away);
+            return Err(PublishAdmitError::Closed);
         }
-        state.producers.publishes(now, producer, name).map_err(Turned::Down)?;
+        state.producers.record_publish(now, producer, name).map_err(PublishAdmitError::Rejected)?;
         match state.rate.wait_ms(now) {
             0 => {
                 state.rate.take(count);
                 Ok(())
             }
-            ms => Err(Turned::Down(self.too_many(ms))),
+            ms => Err(PublishAdmitError::Rejected(self.rate_limit_fault(ms))),
         }
     }
 
@@ -89,7 +89,7 @@ impl Entrance {
         is_admitted
     }
 
-    fn too_many(&self, ms: u64) -> Fault {
+    fn rate_limit_fault(&self, ms: u64) -> Fault {
         let max = self.topic.limit(Limit::MaxPublishRate);
         Fault::exhausted(format!(
             "topic `{}` is at its max_publish_rate of {max} messages per second; retry after {ms} \
@@ -112,24 +112,24 @@ impl Entrance {
 
     /// Marks a producer as streaming: its open stream, rather than its recent activity, keeps the
     /// topic loaded.
-    pub(super) fn streams(&self, producer: ProducerId) {
-        self.state.lock().producers.streams(producer);
+    pub(super) fn mark_streaming(&self, producer: ProducerId) {
+        self.state.lock().producers.mark_streaming(producer);
     }
 
     /// Returns whether all producers have been inactive long enough at `now` for the topic to be
     /// unloaded.
-    pub(super) fn is_deserted(&self, now: Tick) -> bool {
-        self.state.lock().producers.are_gone(now)
+    pub(super) fn all_producers_inactive(&self, now: Tick) -> bool {
+        self.state.lock().producers.all_inactive(now)
     }
 
     /// Returns whether the producer has recently published or sent a health check.
-    pub(super) fn is_living(&self, now: Tick, producer: ProducerId) -> bool {
-        self.state.lock().producers.is_living(now, producer)
+    pub(super) fn is_active(&self, now: Tick, producer: ProducerId) -> bool {
+        self.state.lock().producers.is_active(now, producer)
     }
 
     /// Returns the number of producers that have recently published or sent a health check.
-    pub(super) fn living_producers(&self, now: Tick) -> usize {
-        self.state.lock().producers.living(now)
+    pub(super) fn active_producers(&self, now: Tick) -> usize {
+        self.state.lock().producers.active_count(now)
     }
 
     pub(super) fn producer_count(&self) -> u64 {
@@ -137,8 +137,8 @@ impl Entrance {
     }
 
     /// Records activity by a producer. Returns whether the producer is attached.
-    pub(super) fn lives(&self, now: Tick, producer: ProducerId) -> bool {
-        self.state.lock().producers.lives(now, producer)
+    pub(super) fn record_activity(&self, now: Tick, producer: ProducerId) -> bool {
+        self.state.lock().producers.record_activity(now, producer)
     }
 
     /// Returns whether the topic has stopped admitting publishes.
@@ -163,14 +163,14 @@ mod tests {
     use danube_core::{Delivery, FaultKind, TopicName, WallMs};
 
     /// Test fixture: a topic's admission control and the catalog that defines the topic.
-    struct House {
+    struct Fixture {
         catalog: Catalog,
         name: TopicName,
-        entrance: Entrance,
+        entrance: PublishAdmission,
     }
 
-    impl House {
-        fn new(limits: &[(Limit, u32)]) -> House {
+    impl Fixture {
+        fn new(limits: &[(Limit, u32)]) -> Fixture {
             let name = TopicName::parse("/default/t").expect("well formed");
             let create = CreateTopic {
                 name: name.clone(),
@@ -186,8 +186,8 @@ mod tests {
             catalog.apply(&create).expect("created");
             let topic = catalog.topic(&name).expect("created");
             let held = resolve(&catalog, &name, limits);
-            let entrance = Entrance::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
-            House { catalog, name, entrance }
+            let entrance = PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
+            Fixture { catalog, name, entrance }
         }
 
         /// Replaces all of the topic's limits with `limits`.
@@ -201,13 +201,13 @@ mod tests {
             ProducerId::derive(self.entrance.topic.id, producer)
         }
 
-        fn admit(&self, now: u64, producer: &str, count: u64) -> Result<(), Turned> {
+        fn admit(&self, now: u64, producer: &str, count: u64) -> Result<(), PublishAdmitError> {
             self.entrance.admit(Tick(now), self.id(producer), &name(producer), count)
         }
 
         /// Attempts a publish. Returns the rejection, or `None` if the publish was admitted.
-        fn told(&self, now: u64, producer: &str, count: u64) -> Option<Fault> {
-            self.admit(now, producer, count).err().map(down)
+        fn rejection(&self, now: u64, producer: &str, count: u64) -> Option<Fault> {
+            self.admit(now, producer, count).err().map(expect_rejected)
         }
     }
 
@@ -225,72 +225,72 @@ mod tests {
         ProducerName::parse(text).expect("well formed")
     }
 
-    fn down(turned: Turned) -> Fault {
+    fn expect_rejected(turned: PublishAdmitError) -> Fault {
         match turned {
-            Turned::Down(fault) => fault,
-            Turned::Away => panic!("the topic is served"),
+            PublishAdmitError::Rejected(fault) => fault,
+            PublishAdmitError::Closed => panic!("the topic is served"),
         }
     }
 
     #[test]
-    fn after_the_topic_closed_everybody_is_turned_away() {
-        let house = House::new(&[(Limit::MaxPublishRate, 1)]);
-        let (attached, count) = house.entrance.attach(Tick(0), name("p"), AccessMode::Shared);
-        assert_eq!((attached, count), (Ok(house.id("p")), 1));
-        assert_eq!(house.told(0, "p", 1), None);
-        assert_eq!(house.entrance.close(), [house.id("p")]);
+    fn closed_topic_admits_no_publish() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
+        let (attached, count) = fixture.entrance.attach(Tick(0), name("p"), AccessMode::Shared);
+        assert_eq!((attached, count), (Ok(fixture.id("p")), 1));
+        assert_eq!(fixture.rejection(0, "p", 1), None);
+        assert_eq!(fixture.entrance.close(), [fixture.id("p")]);
         // The closed error takes precedence: over the rate limit, for an unknown producer, and much
         // later.
         for (now, producer) in [(0, "p"), (0, "q"), (60_000, "p")] {
-            assert!(matches!(house.admit(now, producer, 1), Err(Turned::Away)), "{producer}");
+            assert!(matches!(fixture.admit(now, producer, 1), Err(PublishAdmitError::Closed)), "{producer}");
         }
-        assert_eq!(house.entrance.producer_count(), 1, "nobody is attached any more");
+        assert_eq!(fixture.entrance.producer_count(), 1, "nobody is attached any more");
     }
 
     #[test]
-    fn an_id_of_another_name_is_turned_down_and_one_from_before_a_restart_is_not() {
-        let house = House::new(&[(Limit::MaxPublishRate, 1)]);
-        let forged = house.entrance.admit(Tick(0), house.id("q"), &name("p"), 1);
-        let fault = down(forged.expect_err("not the id of `p`"));
+    fn mismatched_producer_id_is_rejected_and_id_from_before_restart_is_accepted() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
+        let forged = fixture.entrance.admit(Tick(0), fixture.id("q"), &name("p"), 1);
+        let fault = expect_rejected(forged.expect_err("not the id of `p`"));
         assert_eq!(fault.kind, FaultKind::Invalid);
         assert!(fault.message.contains("`p`"), "{fault}");
-        assert_eq!(house.entrance.producer_count(), 0);
-        assert_eq!(house.told(0, "p", 1), None, "what was turned down takes nothing of the rate");
-        assert!(house.entrance.lives(Tick(0), house.id("p")));
-        assert!(!house.entrance.lives(Tick(0), house.id("q")));
+        assert_eq!(fixture.entrance.producer_count(), 0);
+        assert_eq!(fixture.rejection(0, "p", 1), None, "what was turned down takes nothing of the rate");
+        assert!(fixture.entrance.record_activity(Tick(0), fixture.id("p")));
+        assert!(!fixture.entrance.record_activity(Tick(0), fixture.id("q")));
     }
 
     #[test]
-    fn at_the_rate_the_wait_is_named_and_after_it_the_next_passes() {
-        let house = House::new(&[(Limit::MaxPublishRate, 10)]);
-        assert_eq!(house.told(5, "p", 10), None, "a second's worth at once");
-        assert_eq!(house.told(6, "p", 1), None);
-        let fault = house.told(6, "p", 1).expect("the rate is reached");
+    fn rate_limit_error_gives_an_accurate_retry_delay() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 10)]);
+        assert_eq!(fixture.rejection(5, "p", 10), None, "a second's worth at once");
+        assert_eq!(fixture.rejection(6, "p", 1), None);
+        let fault = fixture.rejection(6, "p", 1).expect("the rate is reached");
         assert_eq!(fault.kind, FaultKind::Exhausted);
         let told = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
                     after 100 ms";
         assert_eq!(fault.message, told);
-        assert!(house.told(105, "q", 1).is_some(), "the rate is the topic's, and 1 ms is missing");
-        assert_eq!(house.told(106, "q", 1), None);
+        assert!(fixture.rejection(105, "q", 1).is_some(), "the rate is the topic's, and 1 ms is missing");
+        assert_eq!(fixture.rejection(106, "q", 1), None);
     }
 
     #[test]
-    fn limits_that_change_hold_at_once() {
-        let house = House::new(&[]);
-        assert_eq!(house.told(0, "p", 1_000_000), None, "no limit");
-        assert_eq!(house.told(0, "q", 1), None);
-        house.change(&[(Limit::MaxPublishRate, 2), (Limit::MaxProducersPerTopic, 2)]);
-        assert_eq!(house.told(0, "p", 2), None, "a limit that is new begins with a second's worth");
-        let fault = house.told(0, "p", 1).expect("the rate is reached");
+    fn changed_limits_apply_immediately() {
+        let fixture = Fixture::new(&[]);
+        assert_eq!(fixture.rejection(0, "p", 1_000_000), None, "no limit");
+        assert_eq!(fixture.rejection(0, "q", 1), None);
+        fixture.change(&[(Limit::MaxPublishRate, 2), (Limit::MaxProducersPerTopic, 2)]);
+        assert_eq!(fixture.rejection(0, "p", 2), None, "a limit that is new begins with a second's worth");
+        let fault = fixture.rejection(0, "p", 1).expect("the rate is reached");
         assert!(fault.message.contains("max_publish_rate of 2 messages"), "{fault}");
-        let fault = house.told(2_000, "r", 1).expect("a third producer");
+        let fault = fixture.rejection(2_000, "r", 1).expect("a third producer");
         assert_eq!(fault.kind, FaultKind::Exhausted);
         assert!(fault.message.contains("max_producers_per_topic"), "{fault}");
-        let (attached, count) = house.entrance.attach(Tick(2_000), name("r"), AccessMode::Shared);
+        let (attached, count) = fixture.entrance.attach(Tick(2_000), name("r"), AccessMode::Shared);
         assert!(attached.is_err());
         assert_eq!(count, 2, "those who are here stay");
-        house.change(&[(Limit::MaxProducersPerTopic, 3)]);
-        assert_eq!(house.told(2_000, "r", 1_000_000), None);
-        assert_eq!(house.told(2_000, "r", 1), None, "neither limit is left");
+        fixture.change(&[(Limit::MaxProducersPerTopic, 3)]);
+        assert_eq!(fixture.rejection(2_000, "r", 1_000_000), None);
+        assert_eq!(fixture.rejection(2_000, "r", 1), None, "neither limit is left");
     }
 }

@@ -6,23 +6,23 @@
 
 use super::TopicIdentity;
 use super::actor::TopicActor;
-use super::claim::{self, Claim, Outcome, Settling};
+use super::claim::{self, ClientSettlement, SettlementOutcome, SettleCallback};
 use super::deps::TopicDeps;
 use super::describe::TopicDescription;
-use super::entrance::Entrance;
+use super::entrance::PublishAdmission;
 use super::mailbox::Mailbox;
-use super::message::{AccessMode, Message, OpenedProducer, OpenedStream, Reply, Subscribe};
-use super::stream::{Signals, Wire};
-use super::vitals::Vitals;
+use super::message::{AccessMode, TopicMessage, OpenedProducer, OpenedStream, Reply, Subscribe};
+use super::stream::{ActorSignals, ConsumerProtocol};
+use super::vitals::TopicGauges;
 use crate::Few;
 use danube_broker_node::CALL_TIMEOUT;
-use danube_broker_registry::{Tagged, TopicGate};
+use danube_broker_registry::{TaggedPayload, TopicValidator};
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::ownership::Drain;
-use danube_core::prefetch::Lines;
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::CacheLines;
 use danube_core::{
     ConsumerId, Delivery, Fault, Offset, ProducerId, SubscriptionName, Tick, TopicName,
 };
@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 
 /// Extra time, in milliseconds, that an idle topic stays loaded while it has non-pinning clients.
 /// This avoids reloading a topic that gets a message every few seconds.
-const GUESTS_MS: u64 = 60_000;
+const UNPINNED_CLIENT_LINGER_MS: u64 = 60_000;
 /// Maximum number of requests queued in a topic's mailbox.
 const MAILBOX_LEN_MAX: usize = 1024;
 
@@ -46,7 +46,7 @@ const MAILBOX_LEN_MAX: usize = 1024;
 ///
 /// A handle pins its topic: the topic is not unloaded as idle while the handle exists. The only
 /// exceptions are made by [`unpinned`](Self::unpinned), and a clone of those pins again.
-pub struct TopicHandle(pub(super) Arc<Shared>, Pinning);
+pub struct TopicHandle(pub(super) Arc<TopicShared>, Pinning);
 
 /// Whether a handle keeps its topic loaded, by being counted in `TopicShared::pins`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,58 +70,58 @@ impl Drop for TopicHandle {
 }
 
 /// State shared between a topic's handles and its actor.
-pub(super) struct Shared {
+pub(super) struct TopicShared {
     pub(super) deps: Arc<TopicDeps>,
     pub(super) topic: Arc<TopicIdentity>,
-    pub(super) entrance: Entrance,
-    gate: TopicGate,
+    pub(super) admission: PublishAdmission,
+    gate: TopicValidator,
     pub(super) metrics: Arc<TopicMetrics>,
-    pub(super) vitals: Vitals,
-    pub(super) signals: Arc<Signals>,
-    pub(super) mailbox: Mailbox<Message>,
+    pub(super) vitals: TopicGauges,
+    pub(super) signals: Arc<ActorSignals>,
+    pub(super) mailbox: Mailbox<TopicMessage>,
     /// The topic's log; `None` for a non-reliable topic.
     pub(super) log: Option<TopicLog>,
     /// Number of connected clients that do not keep the topic loaded (see [`TopicClientKind`]). The
     /// next field counts the consumers among them.
-    guests: AtomicUsize,
-    guest_consumers: AtomicU64,
+    unpinned_clients: AtomicUsize,
+    unpinned_consumers: AtomicU64,
     /// The number of handles that keep the topic loaded.
     pins: AtomicUsize,
 }
 
-impl Shared {
+impl TopicShared {
     /// Queues a request for the actor and wakes it, waiting if the mailbox is full.
     ///
     /// # Errors
     /// Returns the request if the actor has stopped.
-    pub(super) async fn ask(&self, message: Message) -> Result<(), Message> {
+    pub(super) async fn enqueue(&self, message: TopicMessage) -> Result<(), TopicMessage> {
         self.mailbox.put(message).await.inspect(|()| self.signals.wake())
     }
 
     /// Returns the number of active producers, judged by open streams or by recent activity.
     pub(super) fn producers(&self, now: Tick) -> usize {
-        let consumers = self.guest_consumers.load(Ordering::Acquire) as usize;
-        let on_streams = self.guests.load(Ordering::Acquire).saturating_sub(consumers);
-        self.entrance.living_producers(now).max(on_streams)
+        let consumers = self.unpinned_consumers.load(Ordering::Acquire) as usize;
+        let on_streams = self.unpinned_clients.load(Ordering::Acquire).saturating_sub(consumers);
+        self.admission.active_producers(now).max(on_streams)
     }
 }
 
 /// A topic handle that is held for as long as a client is connected.
 pub struct ClientHandle {
     topic: TopicHandle,
-    stay: Stay,
+    kind: TopicClientKind,
 }
 
 /// Whether an idle client keeps its topic loaded. Non-pinning clients reattach automatically when
 /// the topic is needed again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stay {
+pub enum TopicClientKind {
     /// Keeps the topic loaded, so that the client cannot lose its attachment to another client.
-    Place,
+    Pinning,
     /// A consumer that lets the topic be unloaded and reattaches when the next message arrives.
-    Listen,
+    SharedConsumer,
     /// A producer that lets the topic be unloaded and reattaches when it next publishes.
-    Publish,
+    SharedProducer,
 }
 
 impl Deref for ClientHandle {
@@ -135,24 +135,24 @@ impl Deref for ClientHandle {
 impl Drop for ClientHandle {
     fn drop(&mut self) {
         let shared = &self.topic.0;
-        if self.stay == Stay::Listen {
-            shared.guest_consumers.fetch_sub(1, Ordering::Release);
+        if self.kind == TopicClientKind::SharedConsumer {
+            shared.unpinned_consumers.fetch_sub(1, Ordering::Release);
         }
-        if self.stay != Stay::Place {
-            shared.guests.fetch_sub(1, Ordering::Release);
+        if self.kind != TopicClientKind::Pinning {
+            shared.unpinned_clients.fetch_sub(1, Ordering::Release);
         }
     }
 }
 
 /// The consumers and producers that were attached when a topic's actor stopped, and must reattach.
 #[derive(Debug, Default)]
-pub struct Attached {
+pub struct AttachedClients {
     pub(crate) consumers: Vec<ConsumerId>,
     pub(crate) producers: Vec<ProducerId>,
 }
 
 impl TopicHandle {
-    fn pin(shared: &Arc<Shared>) -> TopicHandle {
+    fn pin(shared: &Arc<TopicShared>) -> TopicHandle {
         shared.pins.fetch_add(1, Ordering::Relaxed);
         TopicHandle(Arc::clone(shared), Pinning::Pinned)
     }
@@ -163,7 +163,7 @@ impl TopicHandle {
     }
 
     /// Validates a message against the topic's schema, as its validation policy demands.
-    pub fn check_schema(&self, message: Tagged<'_>) -> Result<(), Fault> {
+    pub fn check_schema(&self, message: TaggedPayload<'_>) -> Result<(), Fault> {
         self.0.gate.check(&self.0.deps.schemas, message)
     }
 
@@ -177,25 +177,25 @@ impl TopicHandle {
         catalog: &catalog::Catalog,
         name: &TopicName,
         topic: &catalog::Topic,
-    ) -> (TopicHandle, impl Future<Output = Attached> + Send + use<>) {
+    ) -> (TopicHandle, impl Future<Output = AttachedClients> + Send + use<>) {
         let settings = deps.catalog.settings(catalog, name, topic);
         let identity = Arc::new(TopicIdentity::new(name, topic, settings));
         let metrics = deps.metrics.topic(name);
-        let gate = TopicGate::new(name, &metrics);
+        let gate = TopicValidator::new(name, &metrics);
         gate.set(&deps.schemas, catalog, topic);
-        let is_kept = identity.delivery == Delivery::Reliable;
-        let shared = Arc::new(Shared {
+        let is_reliable = identity.delivery == Delivery::Reliable;
+        let shared = Arc::new(TopicShared {
             deps: Arc::clone(deps),
-            entrance: Entrance::new(&identity),
+            admission: PublishAdmission::new(&identity),
             gate,
             metrics,
-            vitals: Vitals::default(),
+            vitals: TopicGauges::default(),
             signals: Arc::default(),
             mailbox: Mailbox::new(MAILBOX_LEN_MAX),
-            log: is_kept.then(|| deps.store.topic(identity.id, identity.epoch)),
-            guests: AtomicUsize::new(0),
+            log: is_reliable.then(|| deps.store.topic(identity.id, identity.epoch)),
+            unpinned_clients: AtomicUsize::new(0),
             pins: AtomicUsize::new(0),
-            guest_consumers: AtomicU64::new(0),
+            unpinned_consumers: AtomicU64::new(0),
             topic: identity,
         });
         let mut actor = TopicActor::load(&shared, topic);
@@ -209,20 +209,20 @@ impl TopicHandle {
                 tracing::error!(topic = %identity.name, "the topic's actor failed, which is a defect of the broker; please report it. The next call loads the topic again");
                 Vec::new()
             });
-            let producers = shared.entrance.close();
+            let producers = shared.admission.close();
             identity.writes.close();
             identity.writes.wait().await;
             match shared.signals.stopping() {
                 // An idle unload is transparent to clients, so they need no notification.
-                Some(Drain::Idle) => Attached::default(),
-                _ => Attached { consumers, producers },
+                Some(DrainReason::Idle) => AttachedClients::default(),
+                _ => AttachedClients { consumers, producers },
             }
         };
         (handle, life)
     }
 
     /// Signals the actor to stop after it has handled the requests already queued.
-    pub(crate) fn stop(&self, why: Drain) {
+    pub(crate) fn stop(&self, why: DrainReason) {
         self.0.signals.stop(why);
     }
 
@@ -234,24 +234,24 @@ impl TopicHandle {
         if shared.pins.load(Ordering::Acquire) > 0 {
             return false;
         }
-        let guests = shared.guests.load(Ordering::Acquire);
-        let consumers = shared.guest_consumers.load(Ordering::Acquire);
-        let now = if guests > 0 { Tick(now.0.saturating_sub(GUESTS_MS)) } else { now };
-        let letters = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
-        let has_letters = letters.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
-        shared.vitals.are_at_rest(consumers) && !has_letters && shared.entrance.is_deserted(now)
+        let guests = shared.unpinned_clients.load(Ordering::Acquire);
+        let consumers = shared.unpinned_consumers.load(Ordering::Acquire);
+        let now = if guests > 0 { Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS)) } else { now };
+        let dead_letter_log = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
+        let has_dead_letters = dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
+        shared.vitals.is_quiescent(consumers) && !has_dead_letters && shared.admission.all_producers_inactive(now)
     }
 
     /// Converts this handle into one held by a connected client. `stay` decides whether it keeps
     /// the topic loaded.
-    pub fn for_client(self, stay: Stay) -> ClientHandle {
-        if stay != Stay::Place {
-            self.0.guests.fetch_add(1, Ordering::Release);
+    pub fn for_client(self, stay: TopicClientKind) -> ClientHandle {
+        if stay != TopicClientKind::Pinning {
+            self.0.unpinned_clients.fetch_add(1, Ordering::Release);
         }
-        if stay == Stay::Listen {
-            self.0.guest_consumers.fetch_add(1, Ordering::Release);
+        if stay == TopicClientKind::SharedConsumer {
+            self.0.unpinned_consumers.fetch_add(1, Ordering::Release);
         }
-        ClientHandle { topic: if stay == Stay::Place { self } else { self.unpinned() }, stay }
+        ClientHandle { topic: if stay == TopicClientKind::Pinning { self } else { self.unpinned() }, kind: stay }
     }
 
     pub fn identity(&self) -> &Arc<TopicIdentity> {
@@ -259,8 +259,8 @@ impl TopicHandle {
     }
 
     /// Returns the cache lines to prefetch before sending a request to the actor.
-    pub fn lines_of_call(&self) -> [Lines; 2] {
-        [Lines::of(&self.0.mailbox), Lines::of(&self.0.signals)]
+    pub fn lines_of_call(&self) -> [CacheLines; 2] {
+        [CacheLines::of(&self.0.mailbox), CacheLines::of(&self.0.signals)]
     }
 
     /// Returns the current value of one of the topic's limits; 0 means unlimited.
@@ -269,17 +269,17 @@ impl TopicHandle {
     }
 
     /// Returns the topic's gauges, as last updated by its actor.
-    pub fn vitals(&self) -> &Vitals {
+    pub fn vitals(&self) -> &TopicGauges {
         &self.0.vitals
     }
 
     /// Returns whether the producer has recently published or sent a health check.
     pub fn has_producer(&self, producer: ProducerId) -> bool {
-        self.0.entrance.is_living(self.0.deps.clock.now(), producer)
+        self.0.admission.is_active(self.0.deps.clock.now(), producer)
     }
 
     /// Returns the schema validator that messages must pass before they are published.
-    pub fn gate(&self) -> &TopicGate {
+    pub fn gate(&self) -> &TopicValidator {
         &self.0.gate
     }
 
@@ -288,14 +288,14 @@ impl TopicHandle {
     }
 
     /// Returns a handle to the actor that replaces this one, reloading the topic if necessary.
-    pub(super) async fn next(&self) -> Result<TopicHandle, Fault> {
+    pub(super) async fn next_actor(&self) -> Result<TopicHandle, Fault> {
         let name = &self.0.topic.name;
         let next = self.0.deps.route()?.served(self.0.topic.id).await?;
         let next = next.ok_or_else(|| Fault::retry(format!("topic `{name}` was deleted")))?;
-        if Arc::ptr_eq(&next.0, &self.0) { Err(self.failed()) } else { Ok(next) }
+        if Arc::ptr_eq(&next.0, &self.0) { Err(self.actor_failed_fault()) } else { Ok(next) }
     }
 
-    fn failed(&self) -> Fault {
+    fn actor_failed_fault(&self) -> Fault {
         Fault::retry(format!(
             "topic `{}` failed and is being reloaded; it is not known whether the request \
              took effect, so check before trying again",
@@ -304,25 +304,25 @@ impl TopicHandle {
     }
 
     /// Queues a message for the topic's current actor, following reloads of the topic.
-    async fn send(&self, message: Message) -> Result<(), Fault> {
-        let mut sent = self.0.ask(message).await;
+    async fn send(&self, message: TopicMessage) -> Result<(), Fault> {
+        let mut sent = self.0.enqueue(message).await;
         let mut last: Option<TopicHandle> = None;
         while let Err(unsent) = sent {
-            let next = Box::pin(last.as_ref().unwrap_or(self).next()).await?;
-            sent = last.insert(next).0.ask(unsent).await;
+            let next = Box::pin(last.as_ref().unwrap_or(self).next_actor()).await?;
+            sent = last.insert(next).0.enqueue(unsent).await;
         }
         Ok(())
     }
 
     /// Awaits `sent` and then the response, failing with `Retry` after [`CALL_TIMEOUT`].
-    pub(super) async fn answered<T>(
+    pub(super) async fn await_response<T>(
         &self,
         sent: impl Future<Output = Result<(), Fault>>,
-        answer: oneshot::Receiver<Result<T, Fault>>,
+        response: oneshot::Receiver<Result<T, Fault>>,
     ) -> Result<T, Fault> {
         let answered = async {
             sent.await?;
-            answer.await.map_err(|_| self.failed())?
+            response.await.map_err(|_| self.actor_failed_fault())?
         };
         tokio::time::timeout(CALL_TIMEOUT, answered).await.unwrap_or_else(|_| {
             Err(Fault::retry(format!(
@@ -334,9 +334,9 @@ impl TopicHandle {
         })
     }
 
-    pub(super) async fn call<T>(&self, make: impl FnOnce(Reply<T>) -> Message) -> Result<T, Fault> {
-        let (reply, answer) = oneshot::channel();
-        self.answered(self.send(make(reply)), answer).await
+    pub(super) async fn call<T>(&self, make: impl FnOnce(Reply<T>) -> TopicMessage) -> Result<T, Fault> {
+        let (reply, response) = oneshot::channel();
+        self.await_response(self.send(make(reply)), response).await
     }
 
     pub async fn create_producer(
@@ -344,27 +344,27 @@ impl TopicHandle {
         name: ProducerName,
         mode: AccessMode,
     ) -> Result<ProducerId, Fault> {
-        self.call(|reply| Message::CreateProducer { name, mode, reply }).await
+        self.call(|reply| TopicMessage::CreateProducer { name, mode, reply }).await
     }
 
     /// Checks whether a consumer may attach. Returns the offset at which a new subscription would
     /// start.
-    pub(crate) async fn admit(&self, wish: Subscribe) -> Result<Offset, Fault> {
-        self.call(|reply| Message::Admit { wish: Box::new(wish), reply }).await
+    pub(crate) async fn admit(&self, request: Subscribe) -> Result<Offset, Fault> {
+        self.call(|reply| TopicMessage::Admit { request: Box::new(request), reply }).await
     }
 
     pub(crate) async fn attach(
         &self,
-        wish: Subscribe,
+        request: Subscribe,
         record: catalog::Subscription,
     ) -> Result<ConsumerId, Fault> {
-        let (wish, record) = (Box::new(wish), Box::new(record));
-        self.call(|reply| Message::Attach { wish, record, reply }).await
+        let (request, record) = (Box::new(request), Box::new(record));
+        self.call(|reply| TopicMessage::Attach { request, record, reply }).await
     }
 
     /// Opens the stream of an attached consumer, ending its previous stream if it has one.
-    pub async fn open(&self, consumer: ConsumerId, wire: Wire) -> Result<OpenedStream, Fault> {
-        self.call(|reply| Message::Open { consumer, wire, reply }).await
+    pub async fn open(&self, consumer: ConsumerId, wire: ConsumerProtocol) -> Result<OpenedStream, Fault> {
+        self.call(|reply| TopicMessage::Open { consumer, wire, reply }).await
     }
 
     /// Attaches an idempotent producer (one that sends sequence numbers) and fences its earlier
@@ -374,7 +374,7 @@ impl TopicHandle {
         name: ProducerName,
         mode: AccessMode,
     ) -> Result<OpenedProducer, Fault> {
-        self.call(|reply| Message::OpenProducer { name, mode, reply }).await
+        self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
     }
 
     /// Applies a client's acks, nacks and lease extensions. Returns the outcome of each once it is
@@ -382,12 +382,12 @@ impl TopicHandle {
     pub async fn settle(
         &self,
         subscription: SubscriptionName,
-        claims: Vec<Claim>,
-    ) -> Result<Few<Outcome>, Fault> {
-        let (reply, answer) = oneshot::channel();
+        claims: Vec<ClientSettlement>,
+    ) -> Result<Few<SettlementOutcome>, Fault> {
+        let (reply, response) = oneshot::channel();
         // The caller may have dropped the receiver.
-        let done: Settling = Box::new(move |outcomes| drop(reply.send(outcomes)));
-        self.answered(self.settle_then(subscription, claims, done), answer).await
+        let done: SettleCallback = Box::new(move |outcomes| drop(reply.send(outcomes)));
+        self.await_response(self.settle_then(subscription, claims, done), response).await
     }
 
     /// Submits settlements like [`settle`](Self::settle), but passes the outcomes to the callback
@@ -399,31 +399,31 @@ impl TopicHandle {
     pub async fn settle_then(
         &self,
         subscription: SubscriptionName,
-        claims: Vec<Claim>,
-        done: Settling,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
     ) -> Result<(), Fault> {
         if let Err(fault) = claim::check(&claims) {
             done(Err(fault));
             return Ok(());
         }
-        self.send(Message::Settle { subscription, claims, done }).await
+        self.send(TopicMessage::Settle { subscription, claims, done }).await
     }
 
     pub async fn consumer_health(&self, consumer: ConsumerId) -> Result<(), Fault> {
-        self.call(|reply| Message::ConsumerHealth { consumer, reply }).await
+        self.call(|reply| TopicMessage::ConsumerHealth { consumer, reply }).await
     }
 
     pub async fn producer_health(&self, producer: ProducerId) -> Result<(), Fault> {
-        self.call(|reply| Message::ProducerHealth { producer, reply }).await
+        self.call(|reply| TopicMessage::ProducerHealth { producer, reply }).await
     }
 
     pub async fn describe(&self) -> Result<TopicDescription, Fault> {
-        self.call(|reply| Message::Describe { reply }).await
+        self.call(|reply| TopicMessage::Describe { reply }).await
     }
 
     /// Applies a catalog change to the topic. Settings and schema validation change immediately;
     /// the rest changes in the actor's next turn.
-    pub(crate) async fn follow(
+    pub(crate) async fn apply_catalog(
         &self,
         catalog: &catalog::Catalog,
         name: &TopicName,
@@ -433,7 +433,7 @@ impl TopicHandle {
         self.0.topic.settings.store(settings);
         self.0.gate.set(&self.0.deps.schemas, catalog, topic);
         // If the actor has just stopped, its replacement reads the catalog on load.
-        let _ = self.0.ask(Message::CatalogChanged).await;
+        let _ = self.0.enqueue(TopicMessage::CatalogChanged).await;
     }
 
     /// Wakes the actor after messages were appended to the topic's log from outside the actor.
@@ -443,13 +443,13 @@ impl TopicHandle {
 
     /// Removes all messages below `to`. Returns once the purge is journaled.
     pub async fn purge(&self, to: Offset) -> Result<(), Fault> {
-        self.call(|reply| Message::Purge { to, reply }).await
+        self.call(|reply| TopicMessage::Purge { to, reply }).await
     }
 
     /// Moves a subscription's cursor. Returns the previous cursor once the move is journaled.
     pub async fn seek(&self, subscription: SubscriptionName, to: Offset) -> Result<Offset, Fault> {
         let (before, old) = oneshot::channel();
-        self.call(|reply| Message::Seek { subscription, to, before, reply }).await?;
-        old.await.map_err(|_| self.failed())
+        self.call(|reply| TopicMessage::Seek { subscription, to, before, reply }).await?;
+        old.await.map_err(|_| self.actor_failed_fault())
     }
 }

@@ -11,14 +11,14 @@ use tokio::sync::Semaphore;
 
 /// A bounded FIFO request queue with a small memory footprint, drained all at once by its actor.
 pub(super) struct Mailbox<T> {
-    room: Semaphore,
+    capacity: Semaphore,
     /// The queued requests; `None` once the mailbox is closed.
-    waiting: Mutex<Option<Few<T>>>,
+    queued: Mutex<Option<Few<T>>>,
 }
 
 impl<T> Mailbox<T> {
     pub(super) fn new(len_max: usize) -> Mailbox<T> {
-        Mailbox { room: Semaphore::new(len_max), waiting: Mutex::new(Some(Few::new())) }
+        Mailbox { capacity: Semaphore::new(len_max), queued: Mutex::new(Some(Few::new())) }
     }
 
     /// Queues a request, waiting while the mailbox is full.
@@ -26,8 +26,8 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Returns the request if the mailbox is closed.
     pub(super) async fn put(&self, request: T) -> Result<(), T> {
-        let Ok(room) = self.room.acquire().await else { return Err(request) };
-        let Some(waiting) = &mut *self.waiting.lock() else { return Err(request) };
+        let Ok(room) = self.capacity.acquire().await else { return Err(request) };
+        let Some(waiting) = &mut *self.queued.lock() else { return Err(request) };
         room.forget();
         waiting.push(request);
         Ok(())
@@ -35,15 +35,15 @@ impl<T> Mailbox<T> {
 
     /// Removes and returns all queued requests.
     pub(super) fn take(&self) -> Few<T> {
-        let taken = self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default();
-        self.room.add_permits(taken.len());
+        let taken = self.queued.lock().as_mut().map(std::mem::take).unwrap_or_default();
+        self.capacity.add_permits(taken.len());
         taken
     }
 
     /// Closes the mailbox and returns the requests that were still queued.
     pub(super) fn close(&self) -> Few<T> {
-        self.room.close();
-        self.waiting.lock().take().unwrap_or_default()
+        self.capacity.close();
+        self.queued.lock().take().unwrap_or_default()
     }
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use std::pin::pin;
 
     #[test]
-    fn who_finds_it_full_waits_and_gets_his_request_back_when_it_closes() {
+    fn sender_waits_while_full_and_gets_its_request_back_on_close() {
         let mailbox = Mailbox::new(1);
         let [mut first, mut second, mut third] =
             [pin!(mailbox.put(1)), pin!(mailbox.put(2)), pin!(mailbox.put(3))];

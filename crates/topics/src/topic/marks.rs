@@ -8,7 +8,7 @@
 
 use danube_catalog::settings::TopicSettings;
 use danube_core::delivery::ProgressRecord;
-use danube_core::delivery::records::{Keyed, TaskStep};
+use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::task::KeyHash;
 use danube_core::{Offset, Retention, SubscriptionId};
 use danube_store::TopicLog;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 
 /// A flag recording that a topic has used a task feature. The discriminants are persisted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mark {
+pub enum FeatureMark {
     /// The topic has received a message with task queue attributes, which can change the delivery
     /// order.
     Reorders = 0,
@@ -26,8 +26,8 @@ pub enum Mark {
     Leases = 2,
 }
 
-impl Mark {
-    pub const ALL: [Mark; 3] = [Mark::Reorders, Mark::Trees, Mark::Leases];
+impl FeatureMark {
+    pub const ALL: [FeatureMark; 3] = [FeatureMark::Reorders, FeatureMark::Trees, FeatureMark::Leases];
 
     /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {
@@ -39,19 +39,19 @@ impl Mark {
     }
 
     pub(super) fn record(self) -> ProgressRecord {
-        let step = TaskStep::Keyed(self.key(), Some(Keyed::default())).into();
+        let step = TaskStep::Dedup(self.key(), Some(DedupEntry::default())).into();
         ProgressRecord { subscription: SubscriptionId::TASKS, step }
     }
 }
 
 /// Returns the broker's internal entries in a topic's log: feature marks, and how far each schedule
 /// has fired.
-pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, Keyed> {
+pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, DedupEntry> {
     log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
 }
 
 /// Returns the retention policy of a topic's log, from the topic's settings and whether it has used
 /// task trees.
 pub fn retention(settings: &TopicSettings, log: &TopicLog, is_subscribed: bool) -> Retention {
-    settings.retention(is_subscribed).with_trees(is_subscribed && Mark::Trees.is_in(log))
+    settings.retention(is_subscribed).with_trees(is_subscribed && FeatureMark::Trees.is_in(log))
 }

@@ -3,14 +3,14 @@
 //! A broker has thousands of mailboxes, each with preallocated slots, so requests must stay small;
 //! large fields are boxed.
 
-use super::claim::{Claim, Settling};
+use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::TopicDescription;
-use super::stream::{QueueReader, Wire};
+use super::stream::{QueueReader, ConsumerProtocol};
 use super::tasks::TaskCall;
 use danube_catalog as catalog;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::prefetch::Footprint;
-use danube_core::sequence::{Opened, SequenceRefusal};
+use danube_core::sequence::{OpenedProducer, SequenceRefusal};
 use danube_core::{
     ConsumerId, Fault, FaultKind, Offset, ProducerId, SubscriptionName, SubscriptionType,
     TopicPattern,
@@ -34,7 +34,7 @@ pub enum AccessMode {
 }
 
 /// A batch of messages from one producer, to be appended to a topic.
-pub struct PublishBatch<D = Published> {
+pub struct PublishBatch<D = PublishCallback> {
     pub producer: ProducerId,
     /// The records, including the producer's sequence numbers if it is idempotent.
     pub batch: RecordBatch,
@@ -56,7 +56,7 @@ impl<D: FnOnce(Result<Appended, BatchFault>) + Send + 'static> PublishBatch<D> {
 }
 
 /// Callback invoked once, on any thread, with the result of publishing a batch.
-pub(crate) type Published = Box<dyn FnOnce(Result<Appended, BatchFault>) + Send>;
+pub(crate) type PublishCallback = Box<dyn FnOnce(Result<Appended, BatchFault>) + Send>;
 
 /// Why a batch was not stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl From<BatchFault> for Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedProducer {
     pub id: ProducerId,
-    pub opened: Opened,
+    pub opened: OpenedProducer,
 }
 
 /// A newly opened consumer stream.
@@ -115,13 +115,13 @@ pub struct Subscribe {
     pub consumer: ConsumerName,
     pub key_filters: Vec<String>,
     /// Whether the client reconnects with only its consumer id, even after a broker restart.
-    pub by_number: bool,
+    pub reconnects_by_id: bool,
     /// The pattern that matched this topic; `None` if the consumer subscribed by topic name.
     pub pattern: Option<TopicPattern>,
 }
 
 /// A request to a topic's actor.
-pub enum Message {
+pub enum TopicMessage {
     CreateProducer {
         name: ProducerName,
         mode: AccessMode,
@@ -138,27 +138,27 @@ pub enum Message {
     /// Checks whether a consumer may attach, and returns the offset at which a new subscription
     /// would start.
     Admit {
-        wish: Box<Subscribe>,
+        request: Box<Subscribe>,
         reply: Reply<Offset>,
     },
     /// Attaches a consumer after its subscription, `record`, has been committed to the catalog.
     Attach {
-        wish: Box<Subscribe>,
+        request: Box<Subscribe>,
         record: Box<catalog::Subscription>,
         reply: Reply<ConsumerId>,
     },
     /// Opens the stream of an attached consumer.
     Open {
         consumer: ConsumerId,
-        wire: Wire,
+        wire: ConsumerProtocol,
         reply: Reply<OpenedStream>,
     },
     /// Applies a client's acks, nacks and lease extensions. `done` is called once they are
     /// journaled.
     Settle {
         subscription: SubscriptionName,
-        claims: Vec<Claim>,
-        done: Settling,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
     },
     /// Checks that a consumer is attached; fails with `NotFound` otherwise.
     ConsumerHealth {
@@ -193,4 +193,4 @@ pub enum Message {
 }
 
 // Keep requests small: every topic's mailbox reserves space for them.
-const _: () = assert!(size_of::<Message>() <= 64);
+const _: () = assert!(size_of::<TopicMessage>() <= 64);

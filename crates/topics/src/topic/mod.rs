@@ -27,18 +27,18 @@ mod stream;
 mod tasks;
 mod vitals;
 
-pub(crate) use arrivals::Arrivals;
-pub use claim::{Claim, Outcome, Verdict, park, words};
-pub(crate) use deps::{Route, TopicDeps};
+pub(crate) use arrivals::ReadyQueue;
+pub use claim::{ClientSettlement, SettlementOutcome, ClientDisposition, park, truncate_reason};
+pub(crate) use deps::{TopicRouter, TopicDeps};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
-pub use handle::{Attached, ClientHandle, Stay, TopicHandle};
-pub use marks::{Mark, retention, task_keys};
+pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
+pub use marks::{FeatureMark, retention, task_keys};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
 pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
-pub use stream::{Ended, QueueReader, Terms, Wire};
-pub use tasks::{SeenTask, Wanted};
-pub use vitals::Vital;
+pub use stream::{StreamEndReason, QueueReader, DeliveryTerms, ConsumerProtocol};
+pub use tasks::{InspectedTask, TaskSelector};
+pub use vitals::TopicGaugeSnapshot;
 
 use arc_swap::ArcSwap;
 use danube_catalog as catalog;

@@ -11,24 +11,24 @@ use std::task::Context;
 use tokio::sync::futures::OwnedNotified;
 
 /// Checks, for one consumer stream, that this broker still owns the topic.
-pub(crate) struct Ownership {
+pub(crate) struct OwnershipCheck {
     lease: Arc<dyn BrokerLease>,
     catalog: CatalogClient,
     topic: (TopicId, Epoch),
     renewed: Option<Pin<Box<OwnedNotified>>>,
 }
 
-impl Ownership {
+impl OwnershipCheck {
     /// Creates the ownership check for a topic. Returns `None` on a standalone broker, which needs
     /// no check.
-    pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<Ownership> {
+    pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<OwnershipCheck> {
         let lease = Arc::clone(deps.lease.as_ref()?);
-        Some(Ownership { lease, catalog: deps.catalog.clone(), topic, renewed: None })
+        Some(OwnershipCheck { lease, catalog: deps.catalog.clone(), topic, renewed: None })
     }
 
     /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
     /// renewal of the broker's lease.
-    pub(crate) fn is_sure(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
         // Read the lease first, so that the catalog view is at least as recent as the renewal.
         let (holds, view) = (self.lease.is_held(), self.catalog.view());
         let is_sure = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {

@@ -11,10 +11,10 @@ use danube_core::{Fault, ProducerId, Tick, TopicId};
 
 /// Inactivity timeout after which a producer counts as gone and an exclusive producer can be
 /// replaced. Equals three health check intervals of the upstream clients.
-const SILENCE_MAX_MS: u64 = 15_000;
+const INACTIVITY_MAX_MS: u64 = 15_000;
 /// Inactivity timeout for a streaming producer whose stream has closed. Short enough to unload the
 /// topic promptly, and long enough for a client that opens one stream per message.
-const STREAM_SILENCE_MAX_MS: u64 = 1_000;
+const STREAM_INACTIVITY_MAX_MS: u64 = 1_000;
 /// Maximum number of producers tracked per topic. Beyond it, the least recently active one is
 /// evicted; its next message reattaches it.
 const REMEMBERED_MAX: usize = 10_000;
@@ -23,21 +23,21 @@ struct Producer {
     name: ProducerName,
     exclusive: bool,
     /// Whether the producer uses a stream, which keeps the topic loaded while it is open.
-    streams: bool,
-    seen: Tick,
+    is_streaming: bool,
+    last_active: Tick,
 }
 
 /// The producers of one topic.
 pub(super) struct Producers {
     topic: TopicId,
-    known: SmallMap<ProducerId, Producer>,
+    by_id: SmallMap<ProducerId, Producer>,
     /// Maximum number of attached producers; 0 means unlimited.
     limit: u32,
 }
 
 impl Producers {
     pub(super) fn new(topic: TopicId, limit: u32) -> Producers {
-        Producers { topic, known: SmallMap::default(), limit }
+        Producers { topic, by_id: SmallMap::default(), limit }
     }
 
     /// Sets the maximum number of producers. Producers that are already attached stay attached.
@@ -46,11 +46,11 @@ impl Producers {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.known.len()
+        self.by_id.len()
     }
 
     pub(super) fn ids(&self) -> Vec<ProducerId> {
-        self.known.keys().copied().collect()
+        self.by_id.keys().copied().collect()
     }
 
     /// Attaches the producer `name`, or reattaches it if it is already known.
@@ -66,21 +66,21 @@ impl Producers {
     ) -> Result<ProducerId, Fault> {
         let id = ProducerId::derive(self.topic, name.as_str());
         let exclusive = mode == AccessMode::Exclusive;
-        let in_the_way = self.known.iter().find(|(other, producer)| {
+        let conflicting = self.by_id.iter().find(|(other, producer)| {
             **other != id
                 && (exclusive || producer.exclusive)
-                && now < producer.seen.after_ms(SILENCE_MAX_MS)
+                && now < producer.last_active.after_ms(INACTIVITY_MAX_MS)
         });
-        if let Some((_, other)) = in_the_way {
+        if let Some((_, other)) = conflicting {
             return Err(Fault::precondition(format!(
                 "producer `{name}` cannot attach: producer `{}` is attached{}; it can be \
-                 replaced after {SILENCE_MAX_MS} ms of inactivity",
+                 replaced after {INACTIVITY_MAX_MS} ms of inactivity",
                 other.name,
                 if other.exclusive { " exclusively" } else { "" },
             )));
         }
-        if !self.known.contains_key(&id) {
-            if self.limit > 0 && self.known.len() >= self.limit as usize {
+        if !self.by_id.contains_key(&id) {
+            if self.limit > 0 && self.by_id.len() >= self.limit as usize {
                 return Err(Fault::exhausted(format!(
                     "the topic has {} producers, its max_producers_per_topic; try again later",
                     self.limit
@@ -88,7 +88,7 @@ impl Producers {
             }
             self.forget_one_if_full();
         }
-        self.known.insert(id, Producer { name, exclusive, streams: false, seen: now });
+        self.by_id.insert(id, Producer { name, exclusive, is_streaming: false, last_active: now });
         Ok(id)
     }
 
@@ -96,14 +96,14 @@ impl Producers {
     ///
     /// # Errors
     /// Those of [`Producers::attach`], and `Invalid` if `id` does not match `name`.
-    pub(super) fn publishes(
+    pub(super) fn record_publish(
         &mut self,
         now: Tick,
         id: ProducerId,
         name: &ProducerName,
     ) -> Result<(), Fault> {
-        if let Some(producer) = self.known.get_mut(&id) {
-            producer.seen = now;
+        if let Some(producer) = self.by_id.get_mut(&id) {
+            producer.last_active = now;
             return Ok(());
         }
         if ProducerId::derive(self.topic, name.as_str()) != id {
@@ -116,45 +116,45 @@ impl Producers {
     }
 
     /// Records activity by producer `id`. Returns whether the producer is attached.
-    pub(super) fn lives(&mut self, now: Tick, id: ProducerId) -> bool {
-        self.known.get_mut(&id).map(|producer| producer.seen = now).is_some()
+    pub(super) fn record_activity(&mut self, now: Tick, id: ProducerId) -> bool {
+        self.by_id.get_mut(&id).map(|producer| producer.last_active = now).is_some()
     }
 
     /// Marks a producer as streaming, so that it counts as gone soon after its stream closes.
-    pub(super) fn streams(&mut self, id: ProducerId) {
-        if let Some(producer) = self.known.get_mut(&id) {
-            producer.streams = true;
+    pub(super) fn mark_streaming(&mut self, id: ProducerId) {
+        if let Some(producer) = self.by_id.get_mut(&id) {
+            producer.is_streaming = true;
         }
     }
 
     /// Returns whether the producer was active within [`INACTIVITY_MAX_MS`].
-    pub(super) fn is_living(&self, now: Tick, id: ProducerId) -> bool {
-        self.known.get(&id).is_some_and(|known| now < known.seen.after_ms(SILENCE_MAX_MS))
+    pub(super) fn is_active(&self, now: Tick, id: ProducerId) -> bool {
+        self.by_id.get(&id).is_some_and(|producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS))
     }
 
     /// Returns the number of producers that were active within [`INACTIVITY_MAX_MS`].
-    pub(super) fn living(&self, now: Tick) -> usize {
-        let lives = |known: &&Producer| now < known.seen.after_ms(SILENCE_MAX_MS);
-        self.known.values().filter(lives).count()
+    pub(super) fn active_count(&self, now: Tick) -> usize {
+        let lives = |producer: &&Producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS);
+        self.by_id.values().filter(lives).count()
     }
 
     /// Returns whether every producer's inactivity timeout has expired. The caller must check
     /// separately for open streams.
-    pub(super) fn are_gone(&self, now: Tick) -> bool {
-        self.known.values().all(|producer| {
-            let short = producer.streams && !producer.exclusive;
-            let silence_max_ms = if short { STREAM_SILENCE_MAX_MS } else { SILENCE_MAX_MS };
-            now >= producer.seen.after_ms(silence_max_ms)
+    pub(super) fn all_inactive(&self, now: Tick) -> bool {
+        self.by_id.values().all(|producer| {
+            let short = producer.is_streaming && !producer.exclusive;
+            let silence_max_ms = if short { STREAM_INACTIVITY_MAX_MS } else { INACTIVITY_MAX_MS };
+            now >= producer.last_active.after_ms(silence_max_ms)
         })
     }
 
     fn forget_one_if_full(&mut self) {
-        if self.known.len() < REMEMBERED_MAX {
+        if self.by_id.len() < REMEMBERED_MAX {
             return;
         }
-        let silent = self.known.iter().min_by_key(|(_, producer)| producer.seen);
+        let silent = self.by_id.iter().min_by_key(|(_, producer)| producer.last_active);
         if let Some(id) = silent.map(|(id, _)| *id) {
-            self.known.remove(&id);
+            self.by_id.remove(&id);
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
         let id = producers.attach(Tick(0), name("a"), AccessMode::Exclusive).expect("free");
         let refusal = producers.attach(Tick(10), name("b"), AccessMode::Shared);
         assert!(refusal.expect_err("taken").message.contains("`a` is attached exclusively"));
-        assert!(producers.lives(Tick(10_000), id));
+        assert!(producers.record_activity(Tick(10_000), id));
         assert!(producers.attach(Tick(20_000), name("b"), AccessMode::Shared).is_err());
         assert!(producers.attach(Tick(25_000), name("b"), AccessMode::Shared).is_ok());
     }
@@ -190,8 +190,8 @@ mod tests {
     fn an_id_from_before_a_restart_is_attached_by_its_message() {
         let mut producers = Producers::new(TopicId(3), 1);
         let id = ProducerId::derive(TopicId(3), "p");
-        assert!(producers.publishes(Tick(0), id, &name("p")).is_ok());
-        assert!(producers.publishes(Tick(0), ProducerId(id.0 ^ 1), &name("p")).is_err());
+        assert!(producers.record_publish(Tick(0), id, &name("p")).is_ok());
+        assert!(producers.record_publish(Tick(0), ProducerId(id.0 ^ 1), &name("p")).is_err());
         let over = producers.attach(Tick(0), name("q"), AccessMode::Shared);
         assert!(over.expect_err("limit").message.contains("max_producers_per_topic"));
     }

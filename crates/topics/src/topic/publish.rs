@@ -7,16 +7,16 @@
 //!
 //! Invariant: a publish is never acknowledged before the log has acknowledged it.
 
-use super::entrance::Turned;
-use super::message::{BatchFault, Message, PublishBatch};
+use super::entrance::PublishAdmitError;
+use super::message::{BatchFault, TopicMessage, PublishBatch};
 use super::{TopicHandle, TopicIdentity};
 use bytes::{BufMut, Bytes};
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::{Footprint, Lines};
+use danube_core::prefetch::{Footprint, CacheLines};
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
-use danube_store::{AppendError, Appended, Appends, RecordBatchBuilder, TopicLog};
+use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -44,7 +44,7 @@ impl TopicHandle {
         let mut batch = RecordBatchBuilder::with_capacity(records.len(), len);
         records.iter().for_each(|record| batch.push(|out| out.put_slice(record)));
         let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let arrived = self.0.deps.clock.elapsed();
         let done = move |result: Result<Appended, BatchFault>| {
             // The producer may have disconnected.
@@ -60,15 +60,15 @@ impl TopicHandle {
         };
         let sent = async {
             let mut sent =
-                self.publish_batch(&producer_name, publish, &mut Appends::default()).await;
+                self.publish_batch(&producer_name, publish, &mut PendingAppends::default()).await;
             let mut last = self.clone();
             while let Err(unsent) = sent {
-                last = last.next().await?;
-                sent = last.publish_batch(&producer_name, *unsent, &mut Appends::default()).await;
+                last = last.next_actor().await?;
+                sent = last.publish_batch(&producer_name, *unsent, &mut PendingAppends::default()).await;
             }
             Ok(())
         };
-        self.answered(sent, answer).await
+        self.await_response(sent, response).await
     }
 
     /// Submits a batch for publishing. For a reliable topic it joins the log writes in `appends`;
@@ -81,16 +81,16 @@ impl TopicHandle {
         &self,
         producer: &ProducerName,
         batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
-        appends: &mut Appends,
+        appends: &mut PendingAppends,
     ) -> Result<(), Box<PublishBatch>> {
         if let Some(log) = &self.0.log {
             return self.append(log, producer, batch, appends);
         }
         // Flush the pending appends first, so that they do not wait for space in this mailbox.
         appends.send();
-        let sent = self.0.ask(Message::Publish(producer.clone(), batch.boxed())).await;
+        let sent = self.0.enqueue(TopicMessage::Publish(producer.clone(), batch.boxed())).await;
         sent.map_err(|refused| match refused {
-            Message::Publish(_, batch) => batch,
+            TopicMessage::Publish(_, batch) => batch,
             _ => unreachable!("it comes back as it was sent"),
         })
     }
@@ -102,26 +102,26 @@ impl TopicHandle {
         let keeps_nothing = || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
         let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
         self.0.deps.storage.check(topic.persistence())?;
-        let (held, handle, began) = (self.hold()?, self.clone(), self.0.deps.clock.elapsed());
+        let (held, handle, began) = (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
         let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         log.append(records, WalSyncMode::FsyncBatch, move |result| {
-            let _ = reply.send(handle.copied(result, count, len, began));
+            let _ = reply.send(handle.on_copies_appended(result, count, len, began));
             drop(held);
         });
-        self.answered(async { Ok(()) }, answer).await
+        self.await_response(async { Ok(()) }, response).await
     }
 
     /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
     /// it.
     pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
-        self.0.entrance.admit_scheduled(self.0.deps.clock.now(), quota)
+        self.0.admission.admit_scheduled(self.0.deps.clock.now(), quota)
     }
 
     /// Atomically appends broker-generated messages, if any, together with the progress records in
     /// `notes`. Has no timeout, because a caller that timed out would not know whether the progress
     /// was recorded.
-    pub(crate) async fn append_noted(
+    pub(crate) async fn append_with_progress(
         &self,
         records: Vec<Bytes>,
         notes: Vec<ProgressRecord>,
@@ -129,22 +129,22 @@ impl TopicHandle {
         let (topic, sync) = (&self.0.topic, WalSyncMode::FsyncBatch);
         let Some(log) = &self.0.log else { return Ok(()) };
         self.0.deps.storage.check(topic.persistence())?;
-        let (_held, began) = (self.hold()?, self.0.deps.clock.elapsed());
+        let (_held, began) = (self.write_token()?, self.0.deps.clock.elapsed());
         let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         match count {
             0 => log.record(notes, sync, |result| drop(reply.send(result.map(|()| None)))),
             _ => log.append_with(records, vec![(log.clone(), notes)], sync, |result| {
                 drop(reply.send(result.map(Some)))
             }),
         }
-        let appended = answer.await.unwrap_or(Err(AppendError::Closed)).transpose();
-        appended.map_or(Ok(()), |result| self.copied(result, count, len, began))
+        let appended = response.await.unwrap_or(Err(AppendError::Closed)).transpose();
+        appended.map_or(Ok(()), |result| self.on_copies_appended(result, count, len, began))
     }
 
     /// Handles the result of appending broker-generated messages: updates the metrics and wakes the
     /// actor to deliver them.
-    pub(super) fn copied(
+    pub(super) fn on_copies_appended(
         &self,
         result: Result<Appended, AppendError>,
         count: usize,
@@ -163,11 +163,11 @@ impl TopicHandle {
     ///
     /// # Errors
     /// `Retry` if the topic is already unloading.
-    pub(super) fn hold(&self) -> Result<TaskTrackerToken, Fault> {
+    pub(super) fn write_token(&self) -> Result<TaskTrackerToken, Fault> {
         // Take the token before checking for closure; otherwise the unload might not wait for this
         // write.
         let held = self.0.topic.writes.token();
-        if self.0.entrance.is_closed() {
+        if self.0.admission.is_closed() {
             return Err(Fault::retry(format!(
                 "topic `{}` is being unloaded; try again",
                 self.0.topic.name
@@ -178,12 +178,12 @@ impl TopicHandle {
 
     /// Returns the cache lines to prefetch for a publish: first those of the append, then those of
     /// its completion callback.
-    pub fn lines(&self) -> ([Lines; 3], [Lines; 4]) {
+    pub fn lines(&self) -> ([CacheLines; 3], [CacheLines; 4]) {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
-        let [metrics, numbers] = shared.metrics.lines();
-        let answer = [Lines::shared(shared), metrics, numbers, Lines::of(&*shared.signals)];
-        ([Lines::shared(shared), Lines::of(&*shared.topic), log], answer)
+        let [metrics, numbers] = shared.metrics.cache_lines();
+        let answer = [CacheLines::shared(shared), metrics, numbers, CacheLines::of(&*shared.signals)];
+        ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], answer)
     }
 
     /// Appends a batch to the log if it passes the topic's admission control.
@@ -192,7 +192,7 @@ impl TopicHandle {
         log: &TopicLog,
         producer: &ProducerName,
         batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
-        appends: &mut Appends,
+        appends: &mut PendingAppends,
     ) -> Result<(), Box<PublishBatch>> {
         // The clone keeps the topic loaded until the write has completed.
         let pinned = self.clone();
@@ -205,24 +205,24 @@ impl TopicHandle {
         // If the topic is closed, the producer must look it up again instead of waiting for remote
         // storage to recover.
         if let Err(fault) = shared.deps.storage.check(level)
-            && !shared.entrance.is_closed()
+            && !shared.admission.is_closed()
         {
             let why =
                 Fault::new(fault.kind, format!("topic `{}`: {}", shared.topic.name, fault.message));
             (batch.done)(Err(BatchFault::Fault(why)));
             return Ok(());
         }
-        match shared.entrance.admit(now, batch.producer, producer, count) {
+        match shared.admission.admit(now, batch.producer, producer, count) {
             Ok(()) => {}
-            Err(Turned::Away) => return Err(batch.boxed()),
-            Err(Turned::Down(fault)) => {
+            Err(PublishAdmitError::Closed) => return Err(batch.boxed()),
+            Err(PublishAdmitError::Rejected(fault)) => {
                 (batch.done)(Err(BatchFault::Fault(fault)));
                 return Ok(());
             }
         }
         let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
-        let is_held = shared.deps.storage.holds(level, &shared.deps.store);
+        let is_held = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         let sync = shared.topic.wal_sync_mode();
         log.append_batch(batch, sync, appends, move |result| {
             let shared = &pinned.0;
@@ -239,15 +239,15 @@ impl TopicHandle {
                     shared
                         .deps
                         .store
-                        .when_shipped(move |it| done(answer(&topic, it.map(|()| appended))));
+                        .when_uploaded(move |it| done(to_batch_result(&topic, it.map(|()| appended))));
                 }
-                result => done(answer(&shared.topic, result)),
+                result => done(to_batch_result(&shared.topic, result)),
             }
             // In async mode, wake the actor only after the write: an earlier turn would find
             // nothing, and no later wake-up would follow.
             let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
             let offer = move || {
-                pinned.0.deps.arrivals.add(&pinned.0.signals, now);
+                pinned.0.deps.ready_queue.add(&pinned.0.signals, now);
                 drop((write, pinned));
             };
             match later {
@@ -255,12 +255,12 @@ impl TopicHandle {
                 None => offer(),
             }
         });
-        appends.answered_at(footprint);
+        appends.set_callback_footprint(footprint);
         Ok(())
     }
 }
 
-fn answer(
+fn to_batch_result(
     topic: &TopicIdentity,
     result: Result<Appended, AppendError>,
 ) -> Result<Appended, BatchFault> {

@@ -7,14 +7,14 @@
 //! Nothing here blocks, so the pushing side bounds the queue: the subscription engine never exceeds
 //! [`ConsumerProtocol::queue_len_max`], and the fan-out drops the oldest messages.
 
-use super::Mark;
-use super::arrivals::Place;
-use super::ownership::Ownership;
+use super::FeatureMark;
+use super::arrivals::ReadyQueueSlot;
+use super::ownership::OwnershipCheck;
 use crate::Few;
 use danube_broker_access::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
-use danube_core::ownership::Drain;
-use danube_core::prefetch::Lines;
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::CacheLines;
 use danube_core::task::attribute::ROOT;
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
 use danube_wire::delivery::{Delivery, Envelope};
@@ -33,7 +33,7 @@ use tonic::Status;
 
 /// The protocol of the client that reads a delivery queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wire {
+pub enum ConsumerProtocol {
     /// A client of the compatible API. It buffers messages itself, and its acks do not identify the
     /// delivery attempt.
     Compatible(Option<Connection>),
@@ -47,13 +47,13 @@ pub enum Wire {
     },
 }
 
-impl Wire {
+impl ConsumerProtocol {
     /// Returns the maximum number of deliveries of a reliable subscription that may wait in one
     /// consumer's queue.
     pub(super) fn queue_len_max(self) -> u32 {
         match self {
-            Wire::Compatible(_) => 32,
-            Wire::Native { .. } => 1024,
+            ConsumerProtocol::Compatible(_) => 32,
+            ConsumerProtocol::Native { .. } => 1024,
         }
     }
 
@@ -62,18 +62,18 @@ impl Wire {
         match self {
             // The client buffers messages for the application, so the actor starts their attempts
             // one at a time.
-            Wire::Compatible(_) => 1,
+            ConsumerProtocol::Compatible(_) => 1,
             // The actor must know exactly which tasks a worker holds, in case another worker takes
             // over.
-            Wire::Native { concurrency: Some(_), .. } => 1,
-            Wire::Native { .. } => self.queue_len_max() / 2,
+            ConsumerProtocol::Native { concurrency: Some(_), .. } => 1,
+            ConsumerProtocol::Native { .. } => self.queue_len_max() / 2,
         }
     }
 }
 
 /// The subscription epoch and lease duration that apply to a batch of deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Terms {
+pub struct DeliveryTerms {
     /// The subscription epoch of the deliveries; incremented by each seek.
     pub epoch: u32,
     /// How long a consumer may hold a delivery, in milliseconds; 0 if deliveries are not
@@ -88,7 +88,7 @@ pub(super) const FANOUT_BYTES_MAX: usize = 8 << 20;
 
 /// Why the broker ended a consumer's stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
+pub enum StreamEndReason {
     /// A newer stream of the same consumer replaced this one. Reconnecting would end the newer
     /// stream.
     Replaced(Fault),
@@ -98,14 +98,14 @@ pub enum Ended {
     Deleted(Fault),
     /// The topic was unloaded as idle. A dormant consumer reattaches automatically when a message
     /// arrives.
-    Rests(Fault),
+    UnloadedIdle(Fault),
 }
 
-impl Ended {
+impl StreamEndReason {
     /// Converts the reason to a gRPC status, for a compatible API client or a broker that forwards
     /// to one.
     fn into_status(self) -> Status {
-        let is_replaced = matches!(self, Ended::Replaced(_));
+        let is_replaced = matches!(self, StreamEndReason::Replaced(_));
         let mut status = to_status(&self.into_fault());
         if is_replaced {
             danube_wire::peer::replace(status.metadata_mut());
@@ -116,10 +116,10 @@ impl Ended {
     /// Returns the error to report to the client.
     pub fn into_fault(self) -> Fault {
         match self {
-            Ended::Replaced(fault)
-            | Ended::Stopped(fault)
-            | Ended::Deleted(fault)
-            | Ended::Rests(fault) => fault,
+            StreamEndReason::Replaced(fault)
+            | StreamEndReason::Stopped(fault)
+            | StreamEndReason::Deleted(fault)
+            | StreamEndReason::UnloadedIdle(fault) => fault,
         }
     }
 }
@@ -135,21 +135,21 @@ pub(super) struct StreamKey {
 /// Notifications to a topic's actor that bypass its mailbox, mostly from consumer streams. The
 /// drained and closed lists hold each stream at most once, so the number of streams bounds them.
 #[derive(Debug, Default)]
-pub(super) struct Signals {
+pub(super) struct ActorSignals {
     is_woken: AtomicBool,
     actor: AtomicWaker,
     /// Why the actor must stop; set once.
-    stop: OnceLock<Drain>,
+    stop: OnceLock<DrainReason>,
     /// Whether any subscription needs the actor to be woken when the log grows.
     listens: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
-    pub(super) place: Place,
+    pub(super) ready_slot: ReadyQueueSlot,
     /// Whether the actor is between turns and must be woken when background work completes.
     waits: AtomicBool,
     /// Whether background work has completed since the actor last checked.
     has_completed: AtomicBool,
     /// The topic's feature marks, including those not yet recorded in its log.
-    marks: [AtomicBool; Mark::ALL.len()],
+    marks: [AtomicBool; FeatureMark::ALL.len()],
     drained: Mutex<Drained>,
     closed: Mutex<Vec<StreamKey>>,
 }
@@ -159,10 +159,10 @@ struct Drained {
     streams: Few<StreamKey>,
     /// Whether the actor will run a turn within
     /// [`MEASURE_DELAY_MS`](super::actor::MEASURE_DELAY_MS) without being woken.
-    is_looked_at: bool,
+    is_turn_scheduled: bool,
 }
 
-impl Signals {
+impl ActorSignals {
     /// Wakes the topic's actor. Multiple wake-ups before it runs are coalesced.
     pub(super) fn wake(&self) {
         if !self.is_woken.swap(true, Ordering::AcqRel) {
@@ -170,25 +170,25 @@ impl Signals {
         }
     }
 
-    pub(super) fn has(&self, mark: Mark) -> bool {
+    pub(super) fn has(&self, mark: FeatureMark) -> bool {
         self.marks[mark as usize].load(Ordering::Acquire)
     }
 
-    pub(super) fn mark(&self, mark: Mark) {
+    pub(super) fn mark(&self, mark: FeatureMark) {
         if !self.marks[mark as usize].swap(true, Ordering::AcqRel) {
             self.wake();
         }
     }
 
     /// Signals the topic's actor to stop.
-    pub(super) fn stop(&self, why: Drain) {
+    pub(super) fn stop(&self, why: DrainReason) {
         // Keep the first reason; it is the one reported to clients.
         let _ = self.stop.set(why);
         self.wake();
     }
 
     /// Returns the stop reason if the actor has been signalled to stop.
-    pub(super) fn stopping(&self) -> Option<Drain> {
+    pub(super) fn stopping(&self) -> Option<DrainReason> {
         self.stop.get().copied()
     }
 
@@ -227,9 +227,9 @@ impl Signals {
 
     /// Records whether the actor already has a turn scheduled, in which case drained streams need
     /// not wake it immediately.
-    pub(super) fn set_turn_ahead(&self, is_ahead: bool) {
+    pub(super) fn set_turn_scheduled(&self, is_ahead: bool) {
         let mut drained = self.drained.lock();
-        drained.is_looked_at = is_ahead;
+        drained.is_turn_scheduled = is_ahead;
         if !is_ahead && !drained.streams.is_empty() {
             self.wake();
         }
@@ -255,9 +255,9 @@ impl Signals {
     }
 }
 
-struct Shared {
+struct QueueShared {
     key: StreamKey,
-    signals: Arc<Signals>,
+    signals: Arc<ActorSignals>,
     queue: Mutex<Queue>,
     /// Number of deliveries that the connection has taken and the actor has not yet accounted for.
     drained: AtomicU32,
@@ -284,9 +284,9 @@ struct Grants {
 }
 
 /// A queue's deliveries, up to a given ticket, that are held back until their leases are journaled.
-pub(super) struct Granted(Arc<Shared>, u64);
+pub(super) struct PendingGrant(Arc<QueueShared>, u64);
 
-impl Granted {
+impl PendingGrant {
     pub(super) fn release(self) {
         let mut queue = self.0.queue.lock();
         if let Some(grants) = &mut queue.grants {
@@ -298,21 +298,21 @@ impl Granted {
     }
 }
 
-impl Shared {
+impl QueueShared {
     /// Reports to the actor that `count` entries have left the queue, waking it if necessary.
     fn count_drained(&self, count: u32) {
         if count == 0 {
             return;
         }
         let before = self.drained.fetch_add(count, Ordering::AcqRel);
-        let mut has_time = before > 0;
+        let mut can_defer_wake = before > 0;
         if before == 0 {
             let mut drained = self.signals.drained.lock();
             drained.streams.push(self.key);
-            has_time = drained.is_looked_at;
+            can_defer_wake = drained.is_turn_scheduled;
         }
         let is_due = before < self.drained_max && before.saturating_add(count) >= self.drained_max;
-        if is_due || !has_time {
+        if is_due || !can_defer_wake {
             self.signals.wake();
         }
     }
@@ -324,22 +324,22 @@ struct Queue {
     /// `None`.
     items: VecDeque<(u64, Option<Delivered>)>,
     bytes: usize,
-    terms: Terms,
+    terms: DeliveryTerms,
     grants: Option<Box<Grants>>,
     waker: Option<Waker>,
-    end: End,
+    end: StreamEndState,
 }
 
 impl Queue {
     /// Returns the highest ticket that may be sent in the next batch, and that batch's epoch and
     /// lease duration.
-    fn next_terms(&mut self) -> (u64, Terms) {
+    fn next_terms(&mut self) -> (u64, DeliveryTerms) {
         let (Some(grants), Some((first, _))) = (&mut self.grants, self.items.front()) else {
             return (u64::MAX, self.terms);
         };
         while grants.epochs.pop_front_if(|(last, _)| *last < *first).is_some() {}
         let (last, epoch) = grants.epochs.front().copied().unwrap_or_default();
-        (last.min(grants.released), Terms { epoch, ..self.terms })
+        (last.min(grants.released), DeliveryTerms { epoch, ..self.terms })
     }
 
     /// Removes cancelled entries from the front of the queue and returns their number.
@@ -354,32 +354,32 @@ impl Queue {
 }
 
 #[derive(Default)]
-enum End {
+enum StreamEndState {
     #[default]
     Open,
     /// The stream has ended, and the reason has not yet been reported to the client.
-    Pending(Ended),
-    Told,
+    Pending(StreamEndReason),
+    Reported,
 }
 
 /// The sending half of a consumer's delivery queue, owned by the topic's actor.
 pub(super) struct ConsumerQueue {
-    shared: Arc<Shared>,
+    shared: Arc<QueueShared>,
     /// Deliveries staged during one engine step, to be enqueued together.
-    aside: VecDeque<(u64, Option<Delivered>)>,
+    staged: VecDeque<(u64, Option<Delivered>)>,
     /// The consumer's connection, if it uses the compatible API.
     pub(super) connection: Option<Connection>,
 }
 
 /// The receiving half of a consumer's delivery queue, owned by its connection.
 pub struct QueueReader {
-    shared: Arc<Shared>,
-    guard: Option<Box<Guard>>,
+    shared: Arc<QueueShared>,
+    guard: Option<Box<OwnershipGuard>>,
 }
 
 /// Holds deliveries back while another broker may have taken over the topic.
-struct Guard {
-    ownership: Ownership,
+struct OwnershipGuard {
+    ownership: OwnershipCheck,
     /// Whether to hold back all deliveries, rather than only tasks that belong to a task tree.
     is_strict: bool,
 }
@@ -414,11 +414,11 @@ pub(super) fn queued_len(delivery: &Delivered) -> usize {
 
 impl ConsumerQueue {
     /// Creates a queue that wakes the actor once the connection has taken `drained_max` deliveries.
-    pub(super) fn new(key: StreamKey, signals: Arc<Signals>, drained_max: u32) -> ConsumerQueue {
+    pub(super) fn new(key: StreamKey, signals: Arc<ActorSignals>, drained_max: u32) -> ConsumerQueue {
         let queue = Mutex::new(Queue::default());
         let drained = AtomicU32::new(0);
         let is_clean = AtomicBool::new(false);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(QueueShared {
             key,
             signals,
             queue,
@@ -427,14 +427,14 @@ impl ConsumerQueue {
             is_clean,
             revoke: OnceLock::new(),
         });
-        ConsumerQueue { shared, aside: VecDeque::new(), connection: None }
+        ConsumerQueue { shared, staged: VecDeque::new(), connection: None }
     }
 
     /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
-    pub(super) fn lines(&self) -> [Lines; 2] {
+    pub(super) fn lines(&self) -> [CacheLines; 2] {
         let queue = self.shared.queue.lock();
-        let waker = queue.waker.as_ref().map(|waker| Lines::at(waker.data())).unwrap_or_default();
-        [Lines::shared(&self.shared), waker]
+        let waker = queue.waker.as_ref().map(|waker| CacheLines::at(waker.data())).unwrap_or_default();
+        [CacheLines::shared(&self.shared), waker]
     }
 
     pub(super) fn generation(&self) -> u64 {
@@ -449,7 +449,7 @@ impl ConsumerQueue {
 
     /// Sets the epoch and lease duration for subsequent deliveries. If they change, the caller must
     /// first cancel all queued deliveries.
-    pub(super) fn set_terms(&self, terms: Terms) {
+    pub(super) fn set_terms(&self, terms: DeliveryTerms) {
         self.shared.queue.lock().terms = terms;
     }
 
@@ -460,10 +460,10 @@ impl ConsumerQueue {
 
     /// Stages a delivery with its subscription engine ticket. Returns whether it is the first since
     /// the last [`push_staged`](Self::push_staged).
-    pub(super) fn fill(&mut self, ticket: u64, delivery: Delivered) -> bool {
-        self.aside.reserve_exact(self.aside.is_empty().into());
-        self.aside.push_back((ticket, Some(delivery)));
-        self.aside.len() == 1
+    pub(super) fn stage(&mut self, ticket: u64, delivery: Delivered) -> bool {
+        self.staged.reserve_exact(self.staged.is_empty().into());
+        self.staged.push_back((ticket, Some(delivery)));
+        self.staged.len() == 1
     }
 
     /// Holds the staged deliveries back until their leases are journaled. Returns `None`, holding
@@ -471,14 +471,14 @@ impl ConsumerQueue {
     pub(super) fn hold_back(
         &self,
         epoch_of: impl FnOnce(Offset) -> Option<u32>,
-    ) -> Option<Granted> {
-        let (ticket, last) = self.aside.back()?;
+    ) -> Option<PendingGrant> {
+        let (ticket, last) = self.staged.back()?;
         let epoch = epoch_of(last.as_ref()?.offset)?;
         let mut queue = self.shared.queue.lock();
         let epochs = &mut queue.grants.get_or_insert_default().epochs;
         epochs.pop_back_if(|(_, before)| *before == epoch);
         epochs.push_back((*ticket, epoch));
-        Some(Granted(Arc::clone(&self.shared), *ticket))
+        Some(PendingGrant(Arc::clone(&self.shared), *ticket))
     }
 
     /// Cancels all queued deliveries if the first one, `ticket`, is ready to send but has not been
@@ -503,15 +503,15 @@ impl ConsumerQueue {
     }
 
     /// Enqueues the staged deliveries. Returns their count and total size in bytes.
-    pub(super) fn push_filled(&mut self) -> (usize, usize) {
-        let mut aside = std::mem::take(&mut self.aside);
-        let count = aside.len();
-        let bytes = aside.iter().filter_map(|(_, it)| it.as_ref()).map(queued_len).sum();
+    pub(super) fn push_staged(&mut self) -> (usize, usize) {
+        let mut staged = std::mem::take(&mut self.staged);
+        let count = staged.len();
+        let bytes = staged.iter().filter_map(|(_, it)| it.as_ref()).map(queued_len).sum();
         let mut queue = self.shared.queue.lock();
         queue.bytes += bytes;
         match queue.items.is_empty() {
-            true => queue.items = aside,
-            false => queue.items.append(&mut aside),
+            true => queue.items = staged,
+            false => queue.items.append(&mut staged),
         }
         let waker = queue.waker.take();
         drop(queue);
@@ -536,7 +536,7 @@ impl ConsumerQueue {
 
     /// Returns whether a delivery of `len` bytes fits within the queue limits of a non-reliable
     /// topic.
-    pub(super) fn has_fanout_room(&self, len: usize) -> bool {
+    pub(super) fn has_fanout_capacity(&self, len: usize) -> bool {
         let queue = self.shared.queue.lock();
         queue.items.len() < FANOUT_LEN_MAX && queue.bytes + len <= FANOUT_BYTES_MAX
     }
@@ -573,11 +573,11 @@ impl ConsumerQueue {
     }
 
     /// Ends the stream: discards queued deliveries and reports `ended` to the client.
-    pub(super) fn end(&self, ended: Ended) {
+    pub(super) fn end(&self, ended: StreamEndReason) {
         let mut queue = self.shared.queue.lock();
         queue.items.clear();
         queue.bytes = 0;
-        queue.end = End::Pending(ended);
+        queue.end = StreamEndState::Pending(ended);
         let waker = queue.waker.take();
         drop(queue);
         if let Some(waker) = waker {
@@ -595,9 +595,9 @@ impl QueueReader {
         cx: &mut Context<'_>,
         mut fits: impl FnMut(&Delivered) -> bool,
         mut take: impl FnMut(Delivered, usize),
-    ) -> Poll<Option<Result<Terms, Ended>>> {
-        let doubt =
-            self.guard.as_mut().and_then(|it| (!it.ownership.is_sure(cx)).then_some(it.is_strict));
+    ) -> Poll<Option<Result<DeliveryTerms, StreamEndReason>>> {
+        let unconfirmed =
+            self.guard.as_mut().and_then(|it| (!it.ownership.is_confirmed(cx)).then_some(it.is_strict));
         let shared = &self.shared;
         let mut queue = shared.queue.lock();
         let mut drained = queue.skip_void();
@@ -605,7 +605,7 @@ impl QueueReader {
         let (last, terms) = queue.next_terms();
         while let Some((ticket, Some(next))) = queue.items.front()
             && *ticket <= last
-            && !doubt.is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
+            && !unconfirmed.is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
             && fits(next)
             && let Some((_, Some(delivery))) = queue.items.pop_front()
         {
@@ -633,20 +633,20 @@ impl QueueReader {
         if took {
             return Poll::Ready(Some(Ok(terms)));
         }
-        match std::mem::replace(&mut queue.end, End::Told) {
-            End::Open => {
-                queue.end = End::Open;
+        match std::mem::replace(&mut queue.end, StreamEndState::Reported) {
+            StreamEndState::Open => {
+                queue.end = StreamEndState::Open;
                 Poll::Pending
             }
-            End::Pending(ended) => Poll::Ready(Some(Err(ended))),
-            End::Told => Poll::Ready(None),
+            StreamEndState::Pending(ended) => Poll::Ready(Some(Err(ended))),
+            StreamEndState::Reported => Poll::Ready(None),
         }
     }
 
     /// Makes the reader hold deliveries back while this broker's ownership of the topic is
     /// unconfirmed.
-    pub(super) fn guard(&mut self, ownership: Ownership, is_strict: bool) {
-        self.guard = Some(Box::new(Guard { ownership, is_strict }));
+    pub(super) fn guard(&mut self, ownership: OwnershipCheck, is_strict: bool) {
+        self.guard = Some(Box::new(OwnershipGuard { ownership, is_strict }));
     }
 
     /// Registers the callback that notifies the client of revoked deliveries.
@@ -683,7 +683,7 @@ impl futures::Stream for ConsumerStream {
         let fits = |_: &Delivered| std::mem::replace(&mut room, false);
         let taken = reader.poll_take(cx, fits, |delivery, _| one = Some(delivery));
         taken.map(|next| {
-            let ended = next?.map_err(Ended::into_status);
+            let ended = next?.map_err(StreamEndReason::into_status);
             let Some(Delivered { offset, record, .. }) = one else {
                 return ended.err().map(Err);
             };

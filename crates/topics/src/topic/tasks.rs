@@ -3,13 +3,13 @@
 //! Invariant: a topic is marked as reordering before the first message that can be delivered out of
 //! order reaches its log.
 
-use super::claim::Claim;
-use super::message::{Message, Reply};
-use super::{Mark, TopicHandle};
+use super::claim::ClientSettlement;
+use super::message::{TopicMessage, Reply};
+use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::check_task;
-use danube_core::delivery::Standing;
-use danube_core::task::{Task, attribute};
+use danube_core::delivery::TaskDeliveryStatus;
+use danube_core::task::{TaskOptions, attribute};
 use danube_core::{Fault, Offset, SubscriptionName};
 
 pub(crate) enum TaskCall {
@@ -22,36 +22,36 @@ pub(crate) enum TaskCall {
     /// journaled, with the subscriptions that it affected.
     Change {
         subscription: Option<SubscriptionName>,
-        claim: Claim,
+        claim: ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     },
-    Look {
-        wanted: Wanted,
-        reply: Reply<Seen>,
+    Inspect {
+        selector: TaskSelector,
+        reply: Reply<TaskInspection>,
     },
 }
 
 /// Selects the tasks to inspect.
-pub enum Wanted {
+pub enum TaskSelector {
     At(Vec<Offset>),
     /// Unfinished tasks, up to roughly this many in each state.
     Unfinished(usize),
 }
 
 #[derive(Default)]
-pub struct Seen {
+pub struct TaskInspection {
     /// Number of consumers with an open stream.
     pub consumers: u64,
     /// Number of unfinished tasks across all subscriptions.
     pub backlog: u64,
-    pub tasks: Vec<SeenTask>,
+    pub tasks: Vec<InspectedTask>,
 }
 
-pub struct SeenTask {
+pub struct InspectedTask {
     pub offset: Offset,
     /// The subscription that this status belongs to; `None` if the topic has no subscription.
     pub subscription: Option<SubscriptionName>,
-    pub standing: Standing,
+    pub status: TaskDeliveryStatus,
     /// Name of the worker that is running the task.
     pub worker: Option<String>,
 }
@@ -66,9 +66,9 @@ impl TopicHandle {
         mut attributes: impl Iterator<Item = (&'a str, &'a str)>,
     ) -> Result<(), Fault> {
         let refuse = |why: String| Fault::invalid(format!("topic `{}`: {why}", self.0.topic.name));
-        let mut task = Task::default();
+        let mut task = TaskOptions::default();
         attributes
-            .try_for_each(|(name, value)| task.read(name, value))
+            .try_for_each(|(name, value)| task.apply_attribute(name, value))
             .and_then(|()| check_task(&task))
             .map_err(|it| refuse(it.message))?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
@@ -78,9 +78,9 @@ impl TopicHandle {
                 attribute::DELIVER_AT
             )));
         }
-        if task.reorders && !self.0.signals.has(Mark::Reorders) {
+        if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
             self.0.deps.catalog.check_tasks().map_err(|it| refuse(it.message))?;
-            self.0.signals.mark(Mark::Reorders);
+            self.0.signals.mark(FeatureMark::Reorders);
         }
         Ok(())
     }
@@ -88,19 +88,19 @@ impl TopicHandle {
     /// Waits until the committed cancellation of task tree `root` is applied to this topic. Returns
     /// the number of deliveries that it revoked.
     pub async fn interrupted(&self, root: String) -> Result<u32, Fault> {
-        self.call(|reply| Message::Tasks(Box::new(TaskCall::Interrupted { root, reply }))).await
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Interrupted { root, reply }))).await
     }
 
     pub async fn change_task(
         &self,
         subscription: Option<SubscriptionName>,
-        claim: Claim,
+        claim: ClientSettlement,
     ) -> Result<Vec<SubscriptionName>, Fault> {
-        self.call(|reply| Message::Tasks(Box::new(TaskCall::Change { subscription, claim, reply })))
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, claim, reply })))
             .await
     }
 
-    pub async fn look(&self, wanted: Wanted) -> Result<Seen, Fault> {
-        self.call(|reply| Message::Tasks(Box::new(TaskCall::Look { wanted, reply }))).await
+    pub async fn inspect_tasks(&self, selector: TaskSelector) -> Result<TaskInspection, Fault> {
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Inspect { selector, reply }))).await
     }
 }

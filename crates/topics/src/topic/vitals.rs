@@ -14,7 +14,7 @@ const RATE_AGE_MAX_MS: u64 = 2_500;
 
 /// Totals over all subscriptions of a topic partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Sums {
+pub struct SubscriptionTotals {
     pub subscriptions: u64,
     /// Number of consumers with an open stream.
     pub consumers: u64,
@@ -34,8 +34,8 @@ pub struct Sums {
 
 /// A snapshot of a topic partition's gauges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Vital {
-    pub sums: Sums,
+pub struct TopicGaugeSnapshot {
+    pub sums: SubscriptionTotals,
     pub producers: u64,
     /// Publish rate, in messages per 1,000 seconds.
     pub published_rate: u64,
@@ -44,7 +44,7 @@ pub struct Vital {
 
 /// A topic partition's gauges, written by its actor and readable from any thread.
 #[derive(Debug, Default)]
-pub struct Vitals {
+pub struct TopicGauges {
     subscriptions: AtomicU64,
     consumers: AtomicU64,
     backlog: AtomicU64,
@@ -58,29 +58,29 @@ pub struct Vitals {
     finished_rate: AtomicU64,
     measured_at: AtomicU64,
     /// Whether the actor is idle, with no deadline pending.
-    at_rest: AtomicBool,
+    is_idle: AtomicBool,
 }
 
-impl Vitals {
+impl TopicGauges {
     /// Records whether the actor is idle, with no deadline or gauge update pending.
-    pub(super) fn rest(&self, at_rest: bool) {
-        self.at_rest.store(at_rest, Release);
+    pub(super) fn set_idle(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Release);
     }
 
     /// Returns whether the actor is idle, the backlog is empty, and the only connected consumers
     /// are the `guests` non-pinning ones.
-    pub fn are_at_rest(&self, guests: u64) -> bool {
-        self.at_rest.load(Acquire)
+    pub fn is_quiescent(&self, guests: u64) -> bool {
+        self.is_idle.load(Acquire)
             && self.consumers.load(Relaxed) == guests
             && self.backlog.load(Relaxed) == 0
     }
 
     /// Returns the most recent gauge values. Rates older than [`RATE_AGE_MAX_MS`] read as 0.
-    pub fn read(&self, now: Tick) -> Vital {
+    pub fn read(&self, now: Tick) -> TopicGaugeSnapshot {
         let is_fresh = now.0.saturating_sub(self.measured_at.load(Relaxed)) <= RATE_AGE_MAX_MS;
         let rate = |rate: &AtomicU64| if is_fresh { rate.load(Relaxed) } else { 0 };
-        Vital {
-            sums: Sums {
+        TopicGaugeSnapshot {
+            sums: SubscriptionTotals {
                 subscriptions: self.subscriptions.load(Relaxed),
                 consumers: self.consumers.load(Relaxed),
                 backlog: self.backlog.load(Relaxed),
@@ -100,28 +100,28 @@ impl Vitals {
 
 /// The counter values at the previous gauge update, from which the actor computes rates.
 #[derive(Debug)]
-pub(super) struct Measured {
+pub(super) struct RateBaseline {
     published: u64,
     finished: u64,
     subscriptions: u64,
 }
 
-impl Measured {
+impl RateBaseline {
     /// Records the baseline counters from which the next rates are computed.
-    pub(super) fn start(published: u64, sums: &Sums) -> Measured {
-        Measured { published, finished: sums.finished, subscriptions: sums.subscriptions }
+    pub(super) fn start(published: u64, sums: &SubscriptionTotals) -> RateBaseline {
+        RateBaseline { published, finished: sums.finished, subscriptions: sums.subscriptions }
     }
 
     /// Stores the current gauge values. Rates are the counter increases since the previous update,
     /// divided by `span_ms`.
     pub(super) fn write(
         &mut self,
-        vitals: &Vitals,
+        vitals: &TopicGauges,
         now: Tick,
         span_ms: u64,
         published: u64,
         producers: u64,
-        sums: &Sums,
+        sums: &SubscriptionTotals,
     ) {
         // An increase beyond `u32::MAX` is the offset gap left by a failover, not real messages.
         let rate =
@@ -133,7 +133,7 @@ impl Measured {
             true => rate(sums.finished.saturating_sub(self.finished)),
             false => 0,
         };
-        *self = Measured::start(published, sums);
+        *self = RateBaseline::start(published, sums);
         for (to, value) in [
             (&vitals.subscriptions, sums.subscriptions),
             (&vitals.consumers, sums.consumers),
@@ -158,10 +158,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_what_came_in_its_time_and_fades() {
-        let vitals = Vitals::default();
-        let sums = |finished, subscriptions| Sums { finished, subscriptions, ..Sums::default() };
-        let mut measured = Measured::start(100, &sums(10, 1));
+    fn rates_cover_the_last_interval_and_expire() {
+        let vitals = TopicGauges::default();
+        let sums = |finished, subscriptions| SubscriptionTotals { finished, subscriptions, ..SubscriptionTotals::default() };
+        let mut measured = RateBaseline::start(100, &sums(10, 1));
         measured.write(&vitals, Tick(5_000), 1_000, 600, 2, &sums(30, 1));
         let read = vitals.read(Tick(5_000));
         assert_eq!((read.published_rate, read.finished_rate, read.producers), (500_000, 20_000, 2));

@@ -45,47 +45,47 @@ impl Topics {
     pub async fn attach(
         &self,
         topic: &TopicName,
-        wish: Subscribe,
+        request: Subscribe,
         start: Option<Offset>,
     ) -> Result<(TopicHandle, ConsumerId), Fault> {
-        let handle = self.get_or_make(topic).await?;
-        if let Some(record) = ephemeral(handle.identity(), &wish) {
-            let consumer = handle.attach(wish, record).await?;
+        let handle = self.get_or_create_from_template(topic).await?;
+        if let Some(record) = ephemeral(handle.identity(), &request) {
+            let consumer = handle.attach(request, record).await?;
             return Ok((handle, consumer));
         }
-        let end = handle.admit(wish.clone()).await?;
+        let end = handle.admit(request.clone()).await?;
         let view = self.deps.catalog.view();
         // A Shared consumer that reconnects by name need not be stored, so it can join 10,000
         // queues without a catalog change.
-        let is_kept = wish.by_number || wish.kind != SubscriptionType::Shared;
-        let Subscribe { subscription, kind, consumer, key_filters, .. } = &wish;
-        let known = view.topic(topic).is_some_and(|topic| match is_kept {
+        let is_kept = request.reconnects_by_id || request.kind != SubscriptionType::Shared;
+        let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
+        let is_recorded = view.topic(topic).is_some_and(|topic| match is_kept {
             true => topic.knows_consumer(subscription, *kind, consumer, key_filters),
-            false => topic.subscriptions.get(subscription).is_some_and(|known| known.kind == *kind),
+            false => topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind),
         });
-        if !known {
+        if !is_recorded {
             let change = Change::AttachConsumer(AttachConsumer {
                 topic: handle.identity().id,
-                subscription: wish.subscription.clone(),
-                kind: wish.kind,
+                subscription: request.subscription.clone(),
+                kind: request.kind,
                 start: start.or_else(|| self.start(topic)).unwrap_or(end),
-                consumer: wish.consumer.clone(),
-                key_filters: wish.key_filters.clone(),
+                consumer: request.consumer.clone(),
+                key_filters: request.key_filters.clone(),
             });
             self.deps.catalog.commit(change).await?;
         }
         let view = self.deps.catalog.view();
         let record = view
             .topic(topic)
-            .and_then(|topic| topic.subscriptions.get(&wish.subscription))
+            .and_then(|topic| topic.subscriptions.get(&request.subscription))
             .cloned()
             .ok_or_else(|| {
                 Fault::retry(format!(
                     "subscription `{}` of `{topic}` was removed meanwhile; subscribe again",
-                    wish.subscription
+                    request.subscription
                 ))
             })?;
-        let consumer = handle.attach(wish, record).await?;
+        let consumer = handle.attach(request, record).await?;
         self.not_closing(consumer);
         Ok((handle, consumer))
     }

@@ -8,7 +8,7 @@ use danube_catalog::change::CreateTopic;
 use danube_core::name::ProducerName;
 use danube_core::text::message;
 use danube_core::{Delivery, Fault, FaultKind, Intent, Offset, ProducerId, TopicName};
-use danube_keys::{AuditEntry, Chain};
+use danube_keys::{AuditEntry, AuditChain};
 use danube_store::ReadLimit;
 use danube_wire::proto::danube::StreamMessage;
 use danube_wire::record::{self, Record};
@@ -20,7 +20,7 @@ const PRODUCER: &str = "danube-audit";
 /// Maximum number of audit entries in one append.
 const GROUP_MAX: usize = 256;
 /// Number of offsets at the end of the audit log that are searched for its last entry.
-const LAST_MAX: usize = 2 * GROUP_MAX;
+const TAIL_SCAN_MAX: usize = 2 * GROUP_MAX;
 
 impl Topics {
     /// Starts the task that writes the audit log. It ends when `self` is dropped.
@@ -51,7 +51,7 @@ async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
 
 async fn write(
     topics: &Arc<Topics>,
-    chain: &mut Option<Chain>,
+    chain: &mut Option<AuditChain>,
     entries: Vec<AuditEntry>,
 ) -> Result<(), Fault> {
     let topic = TopicName::parse(&audit_topic(topics.deps.catalog.node()))?;
@@ -64,7 +64,7 @@ async fn write(
     };
     let mut next = match chain.take() {
         Some(chain) => chain,
-        None => last(topics, &topic).await?,
+        None => restore_chain(topics, &topic).await?,
     };
     let producer = ProducerId::derive(handle.identity().id, PRODUCER);
     let records = entries.into_iter().map(|entry| {
@@ -101,20 +101,20 @@ fn create(name: TopicName) -> CreateTopic {
 }
 
 /// Restores the hash chain from the last entry of the audit log.
-async fn last(topics: &Topics, name: &TopicName) -> Result<Chain, Fault> {
+async fn restore_chain(topics: &Topics, name: &TopicName) -> Result<AuditChain, Fault> {
     let view = topics.deps.catalog.view();
     let topic = view.topic(name).ok_or_else(|| Fault::retry("the audit log was removed"))?;
     let log = topics.log_of(name, topic)?;
     let bounds = log.bounds();
     if bounds.start == bounds.next {
-        return Ok(Chain::default());
+        return Ok(AuditChain::default());
     }
     // The last offsets may hold no records if they were reserved and then lost in a power failure.
-    let from = Offset(bounds.next.0.saturating_sub(LAST_MAX as u64)).max(bounds.start);
-    let limit = ReadLimit { records_max: LAST_MAX, bytes_max: usize::MAX };
+    let from = Offset(bounds.next.0.saturating_sub(TAIL_SCAN_MAX as u64)).max(bounds.start);
+    let limit = ReadLimit { records_max: TAIL_SCAN_MAX, bytes_max: usize::MAX };
     let batch = scan::read(&log, from, limit).await?;
     let damaged = |why: String| Fault::internal(format!("topic `{name}`: its last line: {why}"));
     let (_, stored) = batch.records.last().ok_or_else(|| damaged("it is gone".into()))?;
     let record = Record::parse(stored.clone()).map_err(|error| damaged(error.to_string()))?;
-    Chain::after(&record.payload()).map_err(|error| damaged(error.to_string()))
+    AuditChain::after(&record.payload()).map_err(|error| damaged(error.to_string()))
 }

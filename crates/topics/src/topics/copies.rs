@@ -8,7 +8,7 @@ use super::Topics;
 use crate::topic::TopicHandle;
 use crate::topic::check_target;
 use bytes::Bytes;
-use danube_broker_registry::Tagged;
+use danube_broker_registry::TaggedPayload;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
 use danube_core::{Fault, ProducerId, TopicId};
@@ -19,7 +19,7 @@ use danube_wire::record::Record;
 fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
     let (schema_id, schema_version) = (record.schema_id(), record.schema_version());
     let payload = &record.payload();
-    handle.check_schema(Tagged { schema_id, schema_version, payload })?;
+    handle.check_schema(TaggedPayload { schema_id, schema_version, payload })?;
     let len_max = handle.limit(Limit::MaxMessageSize);
     if len_max > 0 && payload.len() > len_max as usize {
         return Err(Fault::invalid(format!(
@@ -36,7 +36,7 @@ impl Topics {
     /// topic promises.
     pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
         let owner =
-            self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, it)| it.owner);
+            self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, topic)| topic.owner);
         match (owner.filter(|owner| *owner != self.deps.catalog.node()), &self.remote) {
             (Some(owner), Some(remote)) => remote.publish(owner, copies).await,
             (Some(owner), None) => {

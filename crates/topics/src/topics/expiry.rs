@@ -12,13 +12,13 @@ use danube_broker_telemetry::Clock;
 use danube_catalog as catalog;
 use danube_catalog::Catalog;
 use danube_catalog::change::{DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic};
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use danube_core::{Fault, Tick, TopicName};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between expiry checks, and so the longest that a topic outlives its expiry time.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Topics {
     /// Starts the task that deletes expired topics. It ends when `self` is dropped.
@@ -28,7 +28,7 @@ impl Topics {
             while let Some(topics) = topics.upgrade() {
                 topics.expire(topics.deps.clock.now()).await;
                 drop(topics);
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
             }
         });
     }
@@ -53,13 +53,13 @@ impl Topics {
         let timed = view.templates().filter_map(|(pattern, template)| {
             Some((pattern.clone(), template.expires_after_idle_ms?))
         });
-        let new = unused.follow(timed.collect());
+        let new = unused.set_timeouts(timed.collect());
         if new.is_empty() {
             return;
         }
         for (name, topic) in view.topics() {
             if let Some(template) = topic.template.as_ref().filter(|made| new.contains(made)) {
-                unused.rests(now, template, name);
+                unused.mark_idle(now, template, name);
             }
         }
     }
@@ -67,10 +67,10 @@ impl Topics {
     /// Deletes those topics in `due` that are unused and have no pending messages.
     async fn remove_unused(&self, now: Tick, due: &[TopicName]) {
         let view = self.deps.catalog.view();
-        let mut held = Held { topics: self, unused: Vec::new() };
+        let mut held = HeldTopics { topics: self, unused: Vec::new() };
         let due = due.iter().filter(|name| view.expires_after_idle_ms(name).is_some());
-        let with_letters = due.flat_map(|name| [Some(name.clone()), name.dead_letter().ok()]);
-        for name in with_letters.flatten() {
+        let with_dead_letter_topics = due.flat_map(|name| [Some(name.clone()), name.dead_letter().ok()]);
+        for name in with_dead_letter_topics.flatten() {
             held.add(UnusedTopic::of(&view, &name));
         }
         let is_finished = |topic: &&UnusedTopic| self.is_finished(&view, &topic.name);
@@ -90,8 +90,8 @@ impl Topics {
         let view = self.deps.catalog.view();
         let mut unused = self.unused.lock();
         for topic in &held.unused {
-            if let Some(template) = view.made_by(&topic.name) {
-                unused.rests(now, template, &topic.name);
+            if let Some(template) = view.source_template(&topic.name) {
+                unused.mark_idle(now, template, &topic.name);
             }
         }
     }
@@ -109,8 +109,8 @@ impl Topics {
         if !self.is_finished(&view, name) {
             return Ok(false);
         }
-        self.drain(topic.id, Drain::Unload).await;
-        let mut held = Held { topics: self, unused: Vec::new() };
+        self.drain(topic.id, DrainReason::Unload).await;
+        let mut held = HeldTopics { topics: self, unused: Vec::new() };
         held.add(UnusedTopic::of(&view, name));
         // Check again, now that publishes are blocked.
         let is_empty = !held.unused.is_empty() && self.is_finished(&view, name);
@@ -129,26 +129,26 @@ impl Topics {
         partitions.all(|(name, topic)| {
             topic.owner == self.deps.catalog.node()
                 && !view.awaits_recovery(topic.id)
-                && !self.is_wanted(topic.id)
-                && !self.has_waiting(name, topic)
-                && !self.is_unheard(topic)
+                && !self.has_named_dormant_consumer(topic.id)
+                && !self.has_backlog(name, topic)
+                && !self.has_messages_without_subscription(topic)
         })
     }
 
     /// Returns whether the topic has messages but no subscription.
-    fn is_unheard(&self, topic: &catalog::Topic) -> bool {
+    fn has_messages_without_subscription(&self, topic: &catalog::Topic) -> bool {
         let bounds = self.deps.store.topic(topic.id, topic.epoch).bounds();
         topic.subscriptions.is_empty() && bounds.next > bounds.start
     }
 }
 
 /// Guard that keeps unused topics from being loaded until it is dropped.
-struct Held<'a> {
+struct HeldTopics<'a> {
     topics: &'a Topics,
     unused: Vec<UnusedTopic>,
 }
 
-impl Held<'_> {
+impl HeldTopics<'_> {
     /// Holds a topic if it exists and is not in use. A topic in use becomes an expiry candidate
     /// again when its actor ends.
     fn add(&mut self, topic: UnusedTopic) {
@@ -166,7 +166,7 @@ impl Held<'_> {
     }
 }
 
-impl Drop for Held<'_> {
+impl Drop for HeldTopics<'_> {
     fn drop(&mut self) {
         self.unused.iter().for_each(|topic| self.release(topic));
     }

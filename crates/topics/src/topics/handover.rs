@@ -2,7 +2,7 @@
 
 use super::Topics;
 use danube_core::TopicId;
-use danube_core::ownership::Drain;
+use danube_core::ownership::DrainReason;
 use std::sync::Arc;
 
 /// Keeps a topic from being loaded until it is dropped.
@@ -29,15 +29,15 @@ impl Topics {
     pub fn fence(self: &Arc<Self>) {
         let view = self.deps.catalog.view();
         let failed_over =
-            view.broker(self.deps.catalog.node()).into_iter().flat_map(|me| me.tails.keys());
+            view.broker(self.deps.catalog.node()).into_iter().flat_map(|me| me.unreplicated_suffixes.keys());
         for (_, topic) in failed_over.filter_map(|id| view.topic_by_id(*id)) {
             self.deps.store.topic(topic.id, topic.epoch);
         }
-        let doubted =
+        let possibly_lost =
             view.topics().filter(|(_, topic)| self.availability.may_have_lost(topic).is_some());
-        for id in doubted.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some()) {
+        for id in possibly_lost.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some()) {
             let topics = Arc::clone(self);
-            tokio::spawn(async move { topics.drain(id, Drain::Unload).await });
+            tokio::spawn(async move { topics.drain(id, DrainReason::Unload).await });
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval between scans for idle topics.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Topics {
     /// Starts the task that unloads idle topics. It ends when `self` is dropped.
@@ -22,11 +22,11 @@ impl Topics {
             while let Some(topics) = topics.upgrade() {
                 let unloaded = topics.unload_idle(topics.deps.clock.now());
                 drop(topics);
-                tokio::time::sleep(LOOK_INTERVAL).await;
+                tokio::time::sleep(IDLE_SCAN_INTERVAL).await;
                 // An actor may end only after the next scan, so release memory in two consecutive
                 // rounds.
                 if unloaded + unloaded_before > 0 {
-                    give_memory_back();
+                    release_free_memory();
                 }
                 unloaded_before = unloaded;
             }
@@ -41,7 +41,7 @@ impl Topics {
 
 /// Makes the allocator return freed memory to the operating system, which it does when a thread
 /// exits. Otherwise it would keep about 200 MB after 20,000 topics are unloaded.
-fn give_memory_back() {
+fn release_free_memory() {
     // Best effort: if the thread cannot be spawned, the memory stays with the allocator.
     let _ = std::thread::Builder::new().name("memory".to_owned()).spawn(|| ());
 }

@@ -17,18 +17,18 @@ use tokio::time::timeout;
 
 /// Registry of the connected consumers of unloaded topics.
 #[derive(Default)]
-pub(super) struct Resting {
+pub(super) struct DormantConsumers {
     /// One entry for each consumer that is dormant or is reattaching.
-    consumers: Mutex<HashMap<TopicId, Vec<Consumer>>>,
+    consumers: Mutex<HashMap<TopicId, Vec<DormantEntry>>>,
     /// Notified when a consumer reattaches or disconnects.
-    back: Notify,
+    reattached: Notify,
 }
 
-impl Resting {
+impl DormantConsumers {
     pub(super) fn wake(&self, id: TopicId) {
         let woken: Vec<Waker> = {
             let consumers = self.consumers.lock();
-            consumers.get(&id).into_iter().flatten().map(|known| known.waker.clone()).collect()
+            consumers.get(&id).into_iter().flatten().map(|entry| entry.waker.clone()).collect()
         };
         woken.into_iter().for_each(Waker::wake);
     }
@@ -38,41 +38,41 @@ impl Resting {
     }
 
     /// Waits until all dormant consumers of a loaded topic have reattached.
-    async fn are_back(&self, id: TopicId) {
+    async fn wait_for_reattach(&self, id: TopicId) {
         loop {
-            let back = self.back.notified();
+            let reattached = self.reattached.notified();
             if self.count(id) == 0 {
                 return;
             }
-            back.await;
+            reattached.await;
         }
     }
 }
 
-struct Consumer {
+struct DormantEntry {
     waker: Waker,
     /// Whether the consumer subscribed to this topic by name rather than through a pattern.
     is_named: bool,
 }
 
 /// A dormant consumer's registration. Drop it when the consumer reattaches or disconnects.
-pub struct Rest {
-    resting: Arc<Resting>,
+pub struct DormantRegistration {
+    dormant: Arc<DormantConsumers>,
     id: TopicId,
     waker: Waker,
 }
 
-impl Drop for Rest {
+impl Drop for DormantRegistration {
     fn drop(&mut self) {
-        let mut consumers = self.resting.consumers.lock();
-        if let Some(known) = consumers.get_mut(&self.id) {
-            known.retain(|other| !other.waker.will_wake(&self.waker));
-            if known.is_empty() {
+        let mut consumers = self.dormant.consumers.lock();
+        if let Some(entries) = consumers.get_mut(&self.id) {
+            entries.retain(|other| !other.waker.will_wake(&self.waker));
+            if entries.is_empty() {
                 consumers.remove(&self.id);
             }
         }
         drop(consumers);
-        self.resting.back.notify_waiters();
+        self.dormant.reattached.notify_waiters();
     }
 }
 
@@ -80,23 +80,23 @@ impl Topics {
     /// Registers a dormant consumer, to be woken when the topic is loaded or deleted. The returned
     /// flag is `true` if that has already happened. With `is_named`, the topic does not expire
     /// while the registration exists.
-    pub fn rest(&self, id: TopicId, waker: Waker, is_named: bool) -> (Rest, bool) {
-        let consumer = Consumer { waker: waker.clone(), is_named };
-        self.resting.consumers.lock().entry(id).or_default().push(consumer);
+    pub fn register_dormant(&self, id: TopicId, waker: Waker, is_named: bool) -> (DormantRegistration, bool) {
+        let consumer = DormantEntry { waker: waker.clone(), is_named };
+        self.dormant.consumers.lock().entry(id).or_default().push(consumer);
         let is_needed =
             self.table.serving(id).is_some() || self.deps.catalog.view().topic_by_id(id).is_none();
-        (Rest { resting: Arc::clone(&self.resting), id, waker }, is_needed)
+        (DormantRegistration { dormant: Arc::clone(&self.dormant), id, waker }, is_needed)
     }
 
     /// Returns the number of dormant consumers of the topic.
-    pub fn resting(&self, id: TopicId) -> u64 {
-        self.resting.count(id) as u64
+    pub fn dormant_count(&self, id: TopicId) -> u64 {
+        self.dormant.count(id) as u64
     }
 
     /// Returns whether a dormant consumer subscribed to the topic by name.
-    pub(super) fn is_wanted(&self, id: TopicId) -> bool {
-        let consumers = self.resting.consumers.lock();
-        consumers.get(&id).is_some_and(|known| known.iter().any(|consumer| consumer.is_named))
+    pub(super) fn has_named_dormant_consumer(&self, id: TopicId) -> bool {
+        let consumers = self.dormant.consumers.lock();
+        consumers.get(&id).is_some_and(|entries| entries.iter().any(|consumer| consumer.is_named))
     }
 
     /// Loads a topic, waits for its dormant consumers to reattach, and returns its description.
@@ -106,7 +106,7 @@ impl Topics {
     pub async fn describe(&self, name: &TopicName) -> Result<TopicDescription, Fault> {
         let topic = self.get(name).await?;
         // On timeout, describe the topic without the consumers that have not reattached.
-        let _ = timeout(CALL_TIMEOUT, self.resting.are_back(topic.identity().id)).await;
+        let _ = timeout(CALL_TIMEOUT, self.dormant.wait_for_reattach(topic.identity().id)).await;
         topic.describe().await
     }
 }

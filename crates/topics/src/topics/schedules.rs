@@ -8,15 +8,15 @@
 //! time fires twice, even after a crash or failover.
 
 use super::Topics;
-use crate::topic::{Mark, TopicHandle, task_keys};
+use crate::topic::{FeatureMark, TopicHandle, task_keys};
 use bytes::Bytes;
 use danube_broker_access::SecurityOptions;
-use danube_broker_registry::Tagged;
+use danube_broker_registry::TaggedPayload;
 use danube_broker_telemetry::Clock;
 use danube_catalog::settings::Limit;
 use danube_catalog::{AUDIT_TOPIC, Catalog, Schedule, Topic};
 use danube_core::delivery::ProgressRecord;
-use danube_core::delivery::records::{Keyed, TaskStep};
+use danube_core::delivery::records::{DedupEntry, TaskStep};
 use danube_core::ids::partition_of;
 use danube_core::task::{KeyHash, attribute};
 use danube_core::{Fault, ProducerId, SubscriptionId, TopicId, TopicName, WallMs};
@@ -32,11 +32,11 @@ use tokio::sync::watch;
 /// The producer name under which the broker publishes scheduled messages.
 const PRODUCER: &str = "danube-schedules";
 /// Longest sleep before the wall clock is read again, in case it was adjusted, in milliseconds.
-const LOOK_MS: u64 = 10_000;
+const CLOCK_CHECK_INTERVAL_MS: u64 = 10_000;
 /// Delay before a failed firing is retried, in milliseconds.
-const AGAIN_MS: u64 = 1_000;
+const RETRY_DELAY_MS: u64 = 1_000;
 /// Pause before a firing that exceeded a rate limit is tried again, in milliseconds.
-const THROTTLED_MS: u64 = 200;
+const THROTTLE_DELAY_MS: u64 = 200;
 
 /// The running scheduler tasks by topic, each with a channel that notifies it of catalog changes.
 #[derive(Default)]
@@ -57,9 +57,9 @@ pub(crate) fn follow(topics: &Arc<Topics>, topic: &Topic) {
 
 async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>) {
     let mut suspended = BTreeSet::new();
-    while let Some(topics) = topics.upgrade().filter(|it| !it.stopping.is_cancelled()) {
+    while let Some(topics) = topics.upgrade().filter(|topics| !topics.stopping.is_cancelled()) {
         let wait_ms = match fire(&topics, id, &mut suspended).await {
-            Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(LOOK_MS),
+            Ok(Some(next)) => next.0.saturating_sub(Clock::wall().0).min(CLOCK_CHECK_INTERVAL_MS),
             Ok(None) => {
                 let mut running = topics.schedules.0.lock();
                 if !changes.has_changed().unwrap_or_default() {
@@ -69,7 +69,7 @@ async fn run(topics: Weak<Topics>, id: TopicId, mut changes: watch::Receiver<()>
             }
             Err(fault) => {
                 tracing::warn!(%fault, "a schedule failed to fire; retrying");
-                AGAIN_MS
+                RETRY_DELAY_MS
             }
         };
         drop(topics);
@@ -98,29 +98,29 @@ async fn fire(
     suspended: &mut BTreeSet<String>,
 ) -> Result<Option<WallMs>, Fault> {
     let view = topics.deps.catalog.view();
-    let ours = view.topic_by_id(id).filter(|(name, it)| {
-        it.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
+    let ours = view.topic_by_id(id).filter(|(name, topic)| {
+        topic.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
     });
     let Some((name, topic)) = ours else { return Ok(None) };
     // Every partition has all schedules, and fires those whose routing key maps to it.
     let partitions = view.partitions(&name.base());
-    let is_here = |it: &Schedule| {
-        partitions.get(it.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
+    let is_here = |schedule: &Schedule| {
+        partitions.get(schedule.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
             == Some(name)
     };
-    let own = topic.overrides.schedules.iter().filter(|(_, it)| is_here(it));
+    let own = topic.overrides.schedules.iter().filter(|(_, schedule)| is_here(schedule));
     let own: BTreeMap<_, _> =
-        own.map(|(name, it)| (KeyHash::of(&format!("{name} {}", it.when())), (name, it))).collect();
+        own.map(|(name, schedule)| (KeyHash::of(&format!("{name} {}", schedule.timing_text())), (name, schedule))).collect();
     let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
     let removed = fired
         .keys()
-        .filter(|key| !Mark::ALL.map(Mark::key).contains(key) && !own.contains_key(key));
-    let mut notes: Vec<_> = removed.map(|key| note(*key, None)).collect();
+        .filter(|key| !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !own.contains_key(key));
+    let mut notes: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
     let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
     for (key, &(schedule_name, schedule)) in &own {
         let Some(last) = fired.get(key) else {
             // A new schedule starts now and does not catch up on earlier times.
-            notes.push(note(*key, Some(now)));
+            notes.push(last_fired_record(*key, Some(now)));
             continue;
         };
         if let Some(why) = suspension(topics.access.security(), &view, name, schedule_name) {
@@ -163,15 +163,15 @@ async fn fire(
             })
         };
         if handle.admit_scheduled(quota) {
-            notes.push(note(key, Some(nominal)));
-            records.extend(admitted(&handle, &message(name, schedule, nominal)));
+            notes.push(last_fired_record(key, Some(nominal)));
+            records.extend(validate_and_encode(&handle, &message(name, schedule, nominal)));
         } else {
-            let again = WallMs(now.0 + THROTTLED_MS);
+            let again = WallMs(now.0 + THROTTLE_DELAY_MS);
             next = Some(next.map_or(again, |next| next.min(again)));
         }
     }
     if !notes.is_empty() {
-        handle.append_noted(records, notes).await?;
+        handle.append_with_progress(records, notes).await?;
     }
     Ok(next)
 }
@@ -186,9 +186,9 @@ struct Firing<'a> {
     schedule: &'a Schedule,
 }
 
-fn note(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
-    let keyed = fired.map(|until| Keyed { until, ..Keyed::default() });
-    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Keyed(key, keyed).into() }
+fn last_fired_record(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
+    let keyed = fired.map(|until| DedupEntry { until, ..DedupEntry::default() });
+    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Dedup(key, keyed).into() }
 }
 
 fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
@@ -208,8 +208,8 @@ fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {
 
 /// Encodes a scheduled message, or logs an error and returns `None` if the topic rejects it. The
 /// rejection is permanent, so it is not retried.
-fn admitted(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
-    let tagged = Tagged { schema_id: None, schema_version: None, payload: &message.payload };
+fn validate_and_encode(handle: &TopicHandle, message: &StreamMessage) -> Option<Bytes> {
+    let tagged = TaggedPayload { schema_id: None, schema_version: None, payload: &message.payload };
     let attributes = message.attributes.iter().map(|(name, value)| (&**name, &**value));
     let checked =
         check_message_len(&handle.identity().name, message, handle.limit(Limit::MaxMessageSize))

@@ -5,7 +5,7 @@
 
 use crate::sync::{Notify, RwLock, spawn};
 use danube_core::TopicId;
-use danube_core::ownership::{self, Drain, Effect, Event, State};
+use danube_core::ownership::{self, DrainReason, LifecycleEffect, LifecycleEvent, LifecycleState};
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::futures::OwnedNotified;
 /// A handle to a topic actor.
 pub trait Handle: Clone + Send + Sync + 'static {
     /// Asks the actor to stop, without waiting for it.
-    fn stop(&self, why: Drain);
+    fn stop(&self, why: DrainReason);
 
     /// Returns the handle that the table keeps, which must not count as a use of the topic.
     fn unpinned(&self) -> Self {
@@ -35,7 +35,7 @@ struct Topics<H> {
 }
 
 struct Topic<H> {
-    state: State,
+    state: LifecycleState,
     /// The actor's handle, present only while the topic is being served.
     handle: Option<H>,
     /// Notified on each state change and on removal. Each load of a topic gets a new one, which
@@ -48,7 +48,7 @@ pub enum Unavailable<E> {
     /// The topic is changing state; retry when this future resolves.
     NotYet(OwnedNotified),
     /// The topic is being stopped permanently, or another broker serves it.
-    Refused(State),
+    Refused(LifecycleState),
     /// Building the topic's actor failed.
     Failed(E),
 }
@@ -111,14 +111,14 @@ impl<H: Handle> Table<H> {
         }
         let mut topics = self.topics.write();
         if topics.is_closed {
-            return Err(Unavailable::Refused(State::Draining(Drain::Shutdown)));
+            return Err(Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)));
         }
-        let (state, effect) = topics.apply(id, Event::Needed);
+        let (state, effect) = topics.apply(id, LifecycleEvent::Needed);
         let known = topics.known.get(&id);
         match (effect, known) {
-            (Effect::Load, _) => {}
-            (Effect::Serve, Some(Topic { handle: Some(handle), .. })) => return Ok(handle.clone()),
-            (Effect::Wait, Some(Topic { changed, .. })) => {
+            (LifecycleEffect::Load, _) => {}
+            (LifecycleEffect::Serve, Some(Topic { handle: Some(handle), .. })) => return Ok(handle.clone()),
+            (LifecycleEffect::Wait, Some(Topic { changed, .. })) => {
                 return Err(Unavailable::NotYet(Arc::clone(changed).notified_owned()));
             }
             _ => return Err(Unavailable::Refused(state)),
@@ -131,7 +131,7 @@ impl<H: Handle> Table<H> {
 
     /// Applies a lifecycle event to a topic. If the event stops its actor, waits until the actor
     /// has ended.
-    pub(crate) async fn tell(&self, id: TopicId, event: Event) {
+    pub(crate) async fn tell(&self, id: TopicId, event: LifecycleEvent) {
         let ending = self.topics.write().tell(id, event);
         if let Some(life) = ending {
             self.end_of(id, &life).await;
@@ -147,7 +147,7 @@ impl<H: Handle> Table<H> {
             // Check again under the write lock: a request may have taken the handle since the scan.
             let known = topics.known.get(&id).and_then(|topic| topic.handle.as_ref());
             if known.is_some_and(&is_idle) {
-                topics.tell(id, Event::Drain(Drain::Idle));
+                topics.tell(id, LifecycleEvent::Drain(DrainReason::Idle));
             }
         }
         count
@@ -157,11 +157,11 @@ impl<H: Handle> Table<H> {
     /// whether the topic is now held.
     pub(crate) fn hold(&self, id: TopicId) -> bool {
         let mut topics = self.topics.write();
-        !topics.is_closed && topics.apply(id, Event::Hold).0 == State::Held
+        !topics.is_closed && topics.apply(id, LifecycleEvent::Hold).0 == LifecycleState::Held
     }
 
     pub(crate) fn release(&self, id: TopicId) {
-        self.topics.write().apply(id, Event::Release);
+        self.topics.write().apply(id, LifecycleEvent::Release);
     }
 
     /// Rejects further loads, stops every actor and waits for them to end.
@@ -189,13 +189,13 @@ impl<H: Handle> Table<H> {
 
 impl<H: Handle> Topics<H> {
     /// Applies an event to a topic's state machine, and wakes its waiters if the state changed.
-    fn apply(&mut self, id: TopicId, event: Event) -> (State, Effect) {
-        let before = self.known.get(&id).map_or(State::Absent, |topic| topic.state);
+    fn apply(&mut self, id: TopicId, event: LifecycleEvent) -> (LifecycleState, LifecycleEffect) {
+        let before = self.known.get(&id).map_or(LifecycleState::Absent, |topic| topic.state);
         let (state, effect) = ownership::step(before, event);
         if state == before {
             return (state, effect);
         }
-        if let State::Absent | State::Elsewhere(_) = state {
+        if let LifecycleState::Absent | LifecycleState::Elsewhere(_) = state {
             if let Some(topic) = self.known.remove(&id) {
                 topic.changed.notify_waiters();
             }
@@ -213,7 +213,7 @@ impl<H: Handle> Topics<H> {
 
     /// Returns a future that resolves when the topic's load ends, or `None` if it is not loading.
     fn loading(&self, id: TopicId) -> Option<OwnedNotified> {
-        let loading = self.known.get(&id).filter(|topic| topic.state == State::Loading);
+        let loading = self.known.get(&id).filter(|topic| topic.state == LifecycleState::Loading);
         loading.map(|topic| Arc::clone(&topic.changed).notified_owned())
     }
 
@@ -227,17 +227,17 @@ impl<H: Handle> Topics<H> {
     fn close(&mut self) -> Vec<(TopicId, Arc<Notify>)> {
         self.is_closed = true;
         let ids: Vec<TopicId> = self.known.keys().copied().collect();
-        let shutdown = Event::Drain(Drain::Shutdown);
+        let shutdown = LifecycleEvent::Drain(DrainReason::Shutdown);
         ids.into_iter().filter_map(|id| Some((id, self.tell(id, shutdown)?))).collect()
     }
 
     /// Like [`apply`](Self::apply), but also stops the actor if required. Returns the topic's
     /// state-change notifier if it is draining.
-    fn tell(&mut self, id: TopicId, event: Event) -> Option<Arc<Notify>> {
+    fn tell(&mut self, id: TopicId, event: LifecycleEvent) -> Option<Arc<Notify>> {
         let (state, effect) = self.apply(id, event);
-        let State::Draining(why) = state else { return None };
+        let LifecycleState::Draining(why) = state else { return None };
         let topic = self.known.get_mut(&id)?;
-        if effect == Effect::Stop
+        if effect == LifecycleEffect::Stop
             && let Some(handle) = topic.handle.take()
         {
             handle.stop(why);
@@ -263,8 +263,8 @@ impl<H: Handle> Loading<'_, H> {
         // load.
         std::mem::forget(self);
         let mut topics = table.topics.write();
-        let (_, effect) = topics.apply(id, Event::Loaded);
-        let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == Effect::Start) else {
+        let (_, effect) = topics.apply(id, LifecycleEvent::Loaded);
+        let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == LifecycleEffect::Start) else {
             // The topic was drained during the load, so make the caller retry immediately.
             let changed = Arc::new(Notify::new());
             changed.notify_one();
@@ -273,13 +273,13 @@ impl<H: Handle> Loading<'_, H> {
         topic.handle = Some(handle.unpinned());
         drop(topics);
         let topics = Arc::clone(&table.topics);
-        spawn(actor.map(move |()| _ = topics.write().apply(id, Event::Ended)));
+        spawn(actor.map(move |()| _ = topics.write().apply(id, LifecycleEvent::Ended)));
         Ok(handle)
     }
 }
 
 impl<H: Handle> Drop for Loading<'_, H> {
     fn drop(&mut self) {
-        self.table.topics.write().apply(self.id, Event::LoadFailed);
+        self.table.topics.write().apply(self.id, LifecycleEvent::LoadFailed);
     }
 }

@@ -63,18 +63,18 @@ async fn only_a_pinning_handle_keeps_a_topic_loaded() {
 }
 
 #[tokio::test]
-async fn the_task_of_a_topic_has_its_actor_once() {
+async fn the_actor_future_stays_small() {
     let dir = tempfile::tempdir().expect("a directory");
     let (topics, name) =
         (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
     let served = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
-    let (_, life) = topics.make(served.identity().id).expect("loads");
+    let (_, life) = topics.build_actor(served.identity().id).expect("loads");
     assert!(size_of_val(&life) < 1_000, "{} bytes for each topic", size_of_val(&life));
 }
 
 #[test]
-fn an_id_is_told_to_close_once_and_the_list_is_bounded() {
-    let mut closing = Closing::default();
+fn closing_ids_are_reported_once_and_bounded() {
+    let mut closing = ClosingClients::default();
     closing.insert(7);
     assert!(closing.remove(7));
     assert!(!closing.remove(7));

@@ -82,7 +82,7 @@ fn tls((certificate, key): (Vec<u8>, Vec<u8>)) -> ServerTlsConfig {
     ServerTlsConfig::new().identity(Identity::from_pem(certificate, key))
 }
 
-async fn ask(channel: Channel) -> Result<(), Status> {
+async fn lookup(channel: Channel) -> Result<(), Status> {
     let request = proto::TopicLookupRequest { request_id: 1, topic: "/default/t".into() };
     DiscoveryClient::new(channel).topic_partitions(request).await.map(drop)
 }
@@ -90,8 +90,8 @@ async fn ask(channel: Channel) -> Result<(), Status> {
 /// Connects, makes one call and describes the result, with the port replaced by `PORT`.
 async fn attempt(scheme: &str, port: u16, credentials: Credentials) -> String {
     let connector = Connector { credentials, ..Connector::default() };
-    let said = match connector.connect(&format!("{scheme}localhost:{port}")).await {
-        Ok(channel) => match ask(channel).await {
+    let results = match connector.connect(&format!("{scheme}localhost:{port}")).await {
+        Ok(channel) => match lookup(channel).await {
             Ok(()) => "answered".to_owned(),
             Err(status) => match status.source().map(Cause::of) {
                 Some(Cause::Untrusted(why)) => why,
@@ -101,11 +101,11 @@ async fn attempt(scheme: &str, port: u16, credentials: Credentials) -> String {
         },
         Err(error) => error.to_string(),
     };
-    said.replace(&port.to_string(), "PORT")
+    results.replace(&port.to_string(), "PORT")
 }
 
 #[tokio::test]
-async fn a_token_goes_to_a_broker_that_can_prove_who_it_is() {
+async fn token_is_sent_to_a_verified_broker() {
     let authority = Authority::new();
     let port = serve(Some(tls(authority.identity("localhost", 2100)))).await;
     let ca = Some(authority.ca.clone());
@@ -132,16 +132,16 @@ async fn a_token_is_read_again_for_each_call() {
         Credentials { ca: Some(authority.ca), token: Some(token), ..Credentials::default() };
     let connector = Connector { credentials, ..Connector::default() };
     let channel = connector.connect(&format!("localhost:{port}")).await.expect("trusted");
-    let away = ask(channel.clone()).await.expect_err("no token yet");
+    let away = lookup(channel.clone()).await.expect_err("no token yet");
     assert_eq!((away.code(), away.message()), (Code::Unavailable, "no token: not written yet"));
     *renewed.lock().expect("no panic") = Ok("expired".to_owned());
-    assert_eq!(ask(channel.clone()).await.expect_err("a bad one").code(), Code::Unauthenticated);
+    assert_eq!(lookup(channel.clone()).await.expect_err("a bad one").code(), Code::Unauthenticated);
     *renewed.lock().expect("no panic") = Ok(TOKEN.to_owned());
-    ask(channel).await.expect("the new token");
+    lookup(channel).await.expect("the new token");
 }
 
 #[tokio::test]
-async fn a_broker_that_asks_for_it_is_shown_the_clients_certificate() {
+async fn client_certificate_is_sent_for_mutual_tls() {
     let authority = Authority::new();
     let ca = Certificate::from_pem(&authority.ca);
     let port = serve(Some(tls(authority.identity("localhost", 2100)).client_ca_root(ca))).await;
@@ -157,14 +157,14 @@ async fn a_broker_that_asks_for_it_is_shown_the_clients_certificate() {
 }
 
 #[tokio::test]
-async fn what_stops_a_secure_connection_is_said_in_plain_words() {
+async fn tls_failures_are_explained() {
     let (authority, other) = (Authority::new(), Authority::new());
     let trusting = |ca: &[u8]| Credentials { ca: Some(ca.to_vec()), ..Credentials::default() };
     let good = serve(Some(tls(authority.identity("localhost", 2100)))).await;
     let expired = serve(Some(tls(authority.identity("localhost", 2001)))).await;
     let elsewhere = serve(Some(tls(authority.identity("broker.example", 2100)))).await;
     let plain = serve(None).await;
-    let said = [
+    let results = [
         attempt("https://", good, Credentials::default()).await,
         attempt("https://", good, trusting(&other.ca)).await,
         attempt("https://", expired, trusting(&authority.ca)).await,
@@ -178,11 +178,11 @@ async fn what_stops_a_secure_connection_is_said_in_plain_words() {
         no secure connection to `https://localhost:PORT`: its certificate has expired; renew it, and check the clock of this machine
         no secure connection to `https://localhost:PORT`: its certificate is for other names; connect with a host name that it lists, or reissue it for this one
         no secure connection to `https://localhost:PORT`: it does not speak TLS; use `http://` if this broker runs without TLS
-        broken"#]].assert_eq(&said.join("\n"));
+        broken"#]].assert_eq(&results.join("\n"));
 }
 
 #[test]
-fn addresses_say_whether_they_are_encrypted() {
+fn scheme_follows_address_and_credentials() {
     let none = Credentials::default();
     let tls = Credentials { tls: true, ..Credentials::default() };
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
@@ -215,7 +215,7 @@ fn addresses_say_whether_they_are_encrypted() {
 }
 
 #[test]
-fn what_a_broker_names_is_as_secure_as_itself() {
+fn redirects_inherit_the_tls_requirement() {
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
     for (first, then, leads_to) in [
         ("broker:1", "http://other:1", "https://other:1/"),
@@ -229,7 +229,7 @@ fn what_a_broker_names_is_as_secure_as_itself() {
 }
 
 #[test]
-fn what_is_no_pem_is_refused_by_name() {
+fn invalid_pem_is_rejected() {
     let authority = Authority::new();
     let (certificate, key) = authority.identity("client", 2100);
     let (_, other_key) = authority.identity("client", 2100);
@@ -239,7 +239,7 @@ fn what_is_no_pem_is_refused_by_name() {
     };
     identity(&certificate, &key).check().expect("they belong together");
     let broken = b"-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n".to_vec();
-    let said = [
+    let results = [
         Credentials { ca: Some(b"notes".to_vec()), ..Credentials::default() },
         Credentials { ca: Some(broken), ..Credentials::default() },
         identity(b"", &key),
@@ -252,7 +252,7 @@ fn what_is_no_pem_is_refused_by_name() {
         the certificates or the key cannot be used: Error parsing TLS certificate.
         the client's certificate is not in PEM form: there is no line `-----BEGIN … CERTIFICATE-----` in it
         the client's key is not in PEM form: there is no line `-----BEGIN … PRIVATE KEY-----` in it
-        the certificates or the key cannot be used: keys may not be consistent: KeyMismatch"#]].assert_eq(&said.join("\n"));
+        the certificates or the key cannot be used: keys may not be consistent: KeyMismatch"#]].assert_eq(&results.join("\n"));
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl ConsumerService for Echo {
 }
 
 #[tokio::test]
-async fn the_ordinary_client_understands_our_server() {
+async fn generated_client_decodes_deliveries() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = format!("http://{}", listener.local_addr().expect("bound"));
     let server = Server::builder().add_service(ConsumerServiceServer::new(Echo));

@@ -42,10 +42,10 @@ const RESERVED_PREFIXES: [&str; 7] = [
     "x-danube-replayed-",
     RECOVERED_FROM,
 ];
-const RESERVED: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
+const RESERVED_NAMES: [&str; 5] = ["x-task-path", CHECKPOINT, ANSWER, SCHEDULE, SCHEDULED_FOR];
 
 /// Checks whether the attribute `key` is reserved for the broker and is stripped from client
 /// publishes.
 pub fn is_reserved(key: &str) -> bool {
-    RESERVED.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
+    RESERVED_NAMES.contains(&key) || RESERVED_PREFIXES.iter().any(|prefix| key.starts_with(prefix))
 }

@@ -17,7 +17,7 @@ use crate::trace_context::{TRACEPARENT, TRACESTATE};
 use bytes::{BufMut, Bytes};
 use danube_core::ProducerId;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_core::task::attribute::PREFIX;
 use prost::Message as _;
 use std::ops::Range;
@@ -25,7 +25,7 @@ use std::ops::Range;
 /// The result of validating an encoded message, with the fields that the broker needs. Ranges refer
 /// to the buffer that was passed to [`check`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Checked {
+pub struct ValidatedMessage {
     /// Byte range of the payload.
     pub payload: Range<usize>,
     /// The schema id, if the producer set one.
@@ -47,8 +47,8 @@ pub struct Checked {
 /// # Errors
 /// [`RecordError`] if a client could not decode the message, or if it has a field that only the
 /// broker may set.
-pub fn check(bytes: &[u8], range: Range<usize>) -> Result<Checked, RecordError> {
-    let mut checked = Checked::default();
+pub fn check(bytes: &[u8], range: Range<usize>) -> Result<ValidatedMessage, RecordError> {
+    let mut checked = ValidatedMessage::default();
     for field in Fields::within(bytes, range) {
         match field? {
             (PAYLOAD, Value::Delimited(range)) => checked.payload = range,
@@ -84,31 +84,31 @@ pub fn check(bytes: &[u8], range: Range<usize>) -> Result<Checked, RecordError> 
 /// The pre-encoded record header and producer name that are written around each message of one
 /// producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wrapping {
+pub struct RecordFraming {
     producer_id: ProducerId,
     name: ProducerName,
-    front: [u8; HEADER_LEN],
-    back: Box<[u8]>,
+    prefix: [u8; HEADER_LEN],
+    suffix: Box<[u8]>,
 }
 
-impl Wrapping {
+impl RecordFraming {
     /// Encodes the header and trailer for the records of one producer.
-    pub fn new(producer_id: ProducerId, name: &ProducerName) -> Wrapping {
-        let mut front = [VERSION; HEADER_LEN];
-        front[1..].copy_from_slice(&producer_id.0.to_le_bytes());
-        let mut back = Vec::new();
-        protobuf::put_delimited(&mut back, PRODUCER_NAME, name.as_str().as_bytes());
-        Wrapping { producer_id, name: name.clone(), front, back: back.into() }
+    pub fn new(producer_id: ProducerId, name: &ProducerName) -> RecordFraming {
+        let mut prefix = [VERSION; HEADER_LEN];
+        prefix[1..].copy_from_slice(&producer_id.0.to_le_bytes());
+        let mut suffix = Vec::new();
+        protobuf::put_delimited(&mut suffix, PRODUCER_NAME, name.as_str().as_bytes());
+        RecordFraming { producer_id, name: name.clone(), prefix, suffix: suffix.into() }
     }
 
     /// Returns the cache lines of the heap data that is read for each message, for prefetching.
-    pub fn lines(&self) -> Lines {
-        Lines::of(&*self.back)
+    pub fn lines(&self) -> CacheLines {
+        CacheLines::of(&*self.suffix)
     }
 
     /// Returns the maximum size of the record for an encoded message of `len` bytes.
     pub fn record_len_max(&self, len: usize) -> usize {
-        self.front.len() + len + self.back.len()
+        self.prefix.len() + len + self.suffix.len()
     }
 
     /// Writes the record for the validated message at `range` of `bytes`, omitting reserved
@@ -117,15 +117,15 @@ impl Wrapping {
         &self,
         bytes: &Bytes,
         range: Range<usize>,
-        checked: &Checked,
+        checked: &ValidatedMessage,
         out: &mut impl BufMut,
     ) {
         if checked.has_reserved {
             return out.put_slice(&self.stripped(bytes.slice(range)));
         }
-        out.put_slice(&self.front);
+        out.put_slice(&self.prefix);
         out.put_slice(&bytes[range]);
-        out.put_slice(&self.back);
+        out.put_slice(&self.suffix);
     }
 
     fn stripped(&self, message: Bytes) -> Bytes {

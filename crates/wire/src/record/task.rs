@@ -5,17 +5,17 @@ use super::{ATTRIBUTES, ENTRY_KEY, ENTRY_VALUE, Record};
 use crate::protobuf;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::BytesMut;
-use danube_core::delivery::records::Saved;
-use danube_core::task::{KEY_LEN_MAX, Task, attribute};
+use danube_core::delivery::records::SavedTaskState;
+use danube_core::task::{KEY_LEN_MAX, TaskOptions, attribute};
 
 impl Record {
     /// Returns the message's task options, or `None` if it has no task attributes. Invalid values
     /// are ignored: they were stored before the attribute had a meaning.
     #[inline]
-    pub fn task(&self) -> Option<Box<Task>> {
+    pub fn task(&self) -> Option<Box<TaskOptions>> {
         self.is_task.then(|| {
-            let mut task = Task { published: self.publish_time, ..Task::default() };
-            self.entries().for_each(|(name, value)| drop(task.read(name, value)));
+            let mut task = TaskOptions { published: self.publish_time, ..TaskOptions::default() };
+            self.entries().for_each(|(name, value)| drop(task.apply_attribute(name, value)));
             Box::new(task)
         })
     }
@@ -31,8 +31,8 @@ impl Record {
     /// Returns a copy of the record with the task's saved checkpoint and answer added as Base64
     /// attributes.
     #[must_use]
-    pub fn with_saved(&self, saved: &Saved) -> Record {
-        let checkpoint = Some(&saved.checkpoint).filter(|it| !it.is_empty());
+    pub fn with_saved(&self, saved: &SavedTaskState) -> Record {
+        let checkpoint = Some(&saved.checkpoint).filter(|checkpoint| !checkpoint.is_empty());
         let mut bytes = BytesMut::from(&self.bytes[..]);
         for (name, value) in
             [(attribute::CHECKPOINT, checkpoint), (attribute::ANSWER, saved.answer.as_ref())]

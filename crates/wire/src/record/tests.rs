@@ -47,7 +47,7 @@ fn the_layout_is_pinned() {
 }
 
 #[test]
-fn every_field_comes_back_and_the_delivery_says_where() {
+fn all_fields_round_trip_and_delivery_adds_the_message_id() {
     let record = Record::parse(encode(ProducerId(5), &full())).expect("our own");
     assert_eq!(record.producer_id(), ProducerId(5));
     assert_eq!(record.publish_time(), WallMs(1_700_000_000_000));
@@ -78,7 +78,7 @@ fn without_a_routing_key_the_producer_is_the_key() {
 }
 
 #[test]
-fn clients_cannot_forge_where_a_message_has_been() {
+fn clients_cannot_forge_reserved_attributes() {
     let forged = [
         "x-original-topic",
         "x-delivery-attempt",
@@ -103,7 +103,7 @@ fn clients_cannot_forge_where_a_message_has_been() {
 }
 
 #[test]
-fn damage_is_named() {
+fn corrupt_records_are_described() {
     let good = encode(ProducerId(1), &full()).to_vec();
     let with = |tail: &[u8]| [&good[..], tail].concat();
     let mut version = good.clone();
@@ -134,7 +134,7 @@ fn damage_is_named() {
 }
 
 #[test]
-fn a_field_of_a_later_contract_is_passed_on() {
+fn unknown_fields_are_preserved() {
     let mut bytes = encode(ProducerId(1), &full()).to_vec();
     bytes.extend([0xa2, 0x06, 1, 7]);
     let record = Record::parse(bytes.clone().into()).expect("an unknown field is no damage");

@@ -2,7 +2,7 @@
 //! all other fields are encoded by prost.
 
 use crate::proto::stream as proto;
-use crate::protobuf::{self, Broken, Fields, Value};
+use crate::protobuf::{self, MalformedProtobuf, Fields, Value};
 use crate::record::{Record, RecordError};
 use bytes::{BufMut, Bytes};
 use danube_core::Offset;
@@ -74,7 +74,7 @@ impl Delivered {
         protobuf::put_delimited(out, MESSAGE, self.record.body());
     }
 
-    fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Delivered, Broken> {
+    fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Delivered, MalformedProtobuf> {
         let start = range.start;
         let (mut offset, mut attempt, mut message) = (0, 0, start..start);
         for field in Fields::within(bytes, range) {
@@ -86,9 +86,9 @@ impl Delivered {
             }
         }
         let record = Record::parse_body(bytes.slice(message)).map_err(|error| match error {
-            RecordError::Broken { at, what } => Broken { at: start + at, what },
+            RecordError::Broken { at, what } => MalformedProtobuf { at: start + at, what },
             _ => {
-                Broken { at: start, what: "a message that does not match the protobuf definition" }
+                MalformedProtobuf { at: start, what: "a message that does not match the protobuf definition" }
             }
         })?;
         Ok(Delivered { offset: Offset(offset), attempt, record })
@@ -111,7 +111,7 @@ impl Deliveries {
         self.messages.iter().for_each(|message| message.write(MESSAGES, out));
     }
 
-    fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Deliveries, Broken> {
+    fn decode(bytes: &Bytes, range: Range<usize>) -> Result<Deliveries, MalformedProtobuf> {
         let mut deliveries = Deliveries::default();
         for field in Fields::within(bytes, range) {
             match field? {
@@ -144,7 +144,7 @@ impl BrokerFrame {
 
     pub(super) fn encoded_len(&self) -> usize {
         let deliveries = self.deliveries.iter();
-        let deliveries = deliveries.map(|of| protobuf::delimited_len(DELIVERIES, of.content_len()));
+        let deliveries = deliveries.map(|group| protobuf::delimited_len(DELIVERIES, group.content_len()));
         deliveries.sum::<usize>() + self.rest.encoded_len()
     }
 
@@ -153,7 +153,7 @@ impl BrokerFrame {
         self.rest.encode_raw(out);
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Result<BrokerFrame, Broken> {
+    pub(super) fn decode(bytes: Bytes) -> Result<BrokerFrame, MalformedProtobuf> {
         let mut frame = BrokerFrame::default();
         let mut at = 0;
         let mut fields = Fields::within(&bytes, 0..bytes.len());
@@ -163,7 +163,7 @@ impl BrokerFrame {
                 (DELIVERIES, Value::Delimited(range)) => {
                     frame.deliveries.push(Deliveries::decode(&bytes, range)?);
                 }
-                _ => frame.rest.merge(&bytes[start..at]).map_err(|_| Broken {
+                _ => frame.rest.merge(&bytes[start..at]).map_err(|_| MalformedProtobuf {
                     at: start,
                     what: "a field that does not match the protobuf definition",
                 })?,

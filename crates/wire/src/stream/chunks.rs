@@ -1,7 +1,7 @@
 //! A buffer made of the chunks in which a connection delivers data. Reads that lie within one chunk
 //! do not copy.
 
-use crate::protobuf::{self, Broken, FRONT_LEN_MAX, Front};
+use crate::protobuf::{self, MalformedProtobuf, FIELD_HEADER_LEN_MAX, FieldHeader};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 pub(super) struct Chunks {
     /// The first chunk. It is empty only if the whole buffer is empty.
     first: Bytes,
-    behind: VecDeque<Bytes>,
+    rest: VecDeque<Bytes>,
     len: usize,
 }
 
@@ -22,14 +22,14 @@ impl Chunks {
         if self.first.is_empty() {
             self.first = piece;
         } else if !piece.is_empty() {
-            self.behind.push_back(piece);
+            self.rest.push_back(piece);
         }
     }
 
     /// Copies the first bytes into `out` without consuming them, and returns how many were copied.
     pub fn copy_front(&self, out: &mut [u8]) -> usize {
         let mut filled = 0;
-        for piece in std::iter::once(&self.first).chain(&self.behind) {
+        for piece in std::iter::once(&self.first).chain(&self.rest) {
             let count = piece.len().min(out.len() - filled);
             out[filled..filled + count].copy_from_slice(&piece[..count]);
             filled += count;
@@ -39,13 +39,13 @@ impl Chunks {
 
     /// Parses the number and header of the next protobuf field without consuming them. Also returns
     /// their encoded length.
-    pub fn front(&self) -> Result<(u32, Front, usize), Broken> {
-        if self.first.len() >= FRONT_LEN_MAX {
-            return protobuf::front(&self.first[..FRONT_LEN_MAX]);
+    pub fn peek_field_header(&self) -> Result<(u32, FieldHeader, usize), MalformedProtobuf> {
+        if self.first.len() >= FIELD_HEADER_LEN_MAX {
+            return protobuf::parse_field_header(&self.first[..FIELD_HEADER_LEN_MAX]);
         }
-        let mut bytes = [0; FRONT_LEN_MAX];
+        let mut bytes = [0; FIELD_HEADER_LEN_MAX];
         let len = self.copy_front(&mut bytes);
-        protobuf::front(&bytes[..len])
+        protobuf::parse_field_header(&bytes[..len])
     }
 
     /// Removes and returns the first `len` bytes without copying. The buffer must hold at least
@@ -63,7 +63,7 @@ impl Chunks {
         let taken = self.first.split_to(most.min(self.first.len()));
         self.len -= taken.len();
         if self.first.is_empty() {
-            self.first = self.behind.pop_front().unwrap_or_default();
+            self.first = self.rest.pop_front().unwrap_or_default();
         }
         taken
     }
@@ -71,7 +71,7 @@ impl Chunks {
 
 impl From<Bytes> for Chunks {
     fn from(piece: Bytes) -> Chunks {
-        Chunks { len: piece.len(), first: piece, behind: VecDeque::new() }
+        Chunks { len: piece.len(), first: piece, rest: VecDeque::new() }
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_in_one_piece_is_shared_and_what_is_not_is_gathered() {
+    fn reads_copy_only_across_chunk_boundaries() {
         let pieces = [Bytes::from(vec![1; 10]), Bytes::new(), Bytes::from(vec![2; 10])];
         let mut chunks = Chunks::default();
         pieces.iter().for_each(|piece| chunks.push(piece.clone()));

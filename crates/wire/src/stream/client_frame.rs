@@ -4,7 +4,7 @@
 use super::Message;
 use super::chunks::Chunks;
 use crate::proto::stream as proto;
-use crate::protobuf::{self, Broken, Fields, Front, Value};
+use crate::protobuf::{self, MalformedProtobuf, Fields, FieldHeader, Value};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use std::ops::Range;
@@ -83,14 +83,14 @@ impl Batch {
     }
 
     /// Decodes a batch from exactly its bytes. The messages are counted but not decoded.
-    fn decode(mut bytes: Chunks) -> Result<Batch, Broken> {
+    fn decode(mut bytes: Chunks) -> Result<Batch, MalformedProtobuf> {
         let mut batch = Batch::default();
         // The producer id and sequence number almost always come first. Consuming them separately
         // lets the messages, which often arrive as one chunk, be shared without a copy.
-        while let Ok((number @ (PRODUCER | FIRST_SEQUENCE), Front::Number(value), len)) =
-            bytes.front()
+        while let Ok((number @ (PRODUCER | FIRST_SEQUENCE), FieldHeader::Number(value), len)) =
+            bytes.peek_field_header()
         {
-            batch.number(number, value, 0)?;
+            batch.set_number_field(number, value, 0)?;
             bytes.advance(len);
         }
         let rest = bytes.copy_to_bytes(bytes.remaining());
@@ -98,18 +98,18 @@ impl Batch {
         Ok(batch)
     }
 
-    fn number(&mut self, number: u32, value: u64, at: usize) -> Result<(), Broken> {
+    fn set_number_field(&mut self, number: u32, value: u64, at: usize) -> Result<(), MalformedProtobuf> {
         match number {
             PRODUCER => {
                 self.producer = u32::try_from(value)
-                    .map_err(|_| Broken { at, what: "a producer id that exceeds 32 bits" })?;
+                    .map_err(|_| MalformedProtobuf { at, what: "a producer id that exceeds 32 bits" })?;
             }
             _ => self.first_sequence = value,
         }
         Ok(())
     }
 
-    fn read(&mut self, bytes: &Bytes) -> Result<(), Broken> {
+    fn read(&mut self, bytes: &Bytes) -> Result<(), MalformedProtobuf> {
         let mut run = 0..0;
         let mut others = BytesMut::new();
         let mut at = 0;
@@ -118,7 +118,7 @@ impl Batch {
             let start = std::mem::replace(&mut at, fields.at());
             match field? {
                 (number @ (PRODUCER | FIRST_SEQUENCE), Value::Number(value)) => {
-                    self.number(number, value, start)?;
+                    self.set_number_field(number, value, start)?;
                 }
                 (MESSAGES, Value::Delimited(_)) => {
                     if run.end == start && !run.is_empty() {
@@ -130,7 +130,7 @@ impl Batch {
                     self.messages.count += 1;
                 }
                 (PRODUCER..=MESSAGES, _) => {
-                    return Err(Broken { at: start, what: "a field with the wrong wire type" });
+                    return Err(MalformedProtobuf { at: start, what: "a field with the wrong wire type" });
                 }
                 _ => {}
             }
@@ -189,27 +189,27 @@ impl ClientFrame {
     }
 
     /// Decodes a frame from exactly its bytes, without the gRPC prefix.
-    pub(super) fn decode(mut bytes: Chunks) -> Result<ClientFrame, Broken> {
+    pub(super) fn decode(mut bytes: Chunks) -> Result<ClientFrame, MalformedProtobuf> {
         let mut frame = ClientFrame::default();
         let total = bytes.remaining();
         while bytes.has_remaining() {
             let at = total - bytes.remaining();
-            let within = |broken: Broken| Broken { at: at + broken.at, ..broken };
-            let (number, front, front_len) = bytes.front().map_err(within)?;
+            let within = |broken: MalformedProtobuf| MalformedProtobuf { at: at + broken.at, ..broken };
+            let (number, front, front_len) = bytes.peek_field_header().map_err(within)?;
             let len = match front {
-                Front::Number(_) => Some(0),
-                Front::Delimited(len) | Front::Fixed(len) => usize::try_from(len).ok(),
+                FieldHeader::Number(_) => Some(0),
+                FieldHeader::Delimited(len) | FieldHeader::Fixed(len) => usize::try_from(len).ok(),
             };
             let Some(len) = len.filter(|len| *len <= bytes.remaining() - front_len) else {
-                return Err(Broken { at, what: "a truncated field" });
+                return Err(MalformedProtobuf { at, what: "a truncated field" });
             };
-            if number == BATCHES && matches!(front, Front::Delimited(_)) {
+            if number == BATCHES && matches!(front, FieldHeader::Delimited(_)) {
                 bytes.advance(front_len);
                 frame.batches.push(Batch::decode(bytes.split_to(len)).map_err(within)?);
                 continue;
             }
             let broken =
-                |_| Broken { at, what: "a message that does not match the protobuf definition" };
+                |_| MalformedProtobuf { at, what: "a message that does not match the protobuf definition" };
             match bytes.chunk().get(..front_len + len) {
                 Some(field) => frame.rest.merge(field).map(|()| bytes.advance(front_len + len)),
                 None => frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)),

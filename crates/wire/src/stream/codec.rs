@@ -2,7 +2,7 @@
 //! that gives the problem and its position.
 
 use super::BrokerFrame;
-use crate::protobuf::Broken;
+use crate::protobuf::MalformedProtobuf;
 use bytes::Buf;
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -14,7 +14,7 @@ pub(super) const BUFFER_LEN: usize = 8 * 1024;
 /// are ready.
 pub(super) const YIELD_LEN: usize = 128 * 1024;
 
-pub(super) fn damaged(what: &str, broken: Broken) -> Status {
+pub(super) fn malformed_status(what: &str, broken: MalformedProtobuf) -> Status {
     Status::invalid_argument(format!("damaged {what}: {} at byte `{}`", broken.what, broken.at))
 }
 
@@ -44,7 +44,7 @@ impl Decoder for FrameCoder {
     fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<BrokerFrame>, Status> {
         // Everything of one gRPC message; shares the connection's buffer.
         let decoded = BrokerFrame::decode(buf.copy_to_bytes(buf.remaining()));
-        decoded.map(Some).map_err(|broken| damaged("BrokerFrame", broken))
+        decoded.map(Some).map_err(|broken| malformed_status("BrokerFrame", broken))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

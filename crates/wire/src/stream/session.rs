@@ -6,7 +6,7 @@
 //! limit is rejected before the frame is buffered.
 
 use super::chunks::Chunks;
-use super::codec::{FrameCoder, damaged};
+use super::codec::{FrameCoder, malformed_status};
 use super::consume::ConsumeCoder;
 use super::{BrokerFrame, ClientFrame, ConsumeResponse};
 use crate::proto::stream::ConsumeRequest;
@@ -56,9 +56,9 @@ impl ClientFrames {
     /// The frame is malformed, compressed or too large, or the connection failed.
     pub async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
         loop {
-            if let Some(frame) = self.framed()? {
+            if let Some(frame) = self.take_frame()? {
                 let decoded = ClientFrame::decode(frame);
-                return decoded.map(Some).map_err(|broken| damaged("ClientFrame", broken));
+                return decoded.map(Some).map_err(|broken| malformed_status("ClientFrame", broken));
             }
             match poll_fn(|context| Pin::new(&mut self.body).poll_frame(context)).await {
                 Some(Ok(frame)) => {
@@ -77,7 +77,7 @@ impl ClientFrames {
     }
 
     /// Removes and returns the next frame if it has been received completely.
-    fn framed(&mut self) -> Result<Option<Chunks>, Status> {
+    fn take_frame(&mut self) -> Result<Option<Chunks>, Status> {
         let mut prefix = [0; PREFIX_LEN];
         if self.chunks.copy_front(&mut prefix) < PREFIX_LEN {
             return Ok(None);
@@ -105,7 +105,7 @@ impl ClientFrames {
 }
 
 /// The broker-side handler of the service `danube.stream.v1.Stream`.
-pub trait Serve: Clone + Send + Sync + 'static {
+pub trait StreamHandler: Clone + Send + Sync + 'static {
     /// The stream of frames that the broker sends on a session.
     type Frames: Stream<Item = Result<BrokerFrame, Status>> + Send + 'static;
 
@@ -144,7 +144,7 @@ pub struct SessionServer<S> {
     len_max: usize,
 }
 
-impl<S: Serve> SessionServer<S> {
+impl<S: StreamHandler> SessionServer<S> {
     /// Creates a server that rejects frames larger than `len_max` bytes.
     pub fn new(serve: S, len_max: usize) -> SessionServer<S> {
         SessionServer { serve, len_max }
@@ -155,7 +155,7 @@ impl<S> NamedService for SessionServer<S> {
     const NAME: &'static str = SERVICE;
 }
 
-impl<S: Serve> Service<http::Request<Body>> for SessionServer<S> {
+impl<S: StreamHandler> Service<http::Request<Body>> for SessionServer<S> {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Ready<Result<Self::Response, Infallible>>;

@@ -50,12 +50,12 @@ fn encoded(messages: &[proto::Message]) -> EncodedMessages {
     EncodedMessages::new(out.freeze(), messages.len() as u32)
 }
 
-fn decode(bytes: Vec<u8>) -> Result<ClientFrame, crate::protobuf::Broken> {
+fn decode(bytes: Vec<u8>) -> Result<ClientFrame, crate::protobuf::MalformedProtobuf> {
     ClientFrame::decode(Bytes::from(bytes).into())
 }
 
-fn wrapping() -> native::Wrapping {
-    native::Wrapping::new(ProducerId(7), &ProducerName::parse("p").expect("well formed"))
+fn wrapping() -> native::RecordFraming {
+    native::RecordFraming::new(ProducerId(7), &ProducerName::parse("p").expect("well formed"))
 }
 
 /// Validates an encoded message and returns the record that would be stored, or the error.
@@ -80,7 +80,7 @@ proptest! {
             .map(|topic| proto::OpenProducer { topic, producer: 3, ..Default::default() })
             .collect();
         let closed = vec![proto::CloseProducer { producer: 9 }];
-        let ours = ClientFrame {
+        let handwritten = ClientFrame {
             batches: batches
                 .iter()
                 .map(|(producer, first_sequence, messages)| Batch {
@@ -95,7 +95,7 @@ proptest! {
                 ..Default::default()
             },
         };
-        let theirs = proto::ClientFrame {
+        let generated = proto::ClientFrame {
             batches: batches
                 .into_iter()
                 .map(|(producer, first_sequence, messages)| proto::Batch {
@@ -104,15 +104,15 @@ proptest! {
                     messages,
                 })
                 .collect(),
-            ..ours.rest.clone()
+            ..handwritten.rest.clone()
         };
         let mut bytes = BytesMut::new();
-        ours.write(&mut bytes);
-        prop_assert_eq!(bytes.len(), ours.encoded_len());
-        prop_assert_eq!(&proto::ClientFrame::decode(&bytes[..]).expect("ours"), &theirs);
-        let again = decode(theirs.encode_to_vec()).expect("theirs");
-        prop_assert_eq!(again.rest, ours.rest);
-        for (read, written) in again.batches.iter().zip(&theirs.batches) {
+        handwritten.write(&mut bytes);
+        prop_assert_eq!(bytes.len(), handwritten.encoded_len());
+        prop_assert_eq!(&proto::ClientFrame::decode(&bytes[..]).expect("ours"), &generated);
+        let again = decode(generated.encode_to_vec()).expect("theirs");
+        prop_assert_eq!(again.rest, handwritten.rest);
+        for (read, written) in again.batches.iter().zip(&generated.batches) {
             prop_assert_eq!(read.messages.count() as usize, written.messages.len());
             let bytes = read.messages.bytes();
             let found: Vec<_> = read.messages.ranges().map(|range| &bytes[range]).collect();
@@ -133,14 +133,14 @@ proptest! {
             .collect();
         let settled = proto::Settled { id: 8, ..Default::default() };
         let rest = proto::BrokerFrame { settled: vec![settled], ..Default::default() };
-        let ours = Deliveries { queue: 7, epoch: 2, lease_ms: 30_000, messages: deliveries };
-        let ours = BrokerFrame { deliveries: vec![ours.clone(), ours], rest };
+        let handwritten = Deliveries { queue: 7, epoch: 2, lease_ms: 30_000, messages: deliveries };
+        let handwritten = BrokerFrame { deliveries: vec![handwritten.clone(), handwritten], rest };
         let mut bytes = BytesMut::new();
-        ours.write(&mut bytes);
-        prop_assert_eq!(bytes.len(), ours.encoded_len());
-        let theirs = proto::BrokerFrame::decode(&bytes[..]).expect("ours");
-        prop_assert_eq!(theirs.deliveries.len(), 2);
-        for of in theirs.deliveries {
+        handwritten.write(&mut bytes);
+        prop_assert_eq!(bytes.len(), handwritten.encoded_len());
+        let generated = proto::BrokerFrame::decode(&bytes[..]).expect("ours");
+        prop_assert_eq!(generated.deliveries.len(), 2);
+        for of in generated.deliveries {
             prop_assert_eq!((of.queue, of.epoch, of.lease_ms), (7, 2, 30_000));
             prop_assert_eq!(of.messages.len(), sent.len());
             for (delivered, message) in of.messages.into_iter().zip(&sent) {
@@ -149,8 +149,8 @@ proptest! {
             }
         }
         let again = BrokerFrame::decode(bytes.freeze()).expect("ours");
-        prop_assert_eq!(&again.rest, &ours.rest);
-        for (read, written) in again.deliveries.iter().zip(&ours.deliveries) {
+        prop_assert_eq!(&again.rest, &handwritten.rest);
+        for (read, written) in again.deliveries.iter().zip(&handwritten.deliveries) {
             prop_assert_eq!((read.queue, read.epoch), (written.queue, written.epoch));
             for (read, written) in read.messages.iter().zip(&written.messages) {
                 prop_assert_eq!((read.offset, read.attempt), (written.offset, written.attempt));
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_taken_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let bytes = Bytes::from(bytes);
         if let Ok(frame) = decode(bytes.to_vec()) {
             for batch in &frame.batches {
@@ -175,7 +175,7 @@ proptest! {
 }
 
 #[test]
-fn nobody_forges_what_the_broker_says() {
+fn reserved_attributes_are_stripped() {
     let forged = proto::Message {
         payload: Bytes::from_static(b"hello"),
         attributes: BTreeMap::from([
@@ -192,7 +192,7 @@ fn nobody_forges_what_the_broker_says() {
 }
 
 #[test]
-fn a_field_of_the_broker_or_of_another_type_is_refused() {
+fn broker_fields_and_wrong_wire_types_are_rejected() {
     let named = proto::Message { producer_name: "somebody".into(), ..Default::default() };
     let mut refusals = vec![record(&named.encode_to_vec()).expect_err("a name")];
     for bytes in [&[0x08, 1][..], &[0x12, 0], &[0x32, 0], &[0x18, 1], &[0x22, 0], &[0x52, 1, 255]] {
@@ -210,7 +210,7 @@ fn a_field_of_the_broker_or_of_another_type_is_refused() {
 }
 
 #[test]
-fn messages_that_do_not_lie_together_are_gathered() {
+fn non_contiguous_messages_are_concatenated() {
     let mut bytes = BytesMut::new();
     let inner = |out: &mut BytesMut, payload: u8| out.put_slice(&[0x1a, 3, 0x1a, 1, payload]);
     let mut batch = BytesMut::new();

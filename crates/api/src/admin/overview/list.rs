@@ -1,6 +1,6 @@
 //! Lists topic partitions in name order, one page at a time, with their intent and statistics.
 
-use super::{Part, merge};
+use super::{PartitionSnapshot, merge};
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_core::{Fault, NamespaceName};
@@ -28,23 +28,23 @@ pub(in crate::admin) async fn call(
         "" => None,
         id => Some(crate::admin::list_topics::check_broker(deps, id)?),
     };
-    let is_there = |of: &NamespaceName| namespace.as_ref().is_none_or(|wanted| wanted == of);
-    let is_told = |topic| merge::is_told_here(deps, &caller, topic);
+    let in_namespace = |of: &NamespaceName| namespace.as_ref().is_none_or(|filter| filter == of);
+    let is_reported = |topic| merge::is_reported_here(deps, &caller, topic);
     let mut topics = view.topics().filter(|(name, topic)| {
         name.as_str() > request.after.as_str()
             && broker.is_none_or(|broker| topic.owner == broker)
-            && (caller.answers_for.is_some() || is_told(topic))
-            && is_there(&name.namespace())
+            && (caller.answers_for.is_some() || is_reported(topic))
+            && in_namespace(&name.namespace())
             && caller.sees(&deps.access, &view, name)
     });
     let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
-        let vital = is_told(topic).then(|| Part::look(deps, &view, name, topic).vital);
+        let vital = is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).vital);
         let vital = vital.unwrap_or_default();
         ListedTopic {
             name: name.to_string(),
             broker_id: topic.owner.to_string(),
             delivery: topic.delivery.as_str().to_owned(),
-            intent: topic.settings.as_ref().map(|known| known.intent.as_str().to_owned()),
+            intent: topic.settings.as_ref().map(|settings| settings.intent.as_str().to_owned()),
             backlog: vital.sums.backlog,
             consumers: vital.sums.consumers,
             in_per_s: vital.published_rate as f64 / 1_000.0,

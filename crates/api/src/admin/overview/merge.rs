@@ -3,7 +3,7 @@
 //!
 //! Invariant: the merged result is the same whichever broker the client calls.
 
-use super::{Order, ROWS_MAX};
+use super::{OverviewOrder, ROWS_MAX};
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Topic;
@@ -15,17 +15,17 @@ use std::collections::BTreeMap;
 
 /// Maximum number of overview rows requested from each broker. In a cluster, pages beyond this row
 /// are empty.
-pub(super) const ASKED_MAX: u32 = 20_000;
+pub(super) const ROWS_PER_BROKER_MAX: u32 = 20_000;
 /// Maximum number of attention items in a merged overview.
 const ATTENTION_MAX: usize = 50;
 
 /// Checks whether this broker reports on a topic: it owns the topic, or stands in for an owner that
 /// does not respond.
-pub(super) fn is_told_here(deps: &AdminDeps, caller: &Caller, topic: &Topic) -> bool {
+pub(super) fn is_reported_here(deps: &AdminDeps, caller: &Caller, topic: &Topic) -> bool {
     let owner = topic.owner;
     !deps.catalog.in_cluster()
         || owner == deps.catalog.node()
-        || caller.answers_for.as_ref().is_some_and(|it| it.0.contains(&owner))
+        || caller.answers_for.as_ref().is_some_and(|brokers| brokers.0.contains(&owner))
 }
 
 /// Leaves the request unchanged, because every broker is queried for the same page.
@@ -36,14 +36,14 @@ pub(in crate::admin) fn as_it_is(_: &mut ListTopicsRequest) {}
 /// Statistics come from that owner.
 pub(in crate::admin) fn topics(
     _: &ListTopicsRequest,
-    answers: Vec<ListTopicsResponse>,
+    responses: Vec<ListTopicsResponse>,
 ) -> ListTopicsResponse {
-    let cut_off = answers.iter().filter(|answer| answer.has_more);
+    let cut_off = responses.iter().filter(|response| response.has_more);
     let end =
-        cut_off.filter_map(|answer| answer.topics.last()).map(|topic| topic.name.clone()).min();
+        cut_off.filter_map(|response| response.topics.last()).map(|topic| topic.name.clone()).min();
     let has_more = end.is_some();
     let mut rows: BTreeMap<String, ListedTopic> = BTreeMap::new();
-    for row in answers.into_iter().flat_map(|answer| answer.topics) {
+    for row in responses.into_iter().flat_map(|response| response.topics) {
         let is_on_page = end.as_ref().is_none_or(|end| row.name <= *end);
         if is_on_page && rows.get(&row.name).is_none_or(|first| first.broker_id == row.broker_id) {
             rows.insert(row.name.clone(), row);
@@ -56,51 +56,51 @@ pub(in crate::admin) fn topics(
 /// Rewrites an overview request so that each broker returns all rows up to the end of the requested
 /// page.
 pub(in crate::admin) fn widen(request: &mut OverviewRequest) {
-    (request.skip, request.limit) = (0, request.skip.saturating_add(request.limit).min(ASKED_MAX));
+    (request.skip, request.limit) = (0, request.skip.saturating_add(request.limit).min(ROWS_PER_BROKER_MAX));
 }
 
 /// Merges per-broker overviews and selects the requested page. The first response must be from the
 /// broker that the client called.
 pub(in crate::admin) fn overviews(
     request: &OverviewRequest,
-    answers: Vec<OverviewResponse>,
+    responses: Vec<OverviewResponse>,
 ) -> OverviewResponse {
-    let order = Order::parse(&request.sort).unwrap_or(Order::Name);
-    let mut answers = answers.into_iter();
-    let mut all = answers.next().unwrap_or_default();
+    let order = OverviewOrder::parse(&request.sort).unwrap_or(OverviewOrder::Name);
+    let mut responses = responses.into_iter();
+    let mut all = responses.next().unwrap_or_default();
     let mut rows: BTreeMap<String, TopicFigures> = BTreeMap::new();
-    let mut add = |told: Vec<TopicFigures>| {
-        let mut known = 0;
-        for row in told {
+    let mut add = |new_rows: Vec<TopicFigures>| {
+        let mut duplicates = 0;
+        for row in new_rows {
             match rows.get_mut(&row.name) {
                 Some(same) => {
                     // This row aggregates topics that are spread over several brokers.
                     same.figures = Some(sum(same.figures.take(), row.figures));
                     same.topics += row.topics;
                     same.dead_letters += row.dead_letters;
-                    known += 1;
+                    duplicates += 1;
                 }
                 None => drop(rows.insert(row.name.clone(), row)),
             }
         }
-        known
+        duplicates
     };
     add(std::mem::take(&mut all.rows));
-    for answer in answers {
-        all.total = Some(sum(all.total.take(), answer.total));
-        all.topics += answer.topics;
-        all.attention.extend(answer.attention);
-        all.attention_total += answer.attention_total;
-        all.oldest = [all.oldest.take(), answer.oldest]
+    for response in responses {
+        all.total = Some(sum(all.total.take(), response.total));
+        all.topics += response.topics;
+        all.attention.extend(response.attention);
+        all.attention_total += response.attention_total;
+        all.oldest = [all.oldest.take(), response.oldest]
             .into_iter()
             .flatten()
-            .min_by_key(|it| it.publish_time);
-        all.found += answer.found - add(answer.rows);
-        all.log_files += answer.log_files;
-        all.log_bytes += answer.log_bytes;
-        all.cache_bytes += answer.cache_bytes;
-        all.log_failures += answer.log_failures;
-        all.fleet = match (all.fleet.take(), answer.fleet) {
+            .min_by_key(|message| message.publish_time);
+        all.found += response.found - add(response.rows);
+        all.log_files += response.log_files;
+        all.log_bytes += response.log_bytes;
+        all.cache_bytes += response.cache_bytes;
+        all.log_failures += response.log_failures;
+        all.fleet = match (all.fleet.take(), response.fleet) {
             (Some(one), Some(other)) => Some(TopicFigures {
                 figures: Some(sum(one.figures, other.figures)),
                 topics: one.topics + other.topics,
@@ -112,7 +112,7 @@ pub(in crate::admin) fn overviews(
     }
     all.attention.truncate(ATTENTION_MAX);
     let mut rows: Vec<TopicFigures> = rows.into_values().collect();
-    if let Order::Figure(of) = order {
+    if let OverviewOrder::Statistic(of) = order {
         let figure = |row: &TopicFigures| row.figures.as_ref().map_or(0.0, of);
         rows.sort_by(|a, b| figure(b).total_cmp(&figure(a)));
     }
@@ -142,52 +142,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_ends_where_the_first_broker_has_told_no_more() {
-        let answer = |names: &[&str], has_more| ListTopicsResponse {
+    fn page_ends_at_the_earliest_truncated_response() {
+        let response = |names: &[&str], has_more| ListTopicsResponse {
             topics: names
                 .iter()
                 .map(|name| ListedTopic { name: (*name).to_owned(), ..ListedTopic::default() })
                 .collect(),
             has_more,
         };
-        let both = vec![answer(&["a", "d"], true), answer(&["b", "c", "e"], false)];
+        let both = vec![response(&["a", "d"], true), response(&["b", "c", "e"], false)];
         let page = topics(&ListTopicsRequest::default(), both);
         let names: Vec<_> = page.topics.iter().map(|topic| &*topic.name).collect();
         assert_eq!((names, page.has_more), (vec!["a", "b", "c", "d"], true));
     }
 
     #[test]
-    fn a_topic_that_moves_is_listed_once_with_the_figures_of_its_owner() {
-        let answer = |rows: &[(&str, &str, u64)]| {
+    fn moving_topic_is_listed_once_with_its_owners_statistics() {
+        let response = |rows: &[(&str, &str, u64)]| {
             let row = |(name, broker, backlog): &(&str, &str, u64)| {
                 let (name, broker_id) = ((*name).to_owned(), (*broker).to_owned());
                 ListedTopic { name, broker_id, backlog: *backlog, ..ListedTopic::default() }
             };
             ListTopicsResponse { topics: rows.iter().map(row).collect(), has_more: false }
         };
-        let asked = answer(&[("came", "1", 3), ("stays", "2", 0), ("went", "2", 0)]);
-        let behind = answer(&[("came", "2", 9), ("stays", "2", 5)]);
-        let expected = answer(&[("came", "1", 3), ("stays", "2", 5), ("went", "2", 0)]);
-        assert_eq!(topics(&ListTopicsRequest::default(), vec![asked, behind]), expected);
+        let local = response(&[("came", "1", 3), ("stays", "2", 0), ("went", "2", 0)]);
+        let behind = response(&[("came", "2", 9), ("stays", "2", 5)]);
+        let expected = response(&[("came", "1", 3), ("stays", "2", 5), ("went", "2", 0)]);
+        assert_eq!(topics(&ListTopicsRequest::default(), vec![local, behind]), expected);
     }
 
     #[test]
-    fn rows_of_the_same_name_are_one_and_the_page_is_of_all() {
+    fn rows_are_merged_by_name_before_paging() {
         let row = |name: &str, backlog| TopicFigures {
             name: name.to_owned(),
             figures: Some(Figures { backlog, ..Figures::default() }),
             topics: 1,
             ..TopicFigures::default()
         };
-        let answer = |rows: Vec<TopicFigures>| OverviewResponse {
+        let response = |rows: Vec<TopicFigures>| OverviewResponse {
             found: rows.len() as u64,
             topics: rows.len() as u64,
             rows,
             ..OverviewResponse::default()
         };
-        let answers = vec![
-            answer(vec![row("/agents/**", 5), row("/default/a", 1)]),
-            answer(vec![row("/agents/**", 4), row("/default/b", 7)]),
+        let responses = vec![
+            response(vec![row("/agents/**", 5), row("/default/a", 1)]),
+            response(vec![row("/agents/**", 4), row("/default/b", 7)]),
         ];
         let request = OverviewRequest {
             sort: "backlog".to_owned(),
@@ -195,9 +195,9 @@ mod tests {
             limit: 5,
             ..OverviewRequest::default()
         };
-        let told = overviews(&request, answers);
-        let rows = told.rows.iter().map(|row| (&*row.name, row.topics)).collect::<Vec<_>>();
+        let merged = overviews(&request, responses);
+        let rows = merged.rows.iter().map(|row| (&*row.name, row.topics)).collect::<Vec<_>>();
         assert_eq!(rows, [("/default/b", 1), ("/default/a", 1)]);
-        assert_eq!((told.found, told.topics), (3, 4));
+        assert_eq!((merged.found, merged.topics), (3, 4));
     }
 }

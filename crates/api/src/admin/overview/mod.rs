@@ -13,13 +13,13 @@ mod oldest;
 use crate::admin::deps::AdminDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::Vital;
+use danube_broker_topics::topic::TopicGaugeSnapshot;
 use danube_catalog as catalog;
 use danube_core::name::PARTITION_INFIX;
 use danube_core::{
     Delivery, Fault, NamespaceName, Offset, SubscriptionId, TopicName, TopicPattern,
 };
-use danube_store::{Bounds, TopicLog};
+use danube_store::{TopicBounds, TopicLog};
 use danube_wire::proto::control::{self, Figures, TopicFigures};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -32,43 +32,43 @@ pub(super) async fn call(
     caller: Caller,
     request: control::OverviewRequest,
 ) -> Result<control::OverviewResponse, Fault> {
-    let order = Order::parse(&request.sort)?;
+    let order = OverviewOrder::parse(&request.sort)?;
     let namespace = match request.namespace.as_str() {
         "" => None,
         name => Some(NamespaceName::parse(name)?),
     };
     // In a cluster, each broker must also return all rows that precede the page.
-    let most = if deps.catalog.in_cluster() { merge::ASKED_MAX } else { ROWS_MAX };
-    if request.limit > most {
+    let limit_max = if deps.catalog.in_cluster() { merge::ROWS_PER_BROKER_MAX } else { ROWS_MAX };
+    if request.limit > limit_max {
         return Err(Fault::invalid(format!(
-            "cannot list `{}` topics in one request; the maximum is {most}",
+            "cannot list `{}` topics in one request; the maximum is {limit_max}",
             request.limit
         )));
     }
     let view = deps.catalog.view();
     let seen = view.topics().filter(|(name, topic)| {
-        merge::is_told_here(deps, &caller, topic) && caller.sees(&deps.access, &view, name)
+        merge::is_reported_here(deps, &caller, topic) && caller.sees(&deps.access, &view, name)
     });
-    let parts: Vec<Part<'_>> =
-        seen.map(|(name, topic)| Part::look(deps, &view, name, topic)).collect();
-    let search = Search::parse(&request.search)?;
-    let found: Vec<&Part<'_>> = parts
+    let parts: Vec<PartitionSnapshot<'_>> =
+        seen.map(|(name, topic)| PartitionSnapshot::capture(deps, &view, name, topic)).collect();
+    let search = TopicSearch::parse(&request.search)?;
+    let found: Vec<&PartitionSnapshot<'_>> = parts
         .iter()
         .filter(|part| {
-            let is_there = namespace.as_ref().is_none_or(|wanted| part.base.namespace() == *wanted);
-            is_there && search.finds(part)
+            let in_namespace = namespace.as_ref().is_none_or(|filter| part.base.namespace() == *filter);
+            in_namespace && search.matches(part)
         })
         .collect();
     let fleet = match &search {
-        Search::Pattern(pattern) => fleet(pattern.to_string(), &found).map(Row::tell),
-        Search::All | Search::Text(_) | Search::Partition(_) => None,
+        TopicSearch::Pattern(pattern) => group_row(pattern.to_string(), &found).map(OverviewRow::into_proto),
+        TopicSearch::All | TopicSearch::Text(_) | TopicSearch::Partition(_) => None,
     };
     let mut rows = rows(&found, &search);
     order.sort(&mut rows);
     let found = rows.len() as u64;
     let page = rows.into_iter().skip(request.skip as usize).take(request.limit as usize);
-    let page = page.map(Row::tell).collect();
-    let (attention, attention_total) = attention::of(deps, &parts).await;
+    let page = page.map(OverviewRow::into_proto).collect();
+    let (attention, attention_total) = attention::collect(deps, &parts).await;
     let stats = deps.store.stats();
     Ok(control::OverviewResponse {
         broker_id: deps.catalog.node().to_string(),
@@ -79,7 +79,7 @@ pub(super) async fn call(
         topics: count(parts.iter().filter(|part| part.source.is_none())).into(),
         attention,
         attention_total,
-        oldest: oldest::of(deps, &parts).await,
+        oldest: oldest::find(deps, &parts).await,
         found,
         rows: page,
         log_files: stats.files + stats.segments,
@@ -91,7 +91,7 @@ pub(super) async fn call(
 }
 
 /// A snapshot of the state of one topic partition.
-struct Part<'a> {
+struct PartitionSnapshot<'a> {
     name: &'a TopicName,
     /// The partitioned topic's name, or `name` for an unpartitioned topic.
     base: TopicName,
@@ -102,39 +102,39 @@ struct Part<'a> {
     topic: &'a catalog::Topic,
     /// The partition's log, or `None` for a `NonReliable` topic.
     log: Option<TopicLog>,
-    bounds: Bounds,
-    vital: Vital,
+    bounds: TopicBounds,
+    vital: TopicGaugeSnapshot,
     is_loaded: bool,
 }
 
-impl<'a> Part<'a> {
-    fn look(
+impl<'a> PartitionSnapshot<'a> {
+    fn capture(
         deps: &AdminDeps,
         view: &catalog::Catalog,
         name: &'a TopicName,
         topic: &'a catalog::Topic,
-    ) -> Part<'a> {
+    ) -> PartitionSnapshot<'a> {
         let of = name.partition().and_then(|(base, _)| Some((view.partition_count(&base)?, base)));
         let (partitions, base) = of.unwrap_or_else(|| (0, name.clone()));
-        let is_there =
+        let exists =
             |name: &TopicName| view.topic(name).is_some() || view.partition_count(name).is_some();
-        let source = base.source_of_dead_letters().filter(is_there);
+        let source = base.source_of_dead_letters().filter(exists);
         let log =
             (topic.delivery == Delivery::Reliable).then(|| deps.store.topic(topic.id, topic.epoch));
-        let nothing = Bounds { start: Offset(0), next: Offset(0) };
+        let nothing = TopicBounds { start: Offset(0), next: Offset(0) };
         let bounds = log.as_ref().map_or(nothing, TopicLog::bounds);
         let loaded = deps.topics.if_loaded(topic.id);
         let vital = match (&loaded, &log) {
             (Some(handle), _) => handle.vitals().read(deps.clock.now()),
-            (None, Some(log)) => asleep(log, bounds, topic, deps.topics.resting(topic.id)),
-            (None, None) => Vital::default(),
+            (None, Some(log)) => unloaded_gauges(log, bounds, topic, deps.topics.dormant_count(topic.id)),
+            (None, None) => TopicGaugeSnapshot::default(),
         };
         let is_loaded = loaded.is_some();
-        Part { name, base, partitions, source, topic, log, bounds, vital, is_loaded }
+        PartitionSnapshot { name, base, partitions, source, topic, log, bounds, vital, is_loaded }
     }
 
     /// Returns the number of dead letters that have not been replayed.
-    fn letters(&self) -> u64 {
+    fn pending_dead_letters(&self) -> u64 {
         let Some(log) = self.log.as_ref().filter(|_| self.name.is_dead_letter()) else { return 0 };
         log.subscription(SubscriptionId::REPLAY, Offset(0))
             .backlog(self.bounds.next)
@@ -143,11 +143,11 @@ impl<'a> Part<'a> {
 }
 
 /// Computes the gauges of an unloaded topic from its log.
-fn asleep(log: &TopicLog, bounds: Bounds, topic: &catalog::Topic, consumers: u64) -> Vital {
-    let mut vital = Vital::default();
+fn unloaded_gauges(log: &TopicLog, bounds: TopicBounds, topic: &catalog::Topic, consumers: u64) -> TopicGaugeSnapshot {
+    let mut vital = TopicGaugeSnapshot::default();
     vital.sums.consumers = consumers;
-    for known in topic.subscriptions.values() {
-        let progress = log.subscription(known.id, known.start);
+    for subscription in topic.subscriptions.values() {
+        let progress = log.subscription(subscription.id, subscription.start);
         vital.sums.subscriptions += 1;
         let backlog = progress.backlog(bounds.next);
         vital.sums.backlog += backlog;
@@ -157,9 +157,9 @@ fn asleep(log: &TopicLog, bounds: Bounds, topic: &catalog::Topic, consumers: u64
     vital
 }
 
-fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
+fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a PartitionSnapshot<'b>>) -> Figures {
     let mut figures = Figures::default();
-    for Part { log, vital, .. } in parts {
+    for PartitionSnapshot { log, vital, .. } in parts {
         figures.in_per_s += vital.published_rate as f64 / 1_000.0;
         figures.out_per_s += vital.finished_rate as f64 / 1_000.0;
         figures.backlog += vital.sums.backlog;
@@ -175,36 +175,36 @@ fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> Figures {
 }
 
 /// Counts the topics among `parts`. A partitioned topic counts once.
-fn count<'a, 'b: 'a>(parts: impl Iterator<Item = &'a Part<'b>>) -> u32 {
+fn count<'a, 'b: 'a>(parts: impl Iterator<Item = &'a PartitionSnapshot<'b>>) -> u32 {
     let is_first = |name: &TopicName| name.partition().is_some_and(|(_, index)| index == 0);
     let topics = parts.filter(|part| part.partitions == 0 || is_first(part.name));
     u32::try_from(topics.count()).unwrap_or(u32::MAX)
 }
 
 /// An overview row: one topic with all its partitions, one partition, or a group of topics.
-struct Row<'a> {
+struct OverviewRow<'a> {
     name: String,
     topic: &'a catalog::Topic,
     topics: u32,
     partitions: u32,
     figures: Figures,
-    letters: u64,
+    dead_letters: u64,
 }
 
 /// Builds one row per topic, including its dead-letter count. Without a search, all topics created
 /// from one template share a row. A partition search gives one row per partition.
-fn rows<'a>(parts: &[&'a Part<'a>], search: &Search) -> Vec<Row<'a>> {
-    let (is_all, apart) = (matches!(search, Search::All), matches!(search, Search::Partition(_)));
+fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<OverviewRow<'a>> {
+    let (is_all, apart) = (matches!(search, TopicSearch::All), matches!(search, TopicSearch::Partition(_)));
     let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
     let mut rows = Vec::with_capacity(parts.len());
-    let mut made: BTreeMap<&TopicPattern, Vec<&Part<'_>>> = BTreeMap::new();
-    let mut partitioned: BTreeMap<&TopicName, Vec<&Part<'_>>> = BTreeMap::new();
+    let mut made: BTreeMap<&TopicPattern, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
+    let mut partitioned: BTreeMap<&TopicName, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
     let mut letters: HashMap<&str, u64> = HashMap::new();
     for part in parts {
         let source = part.source.as_ref().filter(|source| shown.contains(source));
         match (&part.topic.template, source) {
             (Some(template), _) if is_all => made.entry(template).or_default().push(part),
-            (_, Some(source)) => *letters.entry(source.as_str()).or_default() += part.letters(),
+            (_, Some(source)) => *letters.entry(source.as_str()).or_default() += part.pending_dead_letters(),
             _ if part.partitions > 0 && !apart => {
                 partitioned.entry(&part.base).or_default().push(part);
             }
@@ -213,34 +213,34 @@ fn rows<'a>(parts: &[&'a Part<'a>], search: &Search) -> Vec<Row<'a>> {
     }
     rows.extend(partitioned.into_iter().filter_map(|(name, parts)| row(name.to_string(), &parts)));
     for row in &mut rows {
-        row.letters += letters.get(row.name.as_str()).copied().unwrap_or(0);
+        row.dead_letters += letters.get(row.name.as_str()).copied().unwrap_or(0);
     }
-    rows.extend(made.into_iter().filter_map(|(name, parts)| fleet(name.to_string(), &parts)));
+    rows.extend(made.into_iter().filter_map(|(name, parts)| group_row(name.to_string(), &parts)));
     rows
 }
 
 /// Builds one row that aggregates a group of topics.
-fn fleet<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
+fn group_row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<OverviewRow<'a>> {
     // Dead-letter topics do not count toward the group's size.
     let queues = parts.iter().copied().filter(|part| !part.name.is_dead_letter());
     let topics = count(queues).max(1);
-    Some(Row { topics, partitions: 0, ..row(name, parts)? })
+    Some(OverviewRow { topics, partitions: 0, ..row(name, parts)? })
 }
 
-fn row<'a>(name: String, parts: &[&'a Part<'a>]) -> Option<Row<'a>> {
+fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<OverviewRow<'a>> {
     let mut figures = sum(parts.iter().copied());
     // Each partition has every subscription, and a producer and a consumer attach to each.
-    let most = |of: fn(&Vital) -> u64| parts.iter().map(|part| of(&part.vital)).max();
+    let most = |of: fn(&TopicGaugeSnapshot) -> u64| parts.iter().map(|part| of(&part.vital)).max();
     figures.subscriptions = most(|vital| vital.sums.subscriptions).unwrap_or(0);
     figures.consumers = most(|vital| vital.sums.consumers).unwrap_or(0);
     figures.producers = most(|vital| vital.producers).unwrap_or(0);
-    let letters = parts.iter().map(|part| part.letters()).sum();
-    let Part { topic, partitions, .. } = parts.first()?;
-    Some(Row { name, topic, topics: 0, partitions: *partitions, figures, letters })
+    let letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
+    let PartitionSnapshot { topic, partitions, .. } = parts.first()?;
+    Some(OverviewRow { name, topic, topics: 0, partitions: *partitions, figures, dead_letters: letters })
 }
 
 /// The overview's filter on topic names.
-enum Search {
+enum TopicSearch {
     All,
     /// Matches topics whose lowercased name contains this text.
     Text(String),
@@ -249,62 +249,62 @@ enum Search {
     Pattern(TopicPattern),
 }
 
-impl Search {
-    fn parse(text: &str) -> Result<Search, Fault> {
+impl TopicSearch {
+    fn parse(text: &str) -> Result<TopicSearch, Fault> {
         Ok(match text {
-            "" => Search::All,
-            pattern if pattern.contains('*') => Search::Pattern(TopicPattern::parse(pattern)?),
+            "" => TopicSearch::All,
+            pattern if pattern.contains('*') => TopicSearch::Pattern(TopicPattern::parse(pattern)?),
             text => match text.to_lowercase() {
-                text if text.contains(PARTITION_INFIX) => Search::Partition(text),
-                text => Search::Text(text),
+                text if text.contains(PARTITION_INFIX) => TopicSearch::Partition(text),
+                text => TopicSearch::Text(text),
             },
         })
     }
 
-    fn finds(&self, part: &Part<'_>) -> bool {
+    fn matches(&self, part: &PartitionSnapshot<'_>) -> bool {
         match self {
-            Search::All => true,
-            Search::Text(text) => part.base.as_str().to_lowercase().contains(text),
-            Search::Partition(text) => part.name.as_str().to_lowercase().contains(text),
-            Search::Pattern(pattern) => pattern.matches(&part.base),
+            TopicSearch::All => true,
+            TopicSearch::Text(text) => part.base.as_str().to_lowercase().contains(text),
+            TopicSearch::Partition(text) => part.name.as_str().to_lowercase().contains(text),
+            TopicSearch::Pattern(pattern) => pattern.matches(&part.base),
         }
     }
 }
 
-impl Row<'_> {
-    fn tell(self) -> TopicFigures {
+impl OverviewRow<'_> {
+    fn into_proto(self) -> TopicFigures {
         TopicFigures {
             name: self.name,
             topics: self.topics,
             partitions: self.partitions,
             delivery: self.topic.delivery.as_str().to_owned(),
-            intent: self.topic.settings.as_ref().map(|known| known.intent.as_str().to_owned()),
+            intent: self.topic.settings.as_ref().map(|settings| settings.intent.as_str().to_owned()),
             wal_sync_mode: self.topic.wal_sync_mode().as_str().to_owned(),
             persistence: self.topic.persistence().as_str().to_owned(),
             figures: Some(self.figures),
-            dead_letters: self.letters,
+            dead_letters: self.dead_letters,
         }
     }
 }
 
 /// The sort order of overview rows.
 #[derive(Debug, Clone, Copy)]
-enum Order {
+enum OverviewOrder {
     Name,
     /// Sorts by one statistic, highest first.
-    Figure(fn(&Figures) -> f64),
+    Statistic(fn(&Figures) -> f64),
 }
 
-impl Order {
-    fn parse(word: &str) -> Result<Order, Fault> {
+impl OverviewOrder {
+    fn parse(word: &str) -> Result<OverviewOrder, Fault> {
         Ok(match word {
-            "" | "name" => Order::Name,
-            "backlog" => Order::Figure(|figures| figures.backlog as f64),
-            "in" => Order::Figure(|figures| figures.in_per_s),
-            "out" => Order::Figure(|figures| figures.out_per_s),
-            "blocked" => Order::Figure(|figures| figures.blocked as f64),
-            "consumers" => Order::Figure(|figures| figures.consumers as f64),
-            "messages" => Order::Figure(|figures| figures.messages as f64),
+            "" | "name" => OverviewOrder::Name,
+            "backlog" => OverviewOrder::Statistic(|figures| figures.backlog as f64),
+            "in" => OverviewOrder::Statistic(|figures| figures.in_per_s),
+            "out" => OverviewOrder::Statistic(|figures| figures.out_per_s),
+            "blocked" => OverviewOrder::Statistic(|figures| figures.blocked as f64),
+            "consumers" => OverviewOrder::Statistic(|figures| figures.consumers as f64),
+            "messages" => OverviewOrder::Statistic(|figures| figures.messages as f64),
             other => {
                 return Err(Fault::invalid(format!(
                     "topics cannot be sorted by `{}`; known are name, backlog, in, out, blocked, \
@@ -315,11 +315,11 @@ impl Order {
         })
     }
 
-    fn sort(self, rows: &mut [Row<'_>]) {
+    fn sort(self, rows: &mut [OverviewRow<'_>]) {
         rows.sort_unstable_by(|a, b| {
             let by_figure = match self {
-                Order::Name => std::cmp::Ordering::Equal,
-                Order::Figure(of) => of(&b.figures).total_cmp(&of(&a.figures)),
+                OverviewOrder::Name => std::cmp::Ordering::Equal,
+                OverviewOrder::Statistic(of) => of(&b.figures).total_cmp(&of(&a.figures)),
             };
             by_figure.then_with(|| a.name.cmp(&b.name))
         });
@@ -331,11 +331,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_is_known_or_refused_with_the_known_ones() {
+    fn unknown_sort_order_is_rejected_with_the_valid_ones() {
         for word in ["", "name", "backlog", "in", "out", "blocked", "consumers", "messages"] {
-            assert!(Order::parse(word).is_ok(), "{word}");
+            assert!(OverviewOrder::parse(word).is_ok(), "{word}");
         }
-        let fault = Order::parse("size").expect_err("no such order");
+        let fault = OverviewOrder::parse("size").expect_err("no such order");
         assert!(fault.message.contains("`size`") && fault.message.contains("backlog"), "{fault}");
     }
 }

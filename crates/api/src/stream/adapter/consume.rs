@@ -3,7 +3,7 @@
 use super::{Call, Responses, Session, send, spawn};
 use crate::stream::deps::SessionDeps;
 use crate::stream::refusal::Refused;
-use danube_broker_access::guard::Pass;
+use danube_broker_access::guard::StreamAuthorization;
 use danube_catalog::access::Permission;
 use danube_core::{Fault, TopicName};
 use danube_wire::proto::stream as proto;
@@ -23,7 +23,7 @@ const CONSUMER: u32 = 1;
 const SETTLEMENTS_MAX: usize = 256;
 
 /// The reason that a `Consume` stream ends, other than the client's `close`.
-enum End {
+enum ConsumeEnd {
     /// The broker ends the stream and gives the reason in the `ended` field of the last response.
     Refused(Refused),
     /// The stream ends with an error status, such as after a transport error or a protocol
@@ -31,32 +31,32 @@ enum End {
     Status(Status),
 }
 
-impl End {
-    fn breach(what: &str) -> End {
-        End::Status(Status::invalid_argument(what))
+impl ConsumeEnd {
+    fn protocol_violation(what: &str) -> ConsumeEnd {
+        ConsumeEnd::Status(Status::invalid_argument(what))
     }
 
     /// Converts the unexpected end of the underlying session into the end of the `Consume` stream.
-    fn of_session(status: Option<Status>) -> End {
+    fn of_session(status: Option<Status>) -> ConsumeEnd {
         match status.unwrap_or_else(|| Status::unavailable("the session ended; subscribe again")) {
             status if status.code() == Code::Unavailable => {
-                End::Refused(Refused::new(proto::Refusal::Moved, status.message()))
+                ConsumeEnd::Refused(Refused::new(proto::Refusal::Moved, status.message()))
             }
-            status => End::Status(status),
+            status => ConsumeEnd::Status(status),
         }
     }
 }
 
-impl From<Fault> for End {
-    fn from(fault: Fault) -> End {
-        End::Refused(fault.into())
+impl From<Fault> for ConsumeEnd {
+    fn from(fault: Fault) -> ConsumeEnd {
+        ConsumeEnd::Refused(fault.into())
     }
 }
 
 /// Serves an authenticated `Consume` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
-    pass: Pass,
+    pass: StreamAuthorization,
     request: &Parts,
     requests: Streaming<proto::ConsumeRequest>,
 ) -> BoxStream<ConsumeResponse> {
@@ -64,8 +64,8 @@ pub(in crate::stream) fn serve(
     spawn(|responses| async move {
         match run(call, local, requests, &responses).await {
             Ok(()) => Ok(()),
-            Err(End::Status(status)) => Err(status),
-            Err(End::Refused(Refused { refusal, reason, retry_after_ms })) => {
+            Err(ConsumeEnd::Status(status)) => Err(status),
+            Err(ConsumeEnd::Refused(Refused { refusal, reason, retry_after_ms })) => {
                 let ended = Some(proto::Ended { why: refusal.into(), reason, retry_after_ms });
                 respond(&responses, proto::ConsumeResponse { ended, ..Default::default() }).await;
                 Ok(())
@@ -79,20 +79,20 @@ async fn run(
     mut session: Session,
     mut requests: Streaming<proto::ConsumeRequest>,
     responses: &Responses<ConsumeResponse>,
-) -> Result<(), End> {
+) -> Result<(), ConsumeEnd> {
     let mut first = tokio::select! {
-        first = requests.message() => first.map_err(End::Status)?.unwrap_or_default(),
-        ended = session.replies.next() => return Err(End::of_session(ended.and_then(Result::err))),
+        first = requests.message() => first.map_err(ConsumeEnd::Status)?.unwrap_or_default(),
+        ended = session.replies.next() => return Err(ConsumeEnd::of_session(ended.and_then(Result::err))),
     };
     let subscribe = first.subscribe.take();
     let subscribe = subscribe
-        .ok_or_else(|| End::breach("the first request of a Consume stream must set `subscribe`"))?;
+        .ok_or_else(|| ConsumeEnd::protocol_violation("the first request of a Consume stream must set `subscribe`"))?;
     // Reject topic patterns, which a session would accept.
     TopicName::parse(&subscribe.topic)?;
     if let Some(url) =
         call.client.remote_owner(&call.deps.gateway, &subscribe.topic, Permission::Consume)
     {
-        session = call.open_remote(&url).await.map_err(End::Refused)?;
+        session = call.open_remote(&url).await.map_err(ConsumeEnd::Refused)?;
     }
     let Session { frames, replies } = session;
     send(&frames, opening(subscribe)).await;
@@ -100,7 +100,7 @@ async fn run(
     let (ids_tx, ids_rx) = mpsc::channel(SETTLEMENTS_MAX);
     tokio::select! {
         Err(end) = forward_requests(first, requests, queue_rx, &frames, ids_tx) => Err(end),
-        ended = forward_replies(replies, queue_tx, Reorder::new(ids_rx), responses) => ended,
+        ended = forward_replies(replies, queue_tx, ReorderBuffer::new(ids_rx), responses) => ended,
     }
 }
 
@@ -138,14 +138,14 @@ async fn forward_requests(
     queue: oneshot::Receiver<u32>,
     frames: &mpsc::Sender<ClientFrame>,
     ids: mpsc::Sender<u64>,
-) -> Result<(), End> {
+) -> Result<(), ConsumeEnd> {
     let Ok(queue) = queue.await else { return Ok(()) };
     let mut last_id = 0;
     loop {
         let proto::ConsumeRequest { subscribe, credit, id, acks, nacks, extensions, close } =
             request;
         if subscribe.is_some() {
-            return Err(End::breach("only the first request of a stream may set `subscribe`"));
+            return Err(ConsumeEnd::protocol_violation("only the first request of a stream may set `subscribe`"));
         }
         let mut rest = proto::ClientFrame { credits: credits(credit), ..Default::default() };
         if id > 0 || !acks.is_empty() || !nacks.is_empty() || !extensions.is_empty() {
@@ -166,13 +166,13 @@ async fn forward_requests(
         if close {
             return Ok(());
         }
-        match requests.message().await.map_err(End::Status)? {
+        match requests.message().await.map_err(ConsumeEnd::Status)? {
             Some(next) => request = next,
             None => {
                 // Wait for pending settlements: ending the session now would drop acks that it has
                 // not read.
                 drop(ids.reserve_many(SETTLEMENTS_MAX).await);
-                return Err(End::Status(Status::cancelled("the stream ended without `close`")));
+                return Err(ConsumeEnd::Status(Status::cancelled("the stream ended without `close`")));
             }
         }
     }
@@ -182,14 +182,14 @@ async fn forward_requests(
 async fn forward_replies(
     mut replies: BoxStream<BrokerFrame>,
     queue: oneshot::Sender<u32>,
-    mut reorder: Reorder,
+    mut reorder: ReorderBuffer,
     responses: &Responses<ConsumeResponse>,
-) -> Result<(), End> {
+) -> Result<(), ConsumeEnd> {
     let mut queue = Some(queue);
     loop {
         let BrokerFrame { deliveries, mut rest } = match replies.next().await {
             Some(Ok(frame)) => frame,
-            ended => return Err(End::of_session(ended.and_then(Result::err))),
+            ended => return Err(ConsumeEnd::of_session(ended.and_then(Result::err))),
         };
         if let Some(joined) = rest.joined.pop() {
             queue.take().map(|queue| queue.send(joined.queue));
@@ -207,7 +207,7 @@ async fn forward_replies(
         }
         if let Some(left) = rest.left.pop() {
             let (refusal, retry_after_ms) = (left.why(), left.retry_after_ms);
-            return Err(End::Refused(Refused { refusal, reason: left.reason, retry_after_ms }));
+            return Err(ConsumeEnd::Refused(Refused { refusal, reason: left.reason, retry_after_ms }));
         }
         if !rest.consumers_closed.is_empty() {
             return Ok(());
@@ -221,7 +221,7 @@ async fn respond(responses: &Responses<ConsumeResponse>, rest: proto::ConsumeRes
 
 /// Puts settlement responses into request order. A session answers in any order, but a response of `Consume`
 /// says that all requests up to its id are done.
-struct Reorder {
+struct ReorderBuffer {
     /// The client's ids of the unanswered settlements, in order.
     ids: mpsc::Receiver<u64>,
     /// The session's id of the last settlement that was released.
@@ -230,9 +230,9 @@ struct Reorder {
     early: HashMap<u64, proto::Settled>,
 }
 
-impl Reorder {
-    fn new(ids: mpsc::Receiver<u64>) -> Reorder {
-        Reorder { ids, released: 0, early: HashMap::new() }
+impl ReorderBuffer {
+    fn new(ids: mpsc::Receiver<u64>) -> ReorderBuffer {
+        ReorderBuffer { ids, released: 0, early: HashMap::new() }
     }
 
     /// Buffers the session's settlement responses, and returns those that can now be sent in
@@ -262,7 +262,7 @@ mod tests {
     fn a_response_waits_for_those_of_earlier_requests() {
         let (ids, receiver) = mpsc::channel(4);
         [10, 0, 0, 30].into_iter().for_each(|id| ids.try_send(id).expect("capacity"));
-        let mut reorder = Reorder::new(receiver);
+        let mut reorder = ReorderBuffer::new(receiver);
         let mut release = |id: u64, failure: &str| {
             let settled = proto::Settled { id, failure: failure.into(), ..Default::default() };
             let ready = reorder.release(vec![settled]);

@@ -5,7 +5,7 @@ use crate::stream::deps::SessionDeps;
 use crate::stream::outbox::refusal;
 use crate::stream::refusal::Refused;
 use crate::stream::session::MEMBERS_MAX;
-use danube_broker_access::guard::Pass;
+use danube_broker_access::guard::StreamAuthorization;
 use danube_catalog::access::Permission;
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::{BrokerFrame, ClientFrame, ClientFrames};
@@ -25,21 +25,21 @@ type Owner = Option<Arc<str>>;
 /// Serves an authenticated `Publish` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
-    pass: Pass,
+    pass: StreamAuthorization,
     request: &Parts,
     requests: ClientFrames,
 ) -> BoxStream<BrokerFrame> {
     let (call, local) = Call::start(deps, pass, request);
     spawn(|responses| async move {
         let (sessions, routes, replies) = Default::default();
-        let mut router = Router { call, responses, sessions, routes, replies };
+        let mut router = PublishRouter { call, responses, sessions, routes, replies };
         router.add(None, local);
         let ended = router.read(requests).await;
         router.finish().await.and(ended)
     })
 }
 
-struct Router {
+struct PublishRouter {
     call: Call,
     responses: Responses<BrokerFrame>,
     sessions: HashMap<Owner, mpsc::Sender<ClientFrame>>,
@@ -49,7 +49,7 @@ struct Router {
     replies: JoinSet<Result<(), Status>>,
 }
 
-impl Router {
+impl PublishRouter {
     fn add(&mut self, owner: Owner, Session { frames, mut replies }: Session) {
         self.sessions.insert(owner, frames);
         let (responses, routes) = (self.responses.clone(), Arc::clone(&self.routes));

@@ -90,7 +90,7 @@ async fn a_change_takes_effect_on_producers_that_are_there() {
     // Unloaded and loaded again, it is what it was.
     let view = house.parts.catalog.view();
     let topic_id = view.topic(&super::topic(T)).expect("made").id;
-    house.parts.topics.drain(topic_id, danube_core::ownership::Drain::Unload).await;
+    house.parts.topics.drain(topic_id, danube_core::ownership::DrainReason::Unload).await;
     house.publish(T, producer, bare, b"x").await.expect_err("refused after loading");
 }
 

@@ -1,7 +1,7 @@
 //! Rows and samples of the changes about the brokers of a cluster, and who gets which topic.
 
 use super::*;
-use crate::balance::{Report, Scales};
+use crate::balance::{BrokerLoadReport, LoadModel};
 use crate::{BrokerAddresses, BrokerState, LoadManager};
 use danube_core::ids::NodeId;
 
@@ -41,7 +41,7 @@ fn manage(strategy: &str, seconds: u64) -> ConfigureLoadManager {
     }
 }
 
-const BUSY: SetBrokerBusy = SetBrokerBusy { broker: NodeId::ALONE, is_busy: true };
+const BUSY: SetBrokerBusy = SetBrokerBusy { broker: NodeId::STANDALONE, is_busy: true };
 /// The host of a second broker.
 const OTHER: &str = "other";
 
@@ -49,7 +49,7 @@ const OTHER: &str = "other";
 pub(super) fn proposer(change: &Change) -> NodeId {
     match change {
         Change::RegisterBroker(it) if it.at.raft.starts_with(OTHER) => NodeId(2),
-        _ => NodeId::ALONE,
+        _ => NodeId::STANDALONE,
     }
 }
 
@@ -164,8 +164,8 @@ fn topics_are_spread_and_stay_with_their_dead_letters_and_partitions() {
 /// Moves what is planned; how many topics that were.
 fn balance(catalog: &mut Catalog, moves_max: usize) -> usize {
     let plan = |catalog: &Catalog, most| -> Vec<AssignTopic> {
-        let idle = catalog.brokers().map(|(node, _)| (node, Report::default())).collect();
-        let moves = Scales::new(catalog, &idle).plan(most, |_| true);
+        let idle = catalog.brokers().map(|(node, _)| (node, BrokerLoadReport::default())).collect();
+        let moves = LoadModel::new(catalog, &idle).plan(most, |_| true);
         moves.into_iter().flat_map(|it| it.topics).map(|(_, assign)| assign).collect()
     };
     let planned = plan(catalog, moves_max);
@@ -222,9 +222,9 @@ fn a_broker_that_is_away_or_drained_gets_nothing_and_its_disk_is_waited_for() {
     let waits = kept().find(|name| owner(&catalog, name) == 7);
     if let Some(name) = waits {
         let known = catalog.topic(&topic(&name)).expect("it is there");
-        let why = catalog.why_away(known, WallMs(13_000)).expect("its owner is away");
+        let why = catalog.unavailability_reason(known, WallMs(13_000)).expect("its owner is away");
         assert_eq!(why, "broker 7 has been unreachable for 12 s, and its disk has the only copy");
     }
     take(&mut catalog, 7, register("b"));
-    assert!(catalog.broker(NodeId(7)).is_some_and(|broker| broker.takes_topics()));
+    assert!(catalog.broker(NodeId(7)).is_some_and(|broker| broker.accepts_topics()));
 }

@@ -2,7 +2,7 @@
 
 use super::brokers::{lose, owner, register, take, three};
 use super::*;
-use crate::{Presence, Storage, StorageMode};
+use crate::{RaftMemberStatus, Storage, StorageMode};
 
 /// Three brokers with shared storage; the first has the queue `/default/t` and its dead letters.
 pub(super) fn shared() -> Catalog {
@@ -18,7 +18,7 @@ pub(super) fn shared() -> Catalog {
 /// What `heir` proposes once it has copied what the catalog gives it now.
 pub(super) fn claim(catalog: &Catalog, heir: u64, end: u64) -> TakeOver {
     let copied = catalog.topics().filter_map(|(_, it)| {
-        let attempt = it.failover.filter(|failover| failover.heir.0 == heir)?.attempt;
+        let attempt = it.failover.filter(|failover| failover.successor.0 == heir)?.attempt;
         Some(CopiedTopic { topic: it.id, epoch: it.epoch, attempt, end: Offset(end) })
     });
     TakeOver { incarnation: Incarnation(0), topics: copied.collect() }
@@ -34,9 +34,9 @@ fn an_heir_that_is_away_too_is_replaced_and_its_late_claim_changes_nothing() {
     let mut catalog = shared();
     take(&mut catalog, 9, lose(7));
     let late = claim(&catalog, 8, 40);
-    assert!(late.topics.len() == 2 && !catalog.has_orphans(NodeId(7)));
+    assert!(late.topics.len() == 2 && !catalog.has_topics_awaiting_failover(NodeId(7)));
     take(&mut catalog, 9, lose(8));
-    assert!(catalog.has_orphans(NodeId(7)));
+    assert!(catalog.has_topics_awaiting_failover(NodeId(7)));
     take(&mut catalog, 9, lose(7));
     assert_eq!(take(&mut catalog, 8, late), Outcome::BrokerChanged { moved: 0 });
     assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
@@ -53,7 +53,7 @@ fn offsets_grow_with_each_failover_and_no_copy_takes_the_place_of_a_tail() {
     take(&mut catalog, 7, register("a"));
     take(&mut catalog, 7, lose(9));
     take(&mut catalog, 7, lose(8));
-    assert!(claim(&catalog, 7, 40).topics.is_empty() && !catalog.has_orphans(NodeId(8)));
+    assert!(claim(&catalog, 7, 40).topics.is_empty() && !catalog.has_topics_awaiting_failover(NodeId(8)));
     assert!(catalog.awaits_recovery(TopicId(1)));
     take(&mut catalog, 7, ForgetTails { topics: vec![TopicId(1), TopicId(2)] });
     assert!(!catalog.awaits_recovery(TopicId(1)));
@@ -83,12 +83,12 @@ fn a_cluster_stays_at_its_level_until_it_is_raised() {
 fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
     let diagnose = |unusable: Option<&[u64]>| {
         let members =
-            [7, 8, 9].map(|node| Presence { node: NodeId(node), votes: true, is_alive: true });
+            [7, 8, 9].map(|node| RaftMemberStatus { node: NodeId(node), is_voter: true, is_alive: true });
         let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
         let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
         let checks = [(NodeId(7), unusable)].into();
         let found = shared().diagnose_with_folders(&members, &checks, WallMs(1));
-        let findings = found.findings.iter().map(|finding| finding.what.as_str());
+        let findings = found.findings.iter().map(|finding| finding.description.as_str());
         let findings: Vec<_> = findings.filter(|what| !what.contains("voting")).collect();
         format!("{}: {}\n", found.health, findings.join(" "))
     };
@@ -106,9 +106,9 @@ fn it_is_told_what_a_cluster_survives_and_what_to_do() {
     let mut catalog = shared();
     let told = |catalog: &Catalog, alive: &[u64]| {
         let presence =
-            |node| Presence { node: NodeId(node), votes: true, is_alive: alive.contains(&node) };
+            |node| RaftMemberStatus { node: NodeId(node), is_voter: true, is_alive: alive.contains(&node) };
         let found = catalog.diagnose(&[7, 8, 9].map(presence), WallMs(13_000));
-        let lines = found.findings.iter().map(|it| format!("  {} {:?}\n", it.what, it.next));
+        let lines = found.findings.iter().map(|it| format!("  {} {:?}\n", it.description, it.remedy));
         format!("{}\n{}", found.health, lines.collect::<String>())
     };
     let mut all = told(&catalog, &[7, 8, 9]);

@@ -214,7 +214,7 @@ fn check_subjects(catalog: &Catalog) {
 /// Who works off only what is affected misses nothing that a look at everything would find.
 fn check_affected(now: &Catalog, before: &Catalog) {
     let affected = now.affected_since(before);
-    assert!(now.compared_with(before).is_subset(&affected));
+    assert!(now.diff_topics(before).is_subset(&affected));
     let known = |catalog: &Catalog, id: TopicId| {
         let (name, topic) = catalog.topic_by_id(id)?;
         let subject = topic.schema_subject.as_deref().and_then(|name| catalog.subject(name));

@@ -86,7 +86,7 @@ fn a_branch_is_set_up_as_its_source_is_and_nobody_does_that_ones_work_again() {
     let (source, made) = (catalog.topic(&t).expect("there"), catalog.topic(&again).expect("made"));
     assert_eq!(made.settings, source.settings);
     assert!(made.subscriptions.is_empty());
-    assert_eq!(catalog.start(&again, made, Offset(0)..Offset(9)), Offset(7));
+    assert_eq!(catalog.default_start_offset(&again, made, Offset(0)..Offset(9)), Offset(7));
     assert!(catalog.topic(&topic("/default/again-dlq")).is_some());
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
     let delete = Command::new(delete(t.as_str()).into(), WallMs(2));

@@ -1,8 +1,8 @@
 //! Parses the `load_manager` key, in the format of the upstream Danube project. Omitted settings
 //! take the profile's defaults.
 
-use super::parser::{Keys, Parser};
-use super::word;
+use super::parser::{MapEntries, Parser};
+use super::scalar_text;
 use super::words::{boolean, number, one_of};
 use crate::object_fields;
 use crate::{LoadManager, ObjectKey, PROFILES, STRATEGIES};
@@ -23,44 +23,44 @@ const REBALANCING: [&str; 10] = [
 ];
 
 impl<'a> Parser<'a> {
-    pub(super) fn load_manager(&mut self, keys: &Keys<'a>) {
+    pub(super) fn load_manager(&mut self, keys: &MapEntries<'a>) {
         let Some((_, node)) = keys.pairs.get(KEY) else { return };
         let Some(own) = self.keys(node, KEY, &KEYS) else { return };
         let rebalancing = own.pairs.get("rebalancing");
         let rebalancing = rebalancing.and_then(|(_, node)| self.keys(node, KEY, &REBALANCING));
-        let strategy = self.take(&own, "assignment_strategy", |text| one_of(text, &STRATEGIES));
+        let strategy = self.optional(&own, "assignment_strategy", |text| one_of(text, &STRATEGIES));
         let set = LoadManager {
             assignment_strategy: strategy.map(str::to_owned),
-            load_report_interval_seconds: self.take(&own, "load_report_interval_seconds", number),
+            load_report_interval_seconds: self.optional(&own, "load_report_interval_seconds", number),
             ..rebalancing.map(|keys| self.rebalancing(&keys)).unwrap_or_default()
         };
         if let Err(fault) = set.check() {
-            return self.wrong(&node.at, KEY, fault.message);
+            return self.report_at(&node.at, KEY, fault.message);
         }
         let declared =
             self.declare(ObjectKey::LoadManager, &node.at, object_fields::load_manager(&set));
         declared.load_manager = Some(Box::new(set));
     }
 
-    fn rebalancing(&mut self, keys: &Keys<'a>) -> LoadManager {
-        let profile = self.take(keys, "aggressiveness", |text| one_of(text, &PROFILES));
-        let age: Option<u64> = self.take(keys, "min_topic_age_seconds", number);
+    fn rebalancing(&mut self, keys: &MapEntries<'a>) -> LoadManager {
+        let profile = self.optional(keys, "aggressiveness", |text| one_of(text, &PROFILES));
+        let age: Option<u64> = self.optional(keys, "min_topic_age_seconds", number);
         // A non-scalar entry becomes an empty name, which validation rejects.
         let blacklist =
-            self.list(keys, "blacklist_topics").iter().map(|it| word(it).unwrap_or_default());
+            self.list(keys, "blacklist_topics").iter().map(|it| scalar_text(it).unwrap_or_default());
         LoadManager {
-            rebalance: self.take(keys, "enabled", boolean),
+            rebalance: self.optional(keys, "enabled", boolean),
             profile: profile.map(str::to_owned),
-            check_interval_seconds: self.take(keys, "check_interval_seconds", number),
-            max_moves_per_hour: self.take(keys, "max_moves_per_hour", number),
-            cooldown_seconds: self.take(keys, "cooldown_seconds", number),
-            min_brokers: self.take(keys, "min_brokers_for_rebalance", number),
-            min_topic_age_seconds: age.max(self.take(
+            check_interval_seconds: self.optional(keys, "check_interval_seconds", number),
+            max_moves_per_hour: self.optional(keys, "max_moves_per_hour", number),
+            cooldown_seconds: self.optional(keys, "cooldown_seconds", number),
+            min_brokers: self.optional(keys, "min_brokers_for_rebalance", number),
+            min_topic_age_seconds: age.max(self.optional(
                 keys,
                 "min_topic_age_before_move_secs",
                 number,
             )),
-            topic_move_cooldown_seconds: self.take(keys, "topic_move_cooldown_secs", number),
+            topic_move_cooldown_seconds: self.optional(keys, "topic_move_cooldown_secs", number),
             blacklist_topics: blacklist.map(str::to_owned).collect(),
             ..LoadManager::default()
         }

@@ -11,10 +11,10 @@ mod topic;
 mod words;
 mod write_buffer;
 
-use self::parser::{Keys, Parser};
+use self::parser::{MapEntries, Parser};
 use self::words::number;
 use super::Problem;
-use super::node::{Mark, Node, NodeValue};
+use super::node::{SourceLocation, Node, NodeValue};
 use super::read::{NODES_MAX, read_within};
 use crate::change::ConfigureStorage;
 use crate::object_fields::policy;
@@ -46,15 +46,15 @@ pub struct Manifest {
     /// Owner name, which scopes pruning and drift detection.
     pub owner: String,
     /// The declared objects, in creation order.
-    pub objects: Vec<Declared>,
+    pub objects: Vec<DeclaredObject>,
 }
 
 /// The desired state of one object in a manifest.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Declared {
+pub struct DeclaredObject {
     pub key: ObjectKey,
     /// File and line of the declaration.
-    pub at: Mark,
+    pub at: SourceLocation,
     /// The declared values, keyed by the field names of [`super::fields`].
     pub fields: Fields,
     /// Start position, used only if the subscription is created.
@@ -172,23 +172,23 @@ impl Manifest {
     }
 
     /// Returns whether the documents have a `roles` or `bindings` key.
-    pub fn gives_rights(documents: &[Node]) -> bool {
+    pub fn declares_access_control(documents: &[Node]) -> bool {
         let mut keys = documents.iter().filter_map(pairs).flatten();
-        keys.any(|(key, _)| matches!(word(key), Some("roles" | "bindings")))
+        keys.any(|(key, _)| matches!(scalar_text(key), Some("roles" | "bindings")))
     }
 
     /// Returns the schema definition files that the documents reference, ignoring malformed
     /// entries.
     pub fn files(documents: &[Node]) -> Vec<String> {
         let maps = documents.iter().filter_map(pairs);
-        let schemas = maps.flatten().filter(|(key, _)| word(key) == Some("schemas"));
+        let schemas = maps.flatten().filter(|(key, _)| scalar_text(key) == Some("schemas"));
         let entries = schemas.filter_map(|(_, list)| match &list.value {
             NodeValue::List(entries) => Some(entries),
             _ => None,
         });
         let keys = entries.flatten().filter_map(pairs).flatten();
-        let files = keys.filter(|(key, _)| word(key) == Some("file"));
-        files.filter_map(|(_, file)| word(file).map(str::to_owned)).collect()
+        let files = keys.filter(|(key, _)| scalar_text(key) == Some("file"));
+        files.filter_map(|(_, file)| scalar_text(file).map(str::to_owned)).collect()
     }
 }
 
@@ -199,7 +199,7 @@ fn pairs(node: &Node) -> Option<&Vec<(Node, Node)>> {
     }
 }
 
-fn word(node: &Node) -> Option<&str> {
+fn scalar_text(node: &Node) -> Option<&str> {
     match &node.value {
         NodeValue::Plain(text) | NodeValue::Text(text) => Some(text),
         _ => None,
@@ -227,7 +227,7 @@ impl<'a> Parser<'a> {
         self.storage(&keys);
         self.write_buffer(&keys);
         self.load_manager(&keys);
-        self.take(&keys, "apiVersion", |version| match version {
+        self.optional(&keys, "apiVersion", |version| match version {
             API_VERSION => Ok(()),
             other => Err(Fault::invalid(format!(
                 "`{}` is not known; this version reads {API_VERSION}",
@@ -237,11 +237,11 @@ impl<'a> Parser<'a> {
         if let Some((_, node)) = keys.pairs.get("metadata")
             && let Some(metadata) = self.keys(node, "metadata", &["owner"])
         {
-            let owner = self.take(&metadata, "owner", |owner| Ok(owner.to_owned()));
+            let owner = self.optional(&metadata, "owner", |owner| Ok(owner.to_owned()));
             match (&self.owner, owner) {
                 (Some(known), Some(owner)) if *known != owner => {
                     let why = format!("two owners, `{known}` and `{owner}`; apply them separately");
-                    self.wrong(metadata.at, "metadata", why);
+                    self.report_at(metadata.at, "metadata", why);
                 }
                 (None, owner) => self.owner = owner,
                 _ => {}
@@ -267,8 +267,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn declare(&mut self, key: ObjectKey, at: &Mark, fields: Fields) -> &mut Declared {
-        let declared = Declared {
+    pub(super) fn declare(&mut self, key: ObjectKey, at: &SourceLocation, fields: Fields) -> &mut DeclaredObject {
+        let declared = DeclaredObject {
             key,
             at: at.clone(),
             fields,
@@ -285,30 +285,30 @@ impl<'a> Parser<'a> {
     }
 
     fn namespace(&mut self, node: &'a Node) {
-        if let Some(text) = word(node).filter(|_| !self.has_stopped()) {
+        if let Some(text) = scalar_text(node).filter(|_| !self.has_stopped()) {
             match NamespaceName::parse(text) {
                 Ok(name) => drop(self.declare(ObjectKey::Namespace(name), &node.at, Fields::new())),
-                Err(fault) => self.wrong(&node.at, "namespace", fault.message),
+                Err(fault) => self.report_at(&node.at, "namespace", fault.message),
             }
             return;
         }
         let Some(mut keys) = self.keys(node, "namespace", &["name", "policies"]) else { return };
-        let Some(name) = self.name(&keys, "name", NamespaceName::parse) else { return };
+        let Some(name) = self.required(&keys, "name", NamespaceName::parse) else { return };
         keys.entry = format!("namespace `{name}`");
         let mut fields = Fields::new();
         self.policies(&keys, &mut fields);
         self.declare(ObjectKey::Namespace(name), &node.at, fields);
     }
 
-    pub(super) fn policies(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    pub(super) fn policies(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         let Some((_, node)) = keys.pairs.get("policies") else { return };
         let names = crate::settings::LIMITS.map(Limit::as_str);
         let Some(policies) = self.keys(node, &keys.entry, &names) else { return };
         for name in names {
-            let value = self.take(&policies, name, number::<u32>);
+            let value = self.optional(&policies, name, number::<u32>);
             if name == Limit::MaxMessageSize.as_str() && value == Some(0) {
                 let why = format!("`{name}` is 0, so no message could be published; give bytes");
-                self.wrong(&node.at, &keys.entry, why);
+                self.report_at(&node.at, &keys.entry, why);
             }
             self.put(fields, &policy(name), value);
         }
@@ -318,12 +318,12 @@ impl<'a> Parser<'a> {
         const KEYS: [&str; 7] =
             ["subject", "type", "definition", "file", "compatibility", "description", "tags"];
         let Some(mut keys) = self.keys(node, "schema", &KEYS) else { return };
-        let Some(subject) = self.name(&keys, "subject", SubjectName::parse) else { return };
+        let Some(subject) = self.required(&keys, "subject", SubjectName::parse) else { return };
         keys.entry = format!("schema `{subject}`");
-        let schema_type = self.name(&keys, "type", str::parse::<SchemaType>);
-        let inline = self.take(&keys, "definition", |text| Ok(text.to_owned()));
+        let schema_type = self.required(&keys, "type", str::parse::<SchemaType>);
+        let inline = self.optional(&keys, "definition", |text| Ok(text.to_owned()));
         let files = self.files;
-        let file = self.take(&keys, "file", |name| {
+        let file = self.optional(&keys, "file", |name| {
             let missing =
                 || Fault::invalid(format!("file `{}` was not included in the request", name.escape_debug()));
             files.get(name).ok_or_else(missing)
@@ -335,7 +335,7 @@ impl<'a> Parser<'a> {
                 "the definitions in files have more than {FILE_DEFINITIONS_LEN_MAX} bytes together; \
                  split the manifest"
             );
-            return self.wrong(&node.at, &keys.entry, why);
+            return self.report_at(&node.at, &keys.entry, why);
         }
         let has = |key: &str| keys.pairs.contains_key(key);
         let needs = !matches!(
@@ -343,19 +343,19 @@ impl<'a> Parser<'a> {
             Some(SchemaType::String | SchemaType::Number | SchemaType::Bytes) | None
         );
         match (has("definition"), has("file")) {
-            (true, true) => self.wrong(
+            (true, true) => self.report_at(
                 &node.at,
                 &keys.entry,
                 "`definition` and `file` are both there; leave one out",
             ),
             (false, false) if needs => {
-                self.wrong(&node.at, &keys.entry, "the entry has neither `definition` nor `file`");
+                self.report_at(&node.at, &keys.entry, "the entry has neither `definition` nor `file`");
             }
             _ => {}
         }
-        let compatibility = self.take(&keys, "compatibility", str::parse::<Compatibility>);
-        let description = self.take(&keys, "description", |text| Ok(text.to_owned()));
-        let tags = self.list(&keys, "tags").iter().filter_map(word).map(str::to_owned).collect();
+        let compatibility = self.optional(&keys, "compatibility", str::parse::<Compatibility>);
+        let description = self.optional(&keys, "description", |text| Ok(text.to_owned()));
+        let tags = self.list(&keys, "tags").iter().filter_map(scalar_text).map(str::to_owned).collect();
         let Some(schema_type) = schema_type else { return };
         let mut fields = Fields::from([("type".to_owned(), json!(schema_type.as_str()))]);
         self.put(&mut fields, "compatibility", compatibility.map(Compatibility::as_str));
@@ -370,12 +370,12 @@ impl<'a> Parser<'a> {
 
     fn check_duplicates(&mut self) {
         let objects = std::mem::take(&mut self.objects);
-        let mut seen: BTreeMap<&ObjectKey, &Mark> = BTreeMap::new();
+        let mut seen: BTreeMap<&ObjectKey, &SourceLocation> = BTreeMap::new();
         for declared in &objects {
             match seen.get(&declared.key) {
                 Some(first) if !self.has_stopped() => {
                     let why = format!("declared twice, first at {first}");
-                    self.wrong(&declared.at, &declared.key.to_string(), why);
+                    self.report_at(&declared.at, &declared.key.to_string(), why);
                 }
                 Some(_) => break,
                 None => drop(seen.insert(&declared.key, &declared.at)),

@@ -3,10 +3,10 @@
 //! Parsing continues after an error, so that up to [`PROBLEMS_MAX`] are reported at once.
 
 use super::words::nearest;
-use super::{Declared, OBJECTS_MAX, PROBLEMS_MAX, word};
+use super::{DeclaredObject, OBJECTS_MAX, PROBLEMS_MAX, scalar_text};
 use crate::Fields;
 use crate::manifest::Problem;
-use crate::manifest::node::{Mark, Node, NodeValue};
+use crate::manifest::node::{SourceLocation, Node, NodeValue};
 use danube_core::fault::Fault;
 use danube_core::text::excerpt;
 use serde_json::Value;
@@ -16,8 +16,8 @@ use std::collections::BTreeMap;
 const PROBLEM_LEN_MAX: usize = 2_048;
 
 /// The key-value pairs of one YAML map, with the entry name used in error messages.
-pub(super) struct Keys<'a> {
-    pub(super) at: &'a Mark,
+pub(super) struct MapEntries<'a> {
+    pub(super) at: &'a SourceLocation,
     pub(super) entry: String,
     pub(super) pairs: BTreeMap<&'a str, (&'a Node, &'a Node)>,
 }
@@ -26,18 +26,18 @@ pub(super) struct Keys<'a> {
 pub(super) struct Parser<'a> {
     pub(super) files: &'a BTreeMap<String, String>,
     pub(super) problems: Vec<Problem>,
-    pub(super) objects: Vec<Declared>,
+    pub(super) objects: Vec<DeclaredObject>,
     pub(super) owner: Option<String>,
     /// Total bytes of schema definitions loaded from files so far.
     pub(super) definitions_len: usize,
 }
 
 impl<'a> Parser<'a> {
-    pub(super) fn wrong(&mut self, at: &Mark, entry: &str, why: impl Into<String>) {
+    pub(super) fn report_at(&mut self, at: &SourceLocation, entry: &str, why: impl Into<String>) {
         self.report(Some(at), entry, why.into());
     }
 
-    pub(super) fn report(&mut self, at: Option<&Mark>, entry: &str, why: String) {
+    pub(super) fn report(&mut self, at: Option<&SourceLocation>, entry: &str, why: String) {
         if self.problems.len() >= PROBLEMS_MAX {
             return;
         }
@@ -59,12 +59,12 @@ impl<'a> Parser<'a> {
 
     /// Reads a map, reporting duplicate keys and keys not in `known`. An empty `known` allows any
     /// key.
-    pub(super) fn keys(&mut self, node: &'a Node, entry: &str, known: &[&str]) -> Option<Keys<'a>> {
+    pub(super) fn keys(&mut self, node: &'a Node, entry: &str, known: &[&str]) -> Option<MapEntries<'a>> {
         if self.has_stopped() {
             return None;
         }
         let NodeValue::Map(found) = &node.value else {
-            self.wrong(
+            self.report_at(
                 &node.at,
                 entry,
                 format!(
@@ -80,8 +80,8 @@ impl<'a> Parser<'a> {
             if self.has_stopped() {
                 return None;
             }
-            let Some(name) = word(key) else {
-                self.wrong(&key.at, entry, format!("a key is {}, not a word", key.value.kind()));
+            let Some(name) = scalar_text(key) else {
+                self.report_at(&key.at, entry, format!("a key is {}, not a word", key.value.kind()));
                 continue;
             };
             if !known.contains(&name) && !known.is_empty() {
@@ -90,7 +90,7 @@ impl<'a> Parser<'a> {
                     || format!("known are {}", known.join(", ")),
                     |near| format!("did you mean `{near}`?"),
                 );
-                self.wrong(
+                self.report_at(
                     &key.at,
                     entry,
                     format!("unknown key `{}`; {hint}", name.escape_debug()),
@@ -99,7 +99,7 @@ impl<'a> Parser<'a> {
             }
             if let Some((first, _)) = pairs.get(name) {
                 let line = first.at.line;
-                self.wrong(
+                self.report_at(
                     &key.at,
                     entry,
                     format!("key `{name}` is there twice, first in line {line}"),
@@ -108,16 +108,16 @@ impl<'a> Parser<'a> {
             }
             pairs.insert(name, (key, value));
         }
-        Some(Keys { at: &node.at, entry: entry.to_owned(), pairs })
+        Some(MapEntries { at: &node.at, entry: entry.to_owned(), pairs })
     }
 
-    pub(super) fn list(&mut self, keys: &Keys<'a>, name: &str) -> &'a [Node] {
+    pub(super) fn list(&mut self, keys: &MapEntries<'a>, name: &str) -> &'a [Node] {
         match keys.pairs.get(name).map(|(_, node)| (*node, &node.value)) {
             None | Some((_, NodeValue::Null)) => &[],
             Some((_, NodeValue::List(nodes))) => nodes,
             Some((node, other)) => {
                 let why = format!("`{name}` is {}; expected a list", other.kind());
-                self.wrong(&node.at, &keys.entry, why);
+                self.report_at(&node.at, &keys.entry, why);
                 &[]
             }
         }
@@ -125,9 +125,9 @@ impl<'a> Parser<'a> {
 
     /// Parses the optional scalar at key `name`. Reports a problem and returns `None` if it is
     /// invalid.
-    pub(super) fn take<T>(
+    pub(super) fn optional<T>(
         &mut self,
-        keys: &Keys<'a>,
+        keys: &MapEntries<'a>,
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, Fault>,
     ) -> Option<T> {
@@ -137,13 +137,13 @@ impl<'a> Parser<'a> {
             NodeValue::Plain(text) | NodeValue::Text(text) => match parse(text) {
                 Ok(value) => Some(value),
                 Err(fault) => {
-                    self.wrong(&node.at, &keys.entry, format!("`{name}`: {}", fault.message));
+                    self.report_at(&node.at, &keys.entry, format!("`{name}`: {}", fault.message));
                     None
                 }
             },
             other => {
                 let why = format!("`{name}` is {}; expected a single value", other.kind());
-                self.wrong(&node.at, &keys.entry, why);
+                self.report_at(&node.at, &keys.entry, why);
                 None
             }
         }
@@ -161,16 +161,16 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the required scalar at key `name`, reporting a problem if the key is missing.
-    pub(super) fn name<T: ToString>(
+    pub(super) fn required<T: ToString>(
         &mut self,
-        keys: &Keys<'a>,
+        keys: &MapEntries<'a>,
         name: &str,
         parse: impl FnOnce(&str) -> Result<T, Fault>,
     ) -> Option<T> {
         if !keys.pairs.contains_key(name) {
             let why = format!("the entry has no `{name}`");
-            self.wrong(keys.at, &keys.entry, why);
+            self.report_at(keys.at, &keys.entry, why);
         }
-        self.take(keys, name, parse)
+        self.optional(keys, name, parse)
     }
 }

@@ -1,6 +1,6 @@
 //! Parses a topic's `queue` and `schedules` keys.
 
-use super::parser::{Keys, Parser};
+use super::parser::{MapEntries, Parser};
 use crate::manifest::node::Node;
 use crate::{Fields, Schedule};
 use danube_core::task::{QUEUE_SETTINGS, QueuePolicy};
@@ -9,19 +9,19 @@ use serde_json::json;
 const SCHEDULE: [&str; 6] = ["cron", "every", "timezone", "message", "key", "attributes"];
 
 impl<'a> Parser<'a> {
-    pub(super) fn queue(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    pub(super) fn queue(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         let names = QUEUE_SETTINGS.map(|(name, ..)| name);
-        let Some(queue) = self.below(keys, "queue", &names) else { return };
+        let Some(queue) = self.nested_map(keys, "queue", &names) else { return };
         for name in names {
             let checked =
                 |text: &str| QueuePolicy::default().set(name, text).map(|()| text.to_owned());
-            let value = self.take(&queue, name, checked);
+            let value = self.optional(&queue, name, checked);
             self.put(fields, &format!("queue.{name}"), value);
         }
     }
 
-    pub(super) fn schedules(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
-        let Some(all) = self.below(keys, "schedules", &[]) else { return };
+    pub(super) fn schedules(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
+        let Some(all) = self.nested_map(keys, "schedules", &[]) else { return };
         for (name, (_, node)) in all.pairs {
             let Some(schedule) = self.schedule(node, &format!("{}, schedule `{name}`", keys.entry))
             else {
@@ -29,16 +29,16 @@ impl<'a> Parser<'a> {
             };
             match schedule.check(name) {
                 Ok(()) => self.put(fields, &format!("schedules.{name}"), Some(json!(schedule))),
-                Err(fault) => self.wrong(&node.at, &keys.entry, fault.message),
+                Err(fault) => self.report_at(&node.at, &keys.entry, fault.message),
             }
         }
     }
 
     fn schedule(&mut self, node: &'a Node, entry: &str) -> Option<Schedule> {
         let keys = self.keys(node, entry, &SCHEDULE)?;
-        let attributes = self.below(&keys, "attributes", &[]);
+        let attributes = self.nested_map(&keys, "attributes", &[]);
         let mut text =
-            |keys: &Keys<'a>, name: &str| self.take(keys, name, |text| Ok(text.to_owned()));
+            |keys: &MapEntries<'a>, name: &str| self.optional(keys, name, |text| Ok(text.to_owned()));
         let pairs =
             attributes.iter().flat_map(|all| all.pairs.keys().map(move |name| (all, *name)));
         Some(Schedule {
@@ -53,7 +53,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn below(&mut self, keys: &Keys<'a>, name: &str, known: &[&str]) -> Option<Keys<'a>> {
+    fn nested_map(&mut self, keys: &MapEntries<'a>, name: &str, known: &[&str]) -> Option<MapEntries<'a>> {
         self.keys(keys.pairs.get(name)?.1, &keys.entry, known)
     }
 }

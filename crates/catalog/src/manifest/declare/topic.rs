@@ -1,7 +1,7 @@
 //! Parses the topics, subscriptions and templates of a manifest.
 
 use super::official;
-use super::parser::{Keys, Parser};
+use super::parser::{MapEntries, Parser};
 use super::words::{boolean, number, one_of, topic_name};
 use crate::manifest::node::{Node, NodeValue};
 use crate::{Fields, ObjectKey};
@@ -33,10 +33,10 @@ impl<'a> Parser<'a> {
         let own = ["name", "partitions", "subscriptions", "schedules"];
         let keys = [&SETTINGS[..], &own, &official::TOPIC].concat();
         let Some(mut keys) = self.keys(node, "topic", &keys) else { return };
-        let Some(name) = self.name(&keys, "name", topic_name) else { return };
+        let Some(name) = self.required(&keys, "name", topic_name) else { return };
         keys.entry = format!("topic `{name}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
-        let partitions = self.take(&keys, "partitions", |text| match number::<u32>(text)? {
+        let partitions = self.optional(&keys, "partitions", |text| match number::<u32>(text)? {
             0 => Err(Fault::invalid("0 partitions; leave it out for a topic without partitions")),
             count => Ok(count),
         });
@@ -45,7 +45,7 @@ impl<'a> Parser<'a> {
         let subscriptions = self.list(&keys, "subscriptions");
         let declared = self.declare(ObjectKey::Topic(name.clone()), &node.at, fields);
         declared.makes_dead_letters = makes_dead_letters;
-        let mode = keys.pairs.get("storage_mode").and_then(|(_, node)| super::word(node));
+        let mode = keys.pairs.get("storage_mode").and_then(|(_, node)| super::scalar_text(node));
         declared.is_cloud_tiered = mode == Some("cloud_tiered");
         for node in subscriptions {
             self.subscription(&name, node);
@@ -55,10 +55,10 @@ impl<'a> Parser<'a> {
     pub(super) fn template(&mut self, node: &'a Node) {
         let keys = [&SETTINGS[..], &["pattern", "expires_after_idle"]].concat();
         let Some(mut keys) = self.keys(node, "template", &keys) else { return };
-        let Some(pattern) = self.name(&keys, "pattern", TopicPattern::parse) else { return };
+        let Some(pattern) = self.required(&keys, "pattern", TopicPattern::parse) else { return };
         keys.entry = format!("template `{pattern}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
-        let idle = self.take(&keys, "expires_after_idle", |text| match duration_ms(text)? {
+        let idle = self.optional(&keys, "expires_after_idle", |text| match duration_ms(text)? {
             0 => Err(Fault::invalid("must be greater than 0; omit it for topics that never expire")),
             ms => Ok(ms),
         });
@@ -69,9 +69,9 @@ impl<'a> Parser<'a> {
 
     /// Parses the settings shared by topics and templates. Also returns whether to create a missing
     /// dead-letter topic.
-    fn settings(&mut self, keys: &Keys<'a>) -> (Fields, bool) {
+    fn settings(&mut self, keys: &MapEntries<'a>) -> (Fields, bool) {
         let mut fields = Fields::new();
-        let intent = self.take(keys, "intent", Intent::parse);
+        let intent = self.optional(keys, "intent", Intent::parse);
         let delivery = self.delivery(keys);
         if let (Some(intent), Some(delivery)) = (intent, delivery)
             && intent.delivery() != delivery
@@ -81,11 +81,11 @@ impl<'a> Parser<'a> {
                 intent.delivery().as_str(),
                 delivery.as_str()
             );
-            self.wrong(keys.at, &keys.entry, why);
+            self.report_at(keys.at, &keys.entry, why);
         }
         self.put(&mut fields, "intent", intent.map(Intent::as_str));
         self.put(&mut fields, "delivery", delivery.map(Delivery::as_str));
-        let sync = self.take(keys, "wal_sync", WalSyncMode::parse);
+        let sync = self.optional(keys, "wal_sync", WalSyncMode::parse);
         self.put(&mut fields, "wal_sync", sync.map(WalSyncMode::as_str));
         let level = self.persistence(keys);
         self.put(&mut fields, "persistence", level.map(Persistence::as_str));
@@ -98,41 +98,41 @@ impl<'a> Parser<'a> {
         (fields, makes_dead_letters)
     }
 
-    fn retention(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    fn retention(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         let Some((_, node)) = keys.pairs.get("retention") else { return };
         let Some(retention) = self.keys(node, &keys.entry, &["time", "bytes"]) else { return };
-        let time = self.take(&retention, "time", duration_ms);
-        let bytes = self.take(&retention, "bytes", size);
+        let time = self.optional(&retention, "time", duration_ms);
+        let bytes = self.optional(&retention, "bytes", size);
         self.put(fields, "retention.time_ms", time);
         self.put(fields, "retention.bytes", bytes);
     }
 
     /// Parses `dlq`, given as a name or a map. Returns whether to create the topic if it is
     /// missing.
-    fn dead_letters(&mut self, keys: &Keys<'a>, fields: &mut Fields) -> bool {
+    fn dead_letters(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) -> bool {
         let Some((_, node)) = keys.pairs.get("dlq") else { return true };
         let (target, create) = match &node.value {
             NodeValue::Map(_) => {
                 let Some(dlq) = self.keys(node, &keys.entry, &["topic", "create"]) else {
                     return true;
                 };
-                (self.name(&dlq, "topic", topic_name), self.take(&dlq, "create", boolean))
+                (self.required(&dlq, "topic", topic_name), self.optional(&dlq, "create", boolean))
             }
-            _ => (self.take(keys, "dlq", topic_name), None),
+            _ => (self.optional(keys, "dlq", topic_name), None),
         };
         self.put(fields, "dlq.topic", target.map(|name| name.to_string()));
         create.unwrap_or(true)
     }
 
-    fn topic_schema(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    fn topic_schema(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         const KEYS: [&str; 3] = ["subject", "validation", "payload_validation"];
         let mut subject = self.schema_subject(keys);
         let (mut validation, mut payload) = (None, None);
         if let Some((_, node)) = keys.pairs.get("schema") {
             let Some(schema) = self.keys(node, &keys.entry, &KEYS) else { return };
-            subject = self.name(&schema, "subject", SubjectName::parse);
-            validation = self.take(&schema, "validation", str::parse::<ValidationPolicy>);
-            payload = self.take(&schema, "payload_validation", boolean);
+            subject = self.required(&schema, "subject", SubjectName::parse);
+            validation = self.optional(&schema, "validation", str::parse::<ValidationPolicy>);
+            payload = self.optional(&schema, "payload_validation", boolean);
         }
         let Some(subject) = subject else { return };
         self.put(fields, "schema.subject", Some(subject.to_string()));
@@ -141,11 +141,11 @@ impl<'a> Parser<'a> {
         self.put(fields, "schema.payload_validation", Some(payload.unwrap_or(false)));
     }
 
-    fn labels(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    fn labels(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         let Some((_, node)) = keys.pairs.get("labels") else { return };
         let Some(labels) = self.keys(node, &keys.entry, &[]) else { return };
         for name in labels.pairs.keys().copied().collect::<Vec<_>>() {
-            let value = self.take(&labels, name, |text| Ok(text.to_owned()));
+            let value = self.optional(&labels, name, |text| Ok(text.to_owned()));
             self.put(fields, &format!("labels.{name}"), value);
         }
     }
@@ -154,25 +154,25 @@ impl<'a> Parser<'a> {
         const KEYS: [&str; 5] = ["name", "type", "start", "failure_policy", "dispatch"];
         let entry = format!("topic `{topic}`, subscription");
         let Some(mut keys) = self.keys(node, &entry, &KEYS) else { return };
-        let Some(name) = self.name(&keys, "name", SubscriptionName::parse) else { return };
+        let Some(name) = self.required(&keys, "name", SubscriptionName::parse) else { return };
         keys.entry = format!("topic `{topic}`, subscription `{name}`");
         let mut fields = Fields::new();
-        let kind = self.take(&keys, "type", SubscriptionType::parse);
+        let kind = self.optional(&keys, "type", SubscriptionType::parse);
         let kind = kind.unwrap_or(SubscriptionType::Shared);
         self.put(&mut fields, "type", Some(kind.as_str()));
-        let start = self.take(&keys, "start", Position::parse);
+        let start = self.optional(&keys, "start", Position::parse);
         self.failure_policy(&keys, &mut fields);
         if let Some((_, node)) = keys.pairs.get("dispatch")
             && let Some(dispatch) = self.keys(node, &keys.entry, &["max_unacked_messages"])
         {
-            let max = self.take(&dispatch, "max_unacked_messages", number::<u32>);
+            let max = self.optional(&dispatch, "max_unacked_messages", number::<u32>);
             self.put(&mut fields, "dispatch.max_unacked_messages", max);
         }
         let key = ObjectKey::Subscription(topic.clone(), name);
         self.declare(key, &node.at, fields).start = Some(start.unwrap_or(Position::Latest));
     }
 
-    fn failure_policy(&mut self, keys: &Keys<'a>, fields: &mut Fields) {
+    fn failure_policy(&mut self, keys: &MapEntries<'a>, fields: &mut Fields) {
         const NUMBERS: [&str; 4] = [
             "max_redelivery_count",
             "ack_timeout_ms",
@@ -184,15 +184,15 @@ impl<'a> Parser<'a> {
         let Some((_, node)) = keys.pairs.get("failure_policy") else { return };
         let Some(policy) = self.keys(node, &keys.entry, &known) else { return };
         for name in NUMBERS {
-            let value = self.take(&policy, name, number::<u64>);
+            let value = self.optional(&policy, name, number::<u64>);
             self.put(fields, &format!("failure_policy.{name}"), value);
         }
         let choices: [&[&str]; 2] = [&["fixed", "exponential"], &["dead_letter", "block", "drop"]];
         for (name, choices) in WORDS.into_iter().zip(choices) {
-            let value = self.take(&policy, name, |text| one_of(text, choices));
+            let value = self.optional(&policy, name, |text| one_of(text, choices));
             self.put(fields, &format!("failure_policy.{name}"), value);
         }
-        let target = self.take(&policy, "dead_letter_topic", topic_name);
+        let target = self.optional(&policy, "dead_letter_topic", topic_name);
         let target = target.map(|name| name.to_string());
         self.put(fields, "failure_policy.dead_letter_topic", target);
     }

@@ -1,8 +1,8 @@
 //! Parses the `write_buffer` key, in the format of the upstream Danube project. Omitted settings
 //! take the profile's defaults.
 
-use super::parser::{Keys, Parser};
-use super::word;
+use super::parser::{MapEntries, Parser};
+use super::scalar_text;
 use super::words::{boolean, number, one_of};
 use crate::object_fields;
 use crate::{ObjectKey, OnWaitTimeout, WriteBuffer};
@@ -21,28 +21,28 @@ const KEYS: [&str; 7] = [
 ];
 
 impl<'a> Parser<'a> {
-    pub(super) fn write_buffer(&mut self, keys: &Keys<'a>) {
+    pub(super) fn write_buffer(&mut self, keys: &MapEntries<'a>) {
         let Some((_, node)) = keys.pairs.get(KEY) else { return };
         let Some(own) = self.keys(node, KEY, &KEYS) else { return };
-        let Some(is_enabled) = self.name(&own, "enabled", boolean) else { return };
+        let Some(is_enabled) = self.required(&own, "enabled", boolean) else { return };
         let buffer = match is_enabled.then(|| self.buffer(&own)).transpose() {
             Ok(buffer) => buffer,
-            Err(fault) => return self.wrong(&node.at, KEY, fault.message),
+            Err(fault) => return self.report_at(&node.at, KEY, fault.message),
         };
         let fields = object_fields::write_buffer(buffer.as_ref());
         self.declare(ObjectKey::WriteBuffer, &node.at, fields).write_buffer = buffer.map(Box::new);
     }
 
-    fn buffer(&mut self, keys: &Keys<'a>) -> Result<WriteBuffer, Fault> {
+    fn buffer(&mut self, keys: &MapEntries<'a>) -> Result<WriteBuffer, Fault> {
         // A non-scalar entry becomes an empty address, which validation rejects.
-        let endpoints = self.list(keys, "endpoints").iter().map(|it| word(it).unwrap_or_default());
-        let profile = self.take(keys, "profile", |text| one_of(text, &["ha", "dev"]));
+        let endpoints = self.list(keys, "endpoints").iter().map(|it| scalar_text(it).unwrap_or_default());
+        let profile = self.optional(keys, "profile", |text| one_of(text, &["ha", "dev"]));
         let of = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
-        let on_wait_timeout = self.take(keys, "on_wait_timeout", OnWaitTimeout::parse);
+        let on_wait_timeout = self.optional(keys, "on_wait_timeout", OnWaitTimeout::parse);
         let buffer = WriteBuffer {
-            wait_replicas: self.take(keys, "wait_replicas", number).unwrap_or(of.wait_replicas),
+            wait_replicas: self.optional(keys, "wait_replicas", number).unwrap_or(of.wait_replicas),
             wait_timeout_ms: self
-                .take(keys, "wait_timeout_ms", number)
+                .optional(keys, "wait_timeout_ms", number)
                 .unwrap_or(of.wait_timeout_ms),
             on_wait_timeout: on_wait_timeout.unwrap_or(of.on_wait_timeout),
             ..of

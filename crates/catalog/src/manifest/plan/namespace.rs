@@ -1,6 +1,6 @@
 //! Plans namespace changes, and limit changes for namespaces and topics.
 
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
 use crate::change::{CreateNamespace, SetNamespacePolicies};
 use crate::object_fields;
@@ -9,7 +9,7 @@ use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 
 /// Returns the limits to set and the limits to clear.
-pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
+pub(super) fn limits(difference: &ObjectDiff<'_>) -> (Limits, Vec<Limit>) {
     let mut set = Limits::default();
     let mut clear = Vec::new();
     for change in &difference.changes {
@@ -23,8 +23,8 @@ pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
     (set, clear)
 }
 
-pub(super) fn work(name: &NamespaceName, difference: &Difference<'_>) -> Result<Work, Fault> {
-    let mut work = Work::default();
+pub(super) fn work(name: &NamespaceName, difference: &ObjectDiff<'_>) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if difference.live.is_none() {
         work.changes.push(CreateNamespace { name: name.clone() }.into());
     }

@@ -3,7 +3,7 @@
 //! Invariant: a step enters the plan only after it has succeeded on the copy.
 
 use super::{
-    Action, AskSchema, FieldChange, Item, Options, SchemaFacts, namespace, reclaim, schema,
+    Action, SchemaResolver, FieldChange, PlanItem, PlanOptions, SchemaFacts, namespace, reclaim, schema,
     security, subscription, template, topic,
 };
 use crate::change::{
@@ -11,7 +11,7 @@ use crate::change::{
     DeleteNamespace, DeleteRole, DeleteSchema, DeleteSubscription, DeleteTemplate, DeleteTopic,
     RemoveBroker, RevokeSubject, Stamp,
 };
-use crate::manifest::Declared;
+use crate::manifest::DeclaredObject;
 use crate::object_fields::{fields, first, policy_fields, revision};
 use crate::security::BUILT_IN_ROLES;
 use crate::{BUILT_IN_NAMESPACES, Catalog, Fields, LoadManager, ObjectKey, is_audit_topic};
@@ -26,20 +26,20 @@ pub(super) struct Planner<'a> {
     /// The catalog after all earlier steps.
     scratch: Catalog,
     owner: &'a str,
-    options: &'a Options,
+    options: &'a PlanOptions,
     busy: &'a BTreeMap<ObjectKey, String>,
 }
 
 /// The catalog changes and warnings planned for one object.
 #[derive(Default)]
-pub(super) struct Work {
+pub(super) struct PlannedChanges {
     pub(super) changes: Vec<Change>,
     pub(super) warnings: Vec<String>,
 }
 
 /// The difference between an object's current and declared state.
-pub(super) struct Difference<'a> {
-    pub(super) declared: &'a Declared,
+pub(super) struct ObjectDiff<'a> {
+    pub(super) declared: &'a DeclaredObject,
     /// Current field values; `None` if the object does not exist.
     pub(super) live: Option<Fields>,
     /// Desired field values, including the fingerprint for a schema.
@@ -47,13 +47,13 @@ pub(super) struct Difference<'a> {
     pub(super) changes: Vec<FieldChange>,
 }
 
-impl Difference<'_> {
+impl ObjectDiff<'_> {
     pub(super) fn has(&self, prefix: &str) -> bool {
         self.changes.iter().any(|change| change.field.starts_with(prefix))
     }
 
     /// Returns a changed field's new value; `None` if it is unchanged or cleared.
-    pub(super) fn becomes(&self, field: &str) -> Option<&Value> {
+    pub(super) fn new_value(&self, field: &str) -> Option<&Value> {
         self.changes.iter().find(|change| change.field == field)?.new.as_ref()
     }
 }
@@ -62,16 +62,16 @@ impl<'a> Planner<'a> {
     pub(super) fn new(
         catalog: &Catalog,
         owner: &'a str,
-        options: &'a Options,
+        options: &'a PlanOptions,
         busy: &'a BTreeMap<ObjectKey, String>,
     ) -> Planner<'a> {
         Planner { scratch: catalog.clone(), owner, options, busy }
     }
 
-    pub(super) fn declared(&mut self, declared: &Declared, ask: &mut AskSchema<'_>) -> Item {
-        match self.work(declared, ask) {
+    pub(super) fn declared(&mut self, declared: &DeclaredObject, resolve_schema: &mut SchemaResolver<'_>) -> PlanItem {
+        match self.work(declared, resolve_schema) {
             Ok(item) => item,
-            Err(fault) => Item {
+            Err(fault) => PlanItem {
                 action: Action::Conflict,
                 object: declared.key.clone(),
                 at: Some(declared.at.clone()),
@@ -84,7 +84,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn work(&mut self, declared: &Declared, ask: &mut AskSchema<'_>) -> Result<Item, Fault> {
+    fn work(&mut self, declared: &DeclaredObject, resolve_schema: &mut SchemaResolver<'_>) -> Result<PlanItem, Fault> {
         let key = &declared.key;
         if let Some(other) = self.scratch.owner_of(key)
             && other != self.owner
@@ -103,7 +103,7 @@ impl<'a> Planner<'a> {
         let facts = match (key, &declared.schema) {
             (ObjectKey::Schema(subject), Some(source)) => {
                 let mode = schema::declared_mode(declared);
-                let facts = ask(&self.scratch, subject, source, mode)?;
+                let facts = resolve_schema(&self.scratch, subject, source, mode)?;
                 let live = fields(&self.scratch, key).filter(|_| facts.is_known);
                 let latest = live.and_then(|mut live| live.remove("fingerprint"));
                 let fingerprint = latest.unwrap_or_else(|| facts.fingerprint.clone().into());
@@ -135,7 +135,7 @@ impl<'a> Planner<'a> {
             }
             (work, _) => work?,
         };
-        let Difference { wanted, changes, live, .. } = difference;
+        let ObjectDiff { wanted, changes, live, .. } = difference;
         let has_step = action != Action::Unchanged || !is_recorded;
         let step = has_step.then(|| ApplyStep {
             object: key.clone(),
@@ -144,9 +144,9 @@ impl<'a> Planner<'a> {
             record: Some(wanted),
         });
         if let Some(step) = &step {
-            self.rehearse(step)?;
+            self.apply_to_scratch(step)?;
         }
-        Ok(Item {
+        Ok(PlanItem {
             action,
             object: key.clone(),
             at: Some(declared.at.clone()),
@@ -162,9 +162,9 @@ impl<'a> Planner<'a> {
     /// impossible.
     fn changes(
         &self,
-        difference: &Difference<'_>,
+        difference: &ObjectDiff<'_>,
         facts: Option<&SchemaFacts>,
-    ) -> Result<Work, Fault> {
+    ) -> Result<PlannedChanges, Fault> {
         let key = &difference.declared.key;
         match key {
             ObjectKey::Namespace(name) => namespace::work(name, difference),
@@ -181,7 +181,7 @@ impl<'a> Planner<'a> {
             ObjectKey::Binding(key) => {
                 security::binding(key, difference, &self.options.super_admins)
             }
-            ObjectKey::Tokens(_) | ObjectKey::Broker(_) => Ok(Work::default()),
+            ObjectKey::Tokens(_) | ObjectKey::Broker(_) => Ok(PlannedChanges::default()),
             ObjectKey::Storage => Ok(storage(difference, self.options)),
             ObjectKey::WriteBuffer => Ok(write_buffer(difference)),
             ObjectKey::LoadManager => Ok(load_manager(difference)),
@@ -189,7 +189,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans deleting and recreating a topic that cannot be updated in place.
-    fn replacement(&self, name: &TopicName, difference: &Difference<'_>) -> Result<Work, Fault> {
+    fn replacement(&self, name: &TopicName, difference: &ObjectDiff<'_>) -> Result<PlannedChanges, Fault> {
         let declared = difference.declared;
         if let (Some(why), false) = (self.busy.get(&declared.key), self.options.force) {
             return Err(Fault::precondition(format!(
@@ -209,9 +209,9 @@ impl<'a> Planner<'a> {
     pub(super) fn inherit(
         &mut self,
         before: &Catalog,
-        manifest: &BTreeMap<&ObjectKey, &Declared>,
+        manifest: &BTreeMap<&ObjectKey, &DeclaredObject>,
         name: &TopicName,
-    ) -> Vec<Item> {
+    ) -> Vec<PlanItem> {
         let mut items = Vec::new();
         for (subscription, policy) in subscription::inherit(before, &self.scratch, name) {
             let key = ObjectKey::Subscription(name.clone(), subscription.clone());
@@ -232,7 +232,7 @@ impl<'a> Planner<'a> {
             if changes.is_empty() {
                 continue;
             }
-            let set = subscription::with(&self.scratch, name, &subscription, &changes);
+            let set = subscription::failure_policy_change(&self.scratch, name, &subscription, &changes);
             // Preserve the applied record that an earlier step of this plan writes.
             let applied = || self.scratch.applied_by(self.owner)?.get(&key);
             let record = declared.map(|declared| &declared.fields);
@@ -243,8 +243,8 @@ impl<'a> Planner<'a> {
                 record,
                 changes: set.into_iter().collect(),
             };
-            let refused = self.rehearse(&step).err();
-            items.push(Item {
+            let refused = self.apply_to_scratch(&step).err();
+            items.push(PlanItem {
                 action: if refused.is_some() { Action::Conflict } else { Action::Update },
                 object: key,
                 at: declared.map(|declared| declared.at.clone()),
@@ -259,7 +259,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Applies a step's changes atomically to the scratch catalog.
-    fn rehearse(&mut self, step: &ApplyStep) -> Result<(), Fault> {
+    fn apply_to_scratch(&mut self, step: &ApplyStep) -> Result<(), Fault> {
         let mut next = self.scratch.clone();
         for change in &step.changes {
             next.admit(change)?;
@@ -269,7 +269,7 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    pub(super) fn prune(&mut self, key: ObjectKey) -> Item {
+    pub(super) fn prune(&mut self, key: ObjectKey) -> PlanItem {
         let expects = revision(&self.scratch, &key);
         let busy = self.busy.get(&key).cloned().or_else(|| self.subscribed(&key));
         let stays = match &key {
@@ -290,7 +290,7 @@ impl<'a> Planner<'a> {
             changes,
             record: None,
         });
-        let step = step.and_then(|step| match self.rehearse(&step) {
+        let step = step.and_then(|step| match self.apply_to_scratch(&step) {
             Ok(()) => Ok(step),
             Err(fault) => Err(fault.message),
         });
@@ -304,7 +304,7 @@ impl<'a> Planner<'a> {
             Some(step) if step.changes.is_empty() => vec!["it is gone already".to_owned()],
             _ => Vec::new(),
         };
-        Item { action, object: key, at: None, fields: Vec::new(), why, warnings, step, start: None }
+        PlanItem { action, object: key, at: None, fields: Vec::new(), why, warnings, step, start: None }
     }
 
     /// Describes a topic's remaining subscriptions, which block pruning it. Returns `None` if there
@@ -324,11 +324,11 @@ impl<'a> Planner<'a> {
 /// Compares current and desired fields. Fields that were declared `before` and are now absent count
 /// as cleared.
 fn differences<'a>(
-    declared: &'a Declared,
+    declared: &'a DeclaredObject,
     live: Option<Fields>,
     wanted: Fields,
     before: Option<&Fields>,
-) -> Difference<'a> {
+) -> ObjectDiff<'a> {
     let empty = Fields::new();
     let now = live.as_ref().unwrap_or(&empty);
     let mut changes = Vec::new();
@@ -346,12 +346,12 @@ fn differences<'a>(
             changes.push(FieldChange { field: field.clone(), old: Some(old.clone()), new: None });
         }
     }
-    Difference { declared, live, wanted, changes }
+    ObjectDiff { declared, live, wanted, changes }
 }
 
 /// Plans a change to the remote storage configuration.
-fn storage(difference: &Difference<'_>, options: &Options) -> Work {
-    let mut work = Work::default();
+fn storage(difference: &ObjectDiff<'_>, options: &PlanOptions) -> PlannedChanges {
+    let mut work = PlannedChanges::default();
     if let Some(declared) = difference.declared.storage.clone()
         && !difference.changes.is_empty()
     {
@@ -362,8 +362,8 @@ fn storage(difference: &Difference<'_>, options: &Options) -> Work {
 }
 
 /// Plans enabling, reconfiguring or disabling the write buffer.
-fn write_buffer(difference: &Difference<'_>) -> Work {
-    let mut work = Work::default();
+fn write_buffer(difference: &ObjectDiff<'_>) -> PlannedChanges {
+    let mut work = PlannedChanges::default();
     let buffer = difference.declared.write_buffer.as_deref().cloned();
     if !difference.changes.is_empty() {
         if buffer.is_none() {
@@ -375,13 +375,13 @@ fn write_buffer(difference: &Difference<'_>) -> Work {
 }
 
 /// Plans a change to the load manager settings.
-fn load_manager(difference: &Difference<'_>) -> Work {
+fn load_manager(difference: &ObjectDiff<'_>) -> PlannedChanges {
     let set = difference.declared.load_manager.clone().filter(|_| !difference.changes.is_empty());
     let changes = set.map(|set| ConfigureLoadManager { set: *set }.into());
-    Work { changes: changes.into_iter().collect(), ..Work::default() }
+    PlannedChanges { changes: changes.into_iter().collect(), ..PlannedChanges::default() }
 }
 
-fn removal(key: &ObjectKey, options: &Options) -> Change {
+fn removal(key: &ObjectKey, options: &PlanOptions) -> Change {
     let super_admins = || options.super_admins.clone();
     match key {
         ObjectKey::Namespace(name) => DeleteNamespace { name: name.clone() }.into(),

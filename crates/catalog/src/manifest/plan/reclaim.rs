@@ -1,7 +1,7 @@
 //! Finds fields that already have the declared value but must be set again.
 
 use super::FieldChange;
-use super::planner::Difference;
+use super::planner::ObjectDiff;
 use super::topic::as_u32;
 use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
@@ -12,7 +12,7 @@ use danube_core::name::PrincipalName;
 /// the schedules whose creator may no longer publish. Returns a warning for each.
 pub(super) fn fields(
     catalog: &Catalog,
-    difference: &mut Difference<'_>,
+    difference: &mut ObjectDiff<'_>,
     super_admins: &[PrincipalName],
 ) -> Vec<String> {
     let key = &difference.declared.key;

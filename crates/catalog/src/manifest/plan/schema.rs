@@ -1,25 +1,25 @@
 //! Plans changes to schema subjects.
 
 use super::SchemaFacts;
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use crate::change::{RegisterSchema, SetCompatibility};
-use crate::manifest::Declared;
+use crate::manifest::DeclaredObject;
 use danube_core::fault::Fault;
 use danube_core::schema::{Compatibility, SubjectName};
 use serde_json::Value;
 
 /// Returns the compatibility mode that the manifest declares, if any.
-pub(super) fn declared_mode(declared: &Declared) -> Option<Compatibility> {
+pub(super) fn declared_mode(declared: &DeclaredObject) -> Option<Compatibility> {
     declared.fields.get("compatibility").and_then(Value::as_str)?.parse().ok()
 }
 
 pub(super) fn work(
     subject: &SubjectName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     facts: Option<&SchemaFacts>,
     by: &str,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if let (true, Some(facts), Some(source)) =
         (difference.has("fingerprint"), facts, &difference.declared.schema)
     {

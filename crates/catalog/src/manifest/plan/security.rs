@@ -1,7 +1,7 @@
 //! Plans changes to roles and bindings, which are replaced as a whole. The catalog rejects changes
 //! that would remove the last administrator.
 
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::text;
 use crate::Fields;
 use crate::change::{CreateBinding, CreateRole, DeleteBinding};
@@ -12,10 +12,10 @@ use serde_json::Value;
 
 pub(super) fn role(
     name: &RoleName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     super_admins: &[PrincipalName],
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if !difference.changes.is_empty() {
         let permissions = Permissions::parse(&words(&difference.wanted, "permissions"))?;
         let role = Role { name: name.clone(), permissions };
@@ -26,10 +26,10 @@ pub(super) fn role(
 
 pub(super) fn binding(
     key: &BindingKey,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     super_admins: &[PrincipalName],
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if difference.changes.is_empty() {
         return Ok(work);
     }

@@ -1,7 +1,7 @@
 //! Plans changes to subscriptions.
 
 use super::FieldChange;
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
 use crate::Catalog;
 use crate::change::{Change, CreateSubscription, SetDispatchConfig, SetFailurePolicy, Stamp};
@@ -18,10 +18,10 @@ pub(super) fn work(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     busy: Option<&str>,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if difference.has("type") || difference.live.is_none() {
         if let (Some(why), true) = (busy, difference.live.is_some()) {
             return Err(Fault::precondition(format!(
@@ -44,7 +44,7 @@ pub(super) fn work(
         work.changes.push(set.into());
     }
     if difference.has("dispatch.") {
-        match difference.becomes("dispatch.max_unacked_messages").and_then(as_u32) {
+        match difference.new_value("dispatch.max_unacked_messages").and_then(as_u32) {
             Some(max_unacked_messages) => {
                 let set = SetDispatchConfig {
                     topic: topic.clone(),
@@ -68,7 +68,7 @@ pub(super) fn inherit(
     after: &Catalog,
     topic: &TopicName,
 ) -> Vec<(SubscriptionName, FailurePolicy)> {
-    let own = |catalog| object_fields::first(catalog, topic)?.own_policy(topic);
+    let own = |catalog| object_fields::first(catalog, topic)?.default_failure_policy(topic);
     let (Some(old), Some(new), Some(found)) =
         (own(before), own(after), object_fields::first(after, topic))
     else {
@@ -84,7 +84,7 @@ pub(super) fn inherit(
         }
         serde_json::from_value(Value::Object(followed)).expect("fields of two policies are one")
     };
-    let known = found.subscriptions.iter().filter(|(_, known)| !known.policy_by_hand);
+    let known = found.subscriptions.iter().filter(|(_, known)| !known.policy_set_manually);
     let with_policy =
         known.filter_map(|(name, known)| Some((name, known.failure_policy.as_ref()?)));
     with_policy.map(|(name, policy)| (name.clone(), follow(policy))).collect()
@@ -99,7 +99,7 @@ fn document(policy: &FailurePolicy) -> serde_json::Map<String, Value> {
 
 /// Returns a change that applies `changes` to a subscription's failure policy; `None` if it has no
 /// policy.
-pub(super) fn with(
+pub(super) fn failure_policy_change(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
@@ -121,8 +121,8 @@ fn policy(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
-    difference: &Difference<'_>,
-    work: &Work,
+    difference: &ObjectDiff<'_>,
+    work: &PlannedChanges,
 ) -> Result<FailurePolicy, Fault> {
     let mut after = catalog.clone();
     for change in &work.changes {
@@ -137,7 +137,7 @@ fn policy(
     let first = object_fields::first(&after, topic).ok_or_else(|| {
         Fault::not_found(format!("topic `{topic}` does not exist; declare it too"))
     })?;
-    let own = first.own_policy(topic).ok_or_else(unreliable)?;
+    let own = first.default_failure_policy(topic).ok_or_else(unreliable)?;
     let has = first.failure_policy(subscription).cloned().unwrap_or_else(|| own.clone());
     let mut document = serde_json::to_value(&has).expect("plain data");
     let inherited = serde_json::to_value(&own).expect("plain data");

@@ -1,6 +1,6 @@
 //! Plans changes to topic templates.
 
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::{check_dead_letters, overrides, text};
 use crate::change::SetTemplate;
 use crate::{Catalog, Fields, SchemaConfig, Template};
@@ -12,9 +12,9 @@ use serde_json::Value;
 pub(super) fn work(
     catalog: &Catalog,
     pattern: &TopicPattern,
-    difference: &Difference<'_>,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+    difference: &ObjectDiff<'_>,
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     work.warnings.extend(unchecked_payloads(&difference.wanted));
     if difference.live.is_some() && difference.changes.is_empty() {

@@ -1,8 +1,8 @@
 //! Plans changes to topics.
 
-use super::Options;
+use super::PlanOptions;
 use super::namespace::limits;
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use crate::change::{AddPartitions, ConfigureTopic, ConfigureTopicSchema, CreateTopic, SetIntent};
 use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 pub(super) fn work(
     catalog: &Catalog,
     name: &TopicName,
-    difference: &Difference<'_>,
-    options: &Options,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+    difference: &ObjectDiff<'_>,
+    options: &PlanOptions,
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     match &difference.live {
         None => work.changes.push(create(name, difference)?.into()),
@@ -35,7 +35,7 @@ pub(super) fn work(
 
 pub(super) fn check_dead_letters(
     catalog: &Catalog,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
 ) -> Result<(), Fault> {
     match dead_letters(difference)? {
         Some(target)
@@ -51,8 +51,8 @@ pub(super) fn check_dead_letters(
 }
 
 /// Returns the topic's new dead-letter topic, if the manifest changes it.
-fn dead_letters(difference: &Difference<'_>) -> Result<Option<TopicName>, Fault> {
-    text(difference.becomes("dlq.topic")).map(TopicName::parse).transpose()
+fn dead_letters(difference: &ObjectDiff<'_>) -> Result<Option<TopicName>, Fault> {
+    text(difference.new_value("dlq.topic")).map(TopicName::parse).transpose()
 }
 
 pub(super) fn as_u32(value: &Value) -> Option<u32> {
@@ -63,7 +63,7 @@ pub(super) fn text(value: Option<&Value>) -> Option<&str> {
     value.and_then(Value::as_str)
 }
 
-fn create(name: &TopicName, difference: &Difference<'_>) -> Result<CreateTopic, Fault> {
+fn create(name: &TopicName, difference: &ObjectDiff<'_>) -> Result<CreateTopic, Fault> {
     let declared = &difference.declared.fields;
     let intent = text(declared.get("intent")).map(Intent::parse).transpose()?;
     let delivery = text(declared.get("delivery")).map(Delivery::parse).transpose()?;
@@ -82,12 +82,12 @@ fn create(name: &TopicName, difference: &Difference<'_>) -> Result<CreateTopic, 
 
 fn update(
     name: &TopicName,
-    difference: &Difference<'_>,
-    options: &Options,
-    work: &mut Work,
+    difference: &ObjectDiff<'_>,
+    options: &PlanOptions,
+    work: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     let live = |field| difference.live.as_ref().and_then(|live| text(live.get(field)));
-    if let Some(new) = text(difference.becomes("delivery")) {
+    if let Some(new) = text(difference.new_value("delivery")) {
         return Err(Fault::precondition(format!(
             "delivery is {} and cannot become {new}; declare another topic, or give --replace {name} \
              to make it anew",
@@ -95,7 +95,7 @@ fn update(
         )));
     }
     if difference.has("intent") {
-        match text(difference.becomes("intent")) {
+        match text(difference.new_value("intent")) {
             Some(intent) => {
                 let intent = Intent::parse(intent)?;
                 let (own, has) = (intent.expand(name).delivery, live("delivery"));
@@ -119,7 +119,7 @@ fn update(
             None => work.warnings.push("the intent is no longer declared, and stays".to_owned()),
         }
     }
-    if let Some(wanted) = difference.becomes("partitions").and_then(as_u32) {
+    if let Some(wanted) = difference.new_value("partitions").and_then(as_u32) {
         let live = difference.live.as_ref().and_then(|live| live.get("partitions"));
         let has = live.and_then(as_u32).unwrap_or(0);
         if has == 0 {
@@ -170,7 +170,7 @@ fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String,
     fields.iter().filter_map(member).collect()
 }
 
-fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> Result<(), Fault> {
+fn configure(name: &TopicName, difference: &ObjectDiff<'_>, work: &mut PlannedChanges) -> Result<(), Fault> {
     let changes = difference.changes.iter();
     let now =
         changes.clone().filter_map(|change| Some((change.field.clone(), change.new.clone()?)));
@@ -189,7 +189,7 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
         ("dlq.topic", "dead_letter_topic"),
     ];
     for (field, setting) in fields {
-        if difference.has(field) && difference.becomes(field).is_none() {
+        if difference.has(field) && difference.new_value(field).is_none() {
             clear.push(setting.to_owned());
         }
     }
@@ -205,9 +205,9 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
 
 fn schema(
     name: &TopicName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     by: &str,
-    work: &mut Work,
+    work: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     if !difference.has("schema.") {
         return Ok(());

@@ -21,7 +21,7 @@ fn the_plan_refuses_what_a_command_could_not_do() {
         (&format!("topics: [{{name: {long}, intent: task_queue}}]"), "no room for `-dlq`"),
         ("topics: [{name: t, intent: task_queue, retention: {time: 36526d}}]", "100 years"),
     ] {
-        let plan = plan_of(&Catalog::default(), text, &Options::default());
+        let plan = plan_of(&Catalog::default(), text, &PlanOptions::default());
         assert!(plan.is_refused() && plan.items[0].why.contains(why), "{}", shown(&plan));
     }
     let owner = format!("metadata: {{owner: {long}}}");
@@ -31,8 +31,8 @@ fn the_plan_refuses_what_a_command_could_not_do() {
 #[test]
 fn pruning_keeps_a_declared_audit_log() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, "topics: [{name: /system/audit, intent: audit_log}]", &Options::default());
-    apply(&mut catalog, "topics: []", &Options { prune: true, force: true, ..Options::default() });
+    apply(&mut catalog, "topics: [{name: /system/audit, intent: audit_log}]", &PlanOptions::default());
+    apply(&mut catalog, "topics: []", &PlanOptions { prune: true, force: true, ..PlanOptions::default() });
     assert_eq!(catalog.topics().count(), 1);
 }
 
@@ -45,9 +45,9 @@ fn a_declared_limit_becomes_a_ceiling_even_if_a_tenant_had_set_the_same_value() 
     let command = Command::new(own.into(), WallMs(1)).with_authority(Authority::Namespace);
     catalog.apply(&command).expect("taken");
     let text = "namespaces: [{name: default, policies: {max_publish_rate: 5}}]";
-    assert!(apply(&mut catalog, text, &Options::default()).has_changes());
+    assert!(apply(&mut catalog, text, &PlanOptions::default()).has_changes());
     assert_eq!(catalog.namespace_limit(&name, Limit::MaxPublishRate).cluster, Some(5));
-    assert!(!apply(&mut catalog, text, &Options::default()).has_changes());
+    assert!(!apply(&mut catalog, text, &PlanOptions::default()).has_changes());
 }
 
 #[test]

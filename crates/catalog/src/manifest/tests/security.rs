@@ -3,7 +3,7 @@
 use super::*;
 use crate::access::Permission;
 use crate::change::{CreateBinding, RevokeSubject};
-use crate::security::{Binding, BindingKey, Place, Principal};
+use crate::security::{Binding, BindingKey, OwnedTarget, Principal};
 use danube_core::name::{PrincipalName, RoleName};
 
 const ACCESS: &str = "roles:
@@ -16,14 +16,14 @@ bindings:
 
 fn may(catalog: &Catalog, who: &str, permission: Permission, on: &str) -> bool {
     let who = Principal::parse(who).expect("well formed");
-    let place = Place::parse(on).expect("well formed");
+    let place = OwnedTarget::parse(on).expect("well formed");
     catalog.allows(&who, permission, place.target())
 }
 
 #[test]
 fn rights_are_declared_changed_exported_and_pruned_like_topics() {
     let mut catalog = Catalog::default();
-    let plan = apply(&mut catalog, ACCESS, &Options::default());
+    let plan = apply(&mut catalog, ACCESS, &PlanOptions::default());
     expect![[r#"
         create role `support`
           permissions: - -> ["Lookup","ReadPayload"]
@@ -36,13 +36,13 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
     "#]]
     .assert_eq(&shown(&plan));
     assert!(may(&catalog, "user:bob", Permission::ReadPayload, "/agents/x"));
-    assert!(!apply(&mut catalog, ACCESS, &Options::default()).has_changes());
+    assert!(!apply(&mut catalog, ACCESS, &PlanOptions::default()).has_changes());
     let exported = export(&catalog, &BTreeSet::new(), "apply");
-    assert!(!apply(&mut catalog, &exported, &Options::default()).has_changes(), "{exported}");
+    assert!(!apply(&mut catalog, &exported, &PlanOptions::default()).has_changes(), "{exported}");
 
     let more =
         ACCESS.replace("[support]", "[support, producer]").replace("Payload]", "Payload, Consume]");
-    let plan = apply(&mut catalog, &more, &Options::default());
+    let plan = apply(&mut catalog, &more, &PlanOptions::default());
     expect![[r#"
         update role `support`
           permissions: ["Lookup","ReadPayload"] -> ["Lookup","Consume","ReadPayload"]
@@ -54,7 +54,7 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
     assert!(may(&catalog, "user:bob", Permission::Consume, "/agents/x"));
     assert!(may(&catalog, "user:bob", Permission::Produce, "/agents/x"));
 
-    let prune = Options { prune: true, ..Options::default() };
+    let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let without_bob = &ACCESS[..ACCESS.find("  - {id: helpdesk").expect("it is there")];
     let without_bob = without_bob.replace("support", "help");
     expect![[r#"
@@ -73,15 +73,15 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
 #[test]
 fn no_manifest_takes_away_the_last_administrator() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, ACCESS, &Options::default());
-    let prune = Options { prune: true, ..Options::default() };
+    apply(&mut catalog, ACCESS, &PlanOptions::default());
+    let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let plan = plan_of(&catalog, "topics: []", &prune);
     assert!(plan.is_refused() && shown(&plan).contains("without an administrator"), "{}", shown(&plan));
     let less = ACCESS.replace("[admin]", "[producer]");
-    assert!(plan_of(&catalog, &less, &Options::default()).is_refused());
+    assert!(plan_of(&catalog, &less, &PlanOptions::default()).is_refused());
     // Whom the brokers' configuration allows everything is enough.
     let root = PrincipalName::parse("root").expect("well formed");
-    let prune = Options { super_admins: vec![root], ..prune };
+    let prune = PlanOptions { super_admins: vec![root], ..prune };
     apply(&mut catalog, "topics: []", &prune);
     assert_eq!(catalog.bindings().count(), 0);
 }
@@ -89,7 +89,7 @@ fn no_manifest_takes_away_the_last_administrator() {
 #[test]
 fn rights_that_somebody_gave_by_hand_are_drift() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, ACCESS, &Options::default());
+    apply(&mut catalog, ACCESS, &PlanOptions::default());
     let key = BindingKey::parse("cluster:mine").expect("well formed");
     let binding = Binding {
         id: key.id,

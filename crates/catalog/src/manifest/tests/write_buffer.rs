@@ -12,16 +12,16 @@ shared_fs: {root: /mnt/logs}
 #[test]
 fn a_write_buffer_comes_after_its_store_and_before_its_topics_and_keeps_its_password_to_itself() {
     let mut catalog = Catalog::default();
-    let made = shown(&apply(&mut catalog, BUFFERED, &Options::default()));
+    let made = shown(&apply(&mut catalog, BUFFERED, &PlanOptions::default()));
     let ledger = TopicName::parse("/default/ledger").expect("a name");
     let level = |catalog: &Catalog| catalog.topic(&ledger).expect("it is there").persistence();
     assert_eq!(level(&catalog), Persistence::WalBuffered);
     let buffer = catalog.write_buffer().expect("it is on");
     assert_eq!((buffer.wait_replicas, buffer.wait_timeout_ms), (0, 70));
     assert!(!format!("{made} {:?}", catalog.applied_by("apply")).contains("hunter"), "{made}");
-    assert!(!apply(&mut catalog, BUFFERED, &Options::default()).has_changes());
+    assert!(!apply(&mut catalog, BUFFERED, &PlanOptions::default()).has_changes());
 
-    apply(&mut catalog, &BUFFERED.replace("hunter2", "hunter3"), &Options::default());
+    apply(&mut catalog, &BUFFERED.replace("hunter2", "hunter3"), &PlanOptions::default());
     assert_eq!(catalog.write_buffer().expect("it is on").endpoints, ["redis://:hunter3@b:1"]);
 
     let mut by_hand = catalog.clone();
@@ -30,14 +30,14 @@ fn a_write_buffer_comes_after_its_store_and_before_its_topics_and_keeps_its_pass
     let drifted = drift(&by_hand, None).into_iter().find(|it| it.object == ObjectKey::WriteBuffer);
     assert_eq!(drifted.and_then(|it| it.last).map(|line| line.by).as_deref(), Some("ann"));
 
-    apply(&mut catalog, &BUFFERED.replace("true", "false"), &Options::default());
+    apply(&mut catalog, &BUFFERED.replace("true", "false"), &PlanOptions::default());
     assert_eq!((catalog.write_buffer(), level(&catalog)), (None, Persistence::WalShipped));
 }
 
 #[test]
 fn without_a_store_it_is_refused() {
     let alone = BUFFERED.lines().nth(1).expect("it is there");
-    let plan = plan_of(&Catalog::default(), alone, &Options::default());
+    let plan = plan_of(&Catalog::default(), alone, &PlanOptions::default());
     assert!(plan.is_refused() && shown(&plan).contains("give the log one first"), "{plan:?}");
 }
 
@@ -45,17 +45,17 @@ fn without_a_store_it_is_refused() {
 fn cloud_tiered_is_buffered_whoever_turned_the_buffer_on() {
     let mut catalog = Catalog::default();
     let (_, buffer) = BUFFERED.split_once('\n').expect("topics come first");
-    apply(&mut catalog, buffer, &Options::default());
+    apply(&mut catalog, buffer, &PlanOptions::default());
     let topics = "metadata: {owner: other}
 topics:
   - {name: a, intent: audit_log, storage_mode: cloud_tiered}
   - {name: b, intent: audit_log, persistence: wal_shipped}
 ";
-    apply(&mut catalog, topics, &Options::default());
+    apply(&mut catalog, topics, &PlanOptions::default());
     let levels = ["/default/a", "/default/b"].map(|name| {
         catalog.topic(&TopicName::parse(name).expect("a name")).expect("it is there").persistence()
     });
     assert_eq!(levels, [Persistence::WalBuffered, Persistence::WalShipped]);
-    assert!(!apply(&mut catalog, topics, &Options::default()).has_changes());
+    assert!(!apply(&mut catalog, topics, &PlanOptions::default()).has_changes());
     assert_eq!(drift(&catalog, None), []);
 }

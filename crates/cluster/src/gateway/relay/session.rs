@@ -3,7 +3,7 @@
 //! The client's token is forwarded, so the other broker authorizes the client and applies its
 //! quotas.
 
-use crate::gateway::{Gateway, Place, carried};
+use crate::gateway::{Gateway, TopicRoute, forwarded_metadata};
 use danube_broker_access::guard;
 use danube_catalog::access::Permission;
 use danube_core::TopicName;
@@ -37,9 +37,9 @@ impl ClientCall {
             return None;
         }
         let (topic, view) = (TopicName::parse(topic).ok()?, gateway.catalog.view());
-        let Place::There(_, url) = Place::of(gateway, &view, &topic, PATH) else { return None };
+        let TopicRoute::Remote(_, url) = TopicRoute::resolve(gateway, &view, &topic, PATH) else { return None };
         let call = (&self.metadata, &self.extensions);
-        guard::may_ask(&gateway.access, &view, call, permission, &topic).then_some(url)
+        guard::may_forward(&gateway.access, &view, call, permission, &topic).then_some(url)
     }
 
     /// Opens a session at `url` that sends `frames`.
@@ -54,7 +54,7 @@ impl ClientCall {
     ) -> Result<Streaming<BrokerFrame>, String> {
         let mut channel = gateway.peers.channel(url).await?;
         let mut request = Request::new(frames);
-        *request.metadata_mut() = carried(&self.metadata, &self.extensions);
+        *request.metadata_mut() = forwarded_metadata(&self.metadata, &self.extensions);
         let opening = stream::open(&mut channel, request, REQUEST_LEN_MAX);
         match tokio::time::timeout(OPEN_TIMEOUT, opening).await {
             Ok(Ok(response)) => Ok(response.into_inner()),

@@ -1,7 +1,7 @@
 //! Tests of prefetching clients: a message that the application has not seen never uses up an
 //! attempt.
 
-use crate::delivery::{Config, Effect, Event, Item, Progress, Subscription};
+use crate::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::intent::PoisonPolicy;
 use crate::policy::{Backoff, FailurePolicy, SubscriptionType};
@@ -12,8 +12,8 @@ const B: ConsumerId = ConsumerId(2);
 const TIMEOUT_MS: u64 = 2_000;
 
 /// A test driver whose connections drain their send queues immediately.
-struct Desk {
-    engine: Subscription,
+struct PrefetchHarness {
+    engine: DeliveryEngine,
     now: Tick,
     /// Deliveries that the test has not inspected yet.
     delivered: Vec<(ConsumerId, u64, u32)>,
@@ -22,8 +22,8 @@ struct Desk {
     dead: Vec<u64>,
 }
 
-impl Desk {
-    fn open(kind: SubscriptionType, messages: u64, consumers: &[ConsumerId]) -> Desk {
+impl PrefetchHarness {
+    fn open(kind: SubscriptionType, messages: u64, consumers: &[ConsumerId]) -> PrefetchHarness {
         let policy = FailurePolicy {
             max_redelivery_count: 2,
             ack_timeout_ms: TIMEOUT_MS,
@@ -33,53 +33,53 @@ impl Desk {
             dead_letter_topic: None,
             poison_policy: PoisonPolicy::DeadLetter,
         };
-        let config = Config::new(kind, policy, 100);
-        let engine = Subscription::new(config, Progress::at(Offset(0)), Offset(messages));
-        let mut desk =
-            Desk { engine, now: Tick(0), delivered: vec![], queued: VecDeque::new(), dead: vec![] };
+        let config = EngineConfig::new(kind, policy, 100);
+        let engine = DeliveryEngine::new(config, Progress::at(Offset(0)), Offset(messages));
+        let mut harness =
+            PrefetchHarness { engine, now: Tick(0), delivered: vec![], queued: VecDeque::new(), dead: vec![] };
         for consumer in consumers {
-            desk.connect(*consumer);
+            harness.connect(*consumer);
         }
-        desk
+        harness
     }
 
     fn connect(&mut self, consumer: ConsumerId) {
-        self.tell(Event::Attached { consumer, key_filters: Vec::new() });
-        self.tell(Event::Opened { consumer, room: 1_000 });
-        self.step(Event::ReadsAhead { consumer });
+        self.send(EngineEvent::Attached { consumer, key_filters: Vec::new() });
+        self.send(EngineEvent::Opened { consumer, capacity: 1_000 });
+        self.step(EngineEvent::ReadsAhead { consumer });
     }
 
     /// Sends one event to the engine, then drains all send queues.
-    fn step(&mut self, event: Event) {
-        self.tell(event);
+    fn step(&mut self, event: EngineEvent) {
+        self.send(event);
         while let Some(consumer) = self.queued.pop_front() {
-            self.tell(Event::Drained { consumer, count: 1 });
+            self.send(EngineEvent::Drained { consumer, count: 1 });
         }
     }
 
-    fn tell(&mut self, event: Event) {
+    fn send(&mut self, event: EngineEvent) {
         let mut effects = Vec::new();
         self.engine.step(self.now, event, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Fetch { from, max } => {
+                EngineEffect::Fetch { from, max } => {
                     let offsets = from.0..from.0 + u64::from(max);
                     let next = Offset(offsets.end);
-                    let item = |offset| Item {
+                    let item = |offset| FetchedMessage {
                         offset: Offset(offset),
                         key: "k".into(),
                         len: 1,
                         task: None,
                     };
-                    self.tell(Event::Fetched { items: offsets.map(item).collect(), next });
+                    self.send(EngineEvent::Fetched { items: offsets.map(item).collect(), next });
                 }
-                Effect::Deliver { consumer, offset, attempt, .. } => {
+                EngineEffect::Deliver { consumer, offset, attempt, .. } => {
                     self.delivered.push((consumer, offset.0, attempt));
                     self.queued.push_back(consumer);
                 }
-                Effect::DeadLetter { offset, .. } => {
+                EngineEffect::DeadLetter { offset, .. } => {
                     self.dead.push(offset.0);
-                    self.tell(Event::DeadLettered { offset });
+                    self.send(EngineEvent::DeadLettered { offset });
                 }
                 _ => {}
             }
@@ -87,7 +87,7 @@ impl Desk {
     }
 
     fn ack(&mut self, offset: u64) {
-        self.step(Event::Acked { offset: Offset(offset), attempt: None });
+        self.step(EngineEvent::Acked { offset: Offset(offset), attempt: None });
     }
 
     /// Advances the clock by `ms` and fires every deadline on the way.
@@ -95,7 +95,7 @@ impl Desk {
         let end = self.now.after_ms(ms);
         while let Some(deadline) = self.engine.next_deadline().filter(|at| *at <= end) {
             self.now = deadline;
-            self.step(Event::Deadline);
+            self.step(EngineEvent::Deadline);
         }
         self.now = end;
     }
@@ -108,62 +108,62 @@ impl Desk {
 /// Fifty messages take half a second each, with an ack timeout of two seconds.
 #[test]
 fn waiting_in_the_clients_buffer_is_no_failure() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 50, &[A]);
-    assert_eq!(desk.take().len(), 50, "the client took them all at once");
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 50, &[A]);
+    assert_eq!(harness.take().len(), 50, "the client took them all at once");
     for offset in 0..50 {
-        desk.pass(500);
-        desk.ack(offset);
+        harness.pass(500);
+        harness.ack(offset);
     }
-    assert_eq!((desk.take(), desk.dead.as_slice()), (vec![], [].as_slice()));
-    assert_eq!(desk.engine.progress().cursor(), Offset(50));
+    assert_eq!((harness.take(), harness.dead.as_slice()), (vec![], [].as_slice()));
+    assert_eq!(harness.engine.progress().cursor(), Offset(50));
 }
 
 #[test]
-fn what_the_application_has_runs_out_of_time() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 3, &[A]);
-    desk.take();
-    desk.pass(TIMEOUT_MS + 100);
-    assert_eq!(desk.take(), [(A, 0, 2)], "the first one only: it is what the application has");
-    desk.ack(2);
+fn only_messages_the_application_has_seen_time_out() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 3, &[A]);
+    harness.take();
+    harness.pass(TIMEOUT_MS + 100);
+    assert_eq!(harness.take(), [(A, 0, 2)], "the first one only: it is what the application has");
+    harness.ack(2);
     // The ack of the third message shows that the application has received the second.
-    desk.pass(TIMEOUT_MS + 100);
-    let again: Vec<u64> = desk.take().iter().map(|(_, offset, _)| *offset).collect();
+    harness.pass(TIMEOUT_MS + 100);
+    let again: Vec<u64> = harness.take().iter().map(|(_, offset, _)| *offset).collect();
     assert!(again.contains(&1), "{again:?}");
 }
 
 #[test]
-fn only_what_the_application_can_have_seen_is_blamed_for_its_death() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 4, &[A]);
-    desk.take();
+fn a_crash_counts_only_against_messages_the_application_has_seen() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 4, &[A]);
+    harness.take();
     // The application crashes repeatedly on the first message.
     for _ in 0..2 {
-        desk.step(Event::Closed { consumer: A, clean: false });
-        desk.connect(A);
+        harness.step(EngineEvent::Closed { consumer: A, clean: false });
+        harness.connect(A);
     }
     let last: Vec<(u64, u32)> =
-        desk.take().split_off(4).iter().map(|(_, offset, attempt)| (*offset, *attempt)).collect();
+        harness.take().split_off(4).iter().map(|(_, offset, attempt)| (*offset, *attempt)).collect();
     assert_eq!(last, [(0, 3), (1, 1), (2, 1), (3, 1)], "the neighbours keep their first attempt");
-    desk.step(Event::Closed { consumer: A, clean: false });
-    desk.connect(A);
-    assert_eq!(desk.dead, [0]);
+    harness.step(EngineEvent::Closed { consumer: A, clean: false });
+    harness.connect(A);
+    assert_eq!(harness.dead, [0]);
     for offset in 1..4 {
-        desk.ack(offset);
+        harness.ack(offset);
     }
-    assert_eq!(desk.engine.progress().cursor(), Offset(4));
+    assert_eq!(harness.engine.progress().cursor(), Offset(4));
 }
 
 #[test]
-fn what_a_stuck_client_holds_goes_to_others() {
-    let mut desk = Desk::open(SubscriptionType::Shared, 6, &[A, B]);
-    for (consumer, offset, _) in desk.take() {
+fn a_stuck_clients_buffer_goes_to_other_consumers() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Shared, 6, &[A, B]);
+    for (consumer, offset, _) in harness.take() {
         if consumer == B {
-            desk.ack(offset);
+            harness.ack(offset);
         }
     }
-    desk.pass(TIMEOUT_MS);
+    harness.pass(TIMEOUT_MS);
     // The first of A's three messages timed out. The other two are offered to both consumers,
     // without counting an attempt.
-    let again = desk.take();
+    let again = harness.take();
     let to_b = again.iter().filter(|(consumer, ..)| *consumer == B).count();
     assert!(to_b >= 1, "{again:?}");
     assert!(again.iter().all(|(_, _, attempt)| *attempt == 1), "{again:?}");

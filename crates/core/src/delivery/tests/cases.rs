@@ -5,7 +5,7 @@ use expect_test::expect;
 
 /// A late ack finishes the message, and the second consumer's ack or nack then has no effect.
 #[test]
-fn u01_a_late_ack_settles_the_message_wherever_it_is() {
+fn a_late_ack_finishes_a_redelivered_message() {
     for end in ["ack 0", "nack 0"] {
         let script = format!(
             "shared 5,1000,100,1000,dlq
@@ -50,7 +50,7 @@ fn u01_a_late_ack_settles_the_message_wherever_it_is() {
 
 /// A crashed consumer's messages are redelivered to another consumer immediately and in order.
 #[test]
-fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
+fn a_crashed_consumers_messages_are_redelivered_at_once() {
     for (end, expected) in [
         (
             "kill a",
@@ -80,7 +80,7 @@ fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
 
 /// The attempt count survives a restart.
 #[test]
-fn u03_attempts_survive_a_restart() {
+fn attempts_survive_a_restart() {
     check(
         "shared 5,2000,100,500,dlq
         join a
@@ -121,7 +121,7 @@ fn u03_attempts_survive_a_restart() {
 /// A worker that crashes after each delivery exhausts the message's attempts, and later messages
 /// are then delivered.
 #[test]
-fn u03_silent_deaths_count() {
+fn consumer_crashes_count_as_attempts() {
     check(
         "shared 2,2000,100,500,dlq window=1
         publish p q
@@ -147,7 +147,7 @@ fn u03_silent_deaths_count() {
 /// Each message gets three deliveries and one dead-letter copy, and none is repeated after a
 /// restart.
 #[test]
-fn u04_exact_number_of_deliveries() {
+fn exact_number_of_deliveries() {
     check(
         "exclusive 2,500,50,200,dlq
         join a
@@ -177,7 +177,7 @@ fn u04_exact_number_of_deliveries() {
 }
 
 #[test]
-fn u04_without_redeliveries_the_first_failure_is_final() {
+fn without_redeliveries_the_first_failure_is_final() {
     check(
         "exclusive 0,500,50,200,dlq\njoin a\npublish q\nnack 0\ndead ok 0\n+10s",
         expect![[r#"
@@ -192,7 +192,7 @@ fn u04_without_redeliveries_the_first_failure_is_final() {
 
 /// Redelivery delays are 1, 2, 4, 8, 16, 32, 60 and 60 seconds.
 #[test]
-fn u05_exact_delays_after_nacks() {
+fn exact_delays_after_nacks() {
     check(
         "exclusive 8,30000,1000,60000,block
         join a
@@ -233,7 +233,7 @@ fn u05_exact_delays_after_nacks() {
 }
 
 #[test]
-fn u05_exact_delays_after_timeouts() {
+fn exact_delays_after_timeouts() {
     check(
         "exclusive 8,2000,1000,60000,block\njoin a\npublish m\n+600s",
         expect![[r#"
@@ -246,7 +246,7 @@ fn u05_exact_delays_after_timeouts() {
 
 /// Messages that wait in a slowly drained send queue use up no attempts.
 #[test]
-fn u06_waiting_in_an_undrained_queue_burns_nothing() {
+fn waiting_in_the_send_queue_uses_no_attempt() {
     check(
         "exclusive 2,2000,100,500,dlq
         join a room=4
@@ -284,7 +284,7 @@ fn u06_waiting_in_an_undrained_queue_burns_nothing() {
 /// When a key's consumer crashes, the new owner first receives the unacknowledged messages, in
 /// order. The hash ring assigns k2 to a and k0 to b.
 #[test]
-fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
+fn a_keys_next_owner_starts_with_the_unacked_messages() {
     check(
         "keyshared
         join a; join b; join c
@@ -323,7 +323,7 @@ fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
 
 /// In `KeyShared`, a nacked message holds up only its own key.
 #[test]
-fn u10_a_nack_holds_its_key_only() {
+fn a_nack_holds_its_key_only() {
     check(
         "keyshared 2,5000,1000,4000,block
         join a
@@ -352,7 +352,7 @@ fn u10_a_nack_holds_its_key_only() {
 }
 
 #[test]
-fn u10_a_block_holds_its_key_only() {
+fn a_block_holds_its_key_only() {
     for (end, expected) in [
         (
             "seek 1",
@@ -461,7 +461,7 @@ fn u10_a_block_holds_its_key_only() {
 /// `Failover` has one active consumer. The standby continues where the crashed one stopped, a
 /// returning consumer does not take over, and a seek delivers each message to one consumer only.
 #[test]
-fn u11_failover_has_one_active_consumer() {
+fn failover_has_one_active_consumer() {
     check(
         "failover
         join b
@@ -494,7 +494,7 @@ fn u11_failover_has_one_active_consumer() {
 /// A seek cancels in-flight deliveries, queued entries and timers. Queue capacity returns as the
 /// entries are drained.
 #[test]
-fn u12_a_seek_voids_everything_under_way() {
+fn a_seek_cancels_all_deliveries() {
     check(
         "exclusive 0,1000,100,1000,dlq
         join a room=4
@@ -529,7 +529,7 @@ fn u12_a_seek_voids_everything_under_way() {
 /// A purge finishes earlier messages whether they are ready, queued, in flight or blocked, and
 /// leaves later ones unchanged.
 #[test]
-fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
+fn a_purge_finishes_only_earlier_messages() {
     check(
         "exclusive 0,1000,100,1000,block
         join a room=3
@@ -561,7 +561,7 @@ fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
 
 /// If all messages but one are acked before a restart, only that one is redelivered.
 #[test]
-fn u15_an_ack_hole_survives_a_restart_alone() {
+fn only_the_unacked_message_is_redelivered_after_a_restart() {
     check(
         "shared 5,30000,1000,60000,block
         join a
@@ -622,7 +622,7 @@ fn a_block_survives_a_restart() {
 
 /// A policy change must apply to a blocked message that has not been read since the restart.
 #[test]
-fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
+fn a_policy_change_after_a_restart_unblocks_unread_messages() {
     check(
         "exclusive 0,30000,1000,60000,block window=1
         join a
@@ -646,7 +646,7 @@ fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
 
 /// A window filled by pending dead-letter copies must not be reported as a missing consumer.
 #[test]
-fn a_window_full_of_dead_letters_says_so() {
+fn a_window_full_of_dead_letters_is_reported() {
     check(
         "keyshared 0,30000,1000,60000,dlq window=1
         join a

@@ -5,7 +5,7 @@ use super::script::check;
 use expect_test::expect;
 
 #[test]
-fn delayed_messages_take_no_place_of_the_window() {
+fn delayed_messages_do_not_count_against_the_window() {
     check(
         "shared 5,30000,1000,60000,block window=2 lookahead=4
         join a
@@ -141,7 +141,7 @@ fn others_go_while_delayed_messages_are_read_again() {
 }
 
 #[test]
-fn what_was_delayed_and_evicted_is_judged_by_the_present_policy() {
+fn a_policy_change_applies_to_evicted_delayed_messages() {
     check(
         "shared 5,30000,1000,60000,block window=1
         join a
@@ -166,7 +166,7 @@ fn what_was_delayed_and_evicted_is_judged_by_the_present_policy() {
 }
 
 #[test]
-fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
+fn restored_delays_do_not_hold_up_other_messages() {
     check(
         "shared 5,30000,1000,60000,block window=1 lookahead=2
         join a
@@ -195,7 +195,7 @@ fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
 /// Offsets lost in a power failure are not backlog, before or after a seek. They are journaled as
 /// finished together with the next message.
 #[test]
-fn offsets_that_were_promised_and_never_written_are_no_backlog() {
+fn lost_offsets_are_not_backlog() {
     check(
         "exclusive
         publish m*2

@@ -9,30 +9,30 @@ use std::sync::Arc;
 /// Other keys keep flowing while thousands of messages wait behind a blocked key. Once it is
 /// unblocked, the evicted messages are delivered in order.
 #[test]
-fn u10_thousands_behind_a_blocked_key_do_not_stop_the_others() {
+fn thousands_behind_a_blocked_key_do_not_stop_other_keys() {
     let setup = "keyshared 0,30000,1000,60000,block lookahead=65536 bytes=10000";
     let behind = 20_000_u64;
     let key = |offset: u64| if offset <= behind { "k" } else { "j" };
     let total = behind + 101;
-    let mut driver = Driver::new(setup, total, key);
+    let mut driver = EvictionHarness::new(setup, total, key);
     let consumer = ConsumerId(1);
-    driver.step(Event::Opened { consumer, room: 10 });
-    driver.step(Event::Nacked { offset: Offset(0), attempt: None, delay_ms: None, reason: None });
+    driver.step(EngineEvent::Opened { consumer, capacity: 10 });
+    driver.step(EngineEvent::Nacked { offset: Offset(0), attempt: None, delay_ms: None, reason: None });
     let others = driver.delivered.split_off(1);
     assert_eq!(others, (behind + 1..total).collect::<Vec<_>>());
-    assert!(matches!(driver.engine.why(Tick(0)), Why::KeyBlocked { offset: Offset(0), .. }));
+    assert!(matches!(driver.engine.wait_reason(Tick(0)), WaitReason::KeyBlocked { offset: Offset(0), .. }));
     // The budget is 100 bodies, which one fetch may exceed until eviction runs.
     assert!(driver.bodies_max <= 1_024 + 100, "{} bodies were held", driver.bodies_max);
     driver.delivered.clear();
-    driver.step(Event::Acked { offset: Offset(0), attempt: None });
+    driver.step(EngineEvent::Acked { offset: Offset(0), attempt: None });
     assert_eq!(driver.delivered, (1..=behind).collect::<Vec<_>>());
-    assert_eq!(driver.engine.why(Tick(0)), Why::Drained);
+    assert_eq!(driver.engine.wait_reason(Tick(0)), WaitReason::Drained);
     assert!(driver.bodies.is_empty());
 }
 
 /// A test driver whose consumer acks every message except the first.
-struct Driver<K> {
-    engine: Subscription,
+struct EvictionHarness<K> {
+    engine: DeliveryEngine,
     total: u64,
     key: K,
     delivered: Vec<u64>,
@@ -40,14 +40,14 @@ struct Driver<K> {
     bodies_max: usize,
 }
 
-impl<K: Fn(u64) -> &'static str> Driver<K> {
-    fn new(setup: &str, total: u64, key: K) -> Driver<K> {
-        let engine = Subscription::new(config(setup), Progress::default(), Offset(total));
+impl<K: Fn(u64) -> &'static str> EvictionHarness<K> {
+    fn new(setup: &str, total: u64, key: K) -> EvictionHarness<K> {
+        let engine = DeliveryEngine::new(config(setup), Progress::default(), Offset(total));
         let (delivered, bodies) = (Vec::new(), BTreeSet::new());
-        Driver { engine, total, key, delivered, bodies, bodies_max: 0 }
+        EvictionHarness { engine, total, key, delivered, bodies, bodies_max: 0 }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: EngineEvent) {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             let mut effects = Vec::new();
@@ -55,23 +55,23 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
             assert_eq!(self.engine.stall(Tick(0)), None);
             for effect in effects {
                 match effect {
-                    Effect::Fetch { from, max } => {
+                    EngineEffect::Fetch { from, max } => {
                         let (items, next) = self.read(from, max);
-                        events.push(Event::Fetched { items, next });
+                        events.push(EngineEvent::Fetched { items, next });
                     }
-                    Effect::Refetch { from, max } => {
+                    EngineEffect::Refetch { from, max } => {
                         let (items, next) = self.read(from, max);
-                        events.push(Event::Refetched { from, items, next });
+                        events.push(EngineEvent::Refetched { from, items, next });
                     }
-                    Effect::Deliver { consumer, offset, .. } => {
+                    EngineEffect::Deliver { consumer, offset, .. } => {
                         assert!(self.bodies.contains(&offset.0));
                         self.delivered.push(offset.0);
-                        events.insert(0, Event::Drained { consumer, count: 1 });
+                        events.insert(0, EngineEvent::Drained { consumer, count: 1 });
                         if offset.0 > 0 {
-                            events.insert(0, Event::Acked { offset, attempt: None });
+                            events.insert(0, EngineEvent::Acked { offset, attempt: None });
                         }
                     }
-                    Effect::Release { offset } | Effect::Evict { offset } => {
+                    EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                         assert!(self.bodies.remove(&offset.0));
                     }
                     _ => {}
@@ -80,11 +80,11 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
         }
     }
 
-    fn read(&mut self, from: Offset, max: u32) -> (Vec<Item>, Offset) {
+    fn read(&mut self, from: Offset, max: u32) -> (Vec<FetchedMessage>, Offset) {
         let next = (from.0 + u64::from(max)).min(self.total);
         let item = |offset| {
             let key = Arc::from((self.key)(offset));
-            Item { offset: Offset(offset), key, len: 100, task: None }
+            FetchedMessage { offset: Offset(offset), key, len: 100, task: None }
         };
         let items = (from.0..next).map(item).collect();
         self.bodies.extend(from.0..next);
@@ -94,7 +94,7 @@ impl<K: Fn(u64) -> &'static str> Driver<K> {
 }
 
 #[test]
-fn what_waits_for_its_key_is_evicted_and_read_while_the_one_before_is_out() {
+fn a_keys_next_message_is_refetched_while_the_previous_is_in_flight() {
     check(
         "keyshared 5,30000,1000,60000,block bytes=400
         join a
@@ -119,7 +119,7 @@ fn what_waits_for_its_key_is_evicted_and_read_while_the_one_before_is_out() {
 }
 
 #[test]
-fn what_went_out_and_failed_is_read_again_in_order() {
+fn failed_evicted_messages_are_refetched_in_order() {
     check(
         "shared 5,30000,1000,60000,block bytes=300 window=4
         join a
@@ -181,7 +181,7 @@ fn an_evicted_message_is_read_before_it_is_dead_lettered() {
 }
 
 #[test]
-fn an_evicted_message_that_the_log_does_not_have_any_more_is_skipped_aloud() {
+fn an_evicted_message_missing_from_the_log_is_reported_as_a_gap() {
     check(
         "exclusive 5,30000,1000,60000,block bytes=100
         join a

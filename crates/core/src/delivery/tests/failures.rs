@@ -81,7 +81,7 @@ fn others_of_the_window_go_on_while_one_waits() {
 }
 
 #[test]
-fn a_clean_close_burns_no_attempt_and_a_loss_does() {
+fn a_clean_close_uses_no_attempt_but_a_crash_does() {
     check(
         "shared 1,30000,1000,60000,block
         join a
@@ -106,7 +106,7 @@ fn a_clean_close_burns_no_attempt_and_a_loss_does() {
 }
 
 #[test]
-fn poison_blocks_what_is_behind_it_until_it_is_acked() {
+fn poison_blocks_later_messages_until_it_is_acked() {
     check(
         "shared 0,30000,1000,60000,block window=3
         join a
@@ -135,7 +135,7 @@ fn poison_blocks_what_is_behind_it_until_it_is_acked() {
 }
 
 #[test]
-fn a_policy_change_releases_what_blocks() {
+fn a_policy_change_releases_a_blocked_message() {
     check(
         "exclusive 0,30000,1000,60000,block window=1 delayed=0
         join a
@@ -172,7 +172,7 @@ fn a_policy_change_releases_what_blocks() {
 }
 
 #[test]
-fn a_seek_releases_what_blocks() {
+fn a_seek_releases_a_blocked_message() {
     check(
         "exclusive 0,30000,1000,60000,block window=1
         join a
@@ -241,7 +241,7 @@ fn a_dead_letter_moves_the_cursor_only_once_its_copy_is_durable() {
 }
 
 #[test]
-fn a_failing_dead_letter_is_tried_ever_more_slowly() {
+fn a_failing_dead_letter_is_retried_with_backoff() {
     check(
         "exclusive 0,30000,1000,60000,dlq
         join a
@@ -300,7 +300,7 @@ fn a_failing_dead_letter_is_tried_ever_more_slowly() {
 }
 
 #[test]
-fn an_ack_beats_a_dead_letter_that_does_not_work() {
+fn an_ack_ends_a_failing_dead_letter_copy() {
     check(
         "exclusive 0,30000,1000,60000,dlq
         join a
@@ -323,7 +323,7 @@ fn an_ack_beats_a_dead_letter_that_does_not_work() {
 }
 
 #[test]
-fn a_lowered_limit_condemns_what_waits() {
+fn a_lowered_redelivery_limit_poisons_delayed_messages() {
     check(
         "exclusive 5,30000,1000,60000,block
         join a
@@ -348,7 +348,7 @@ fn a_lowered_limit_condemns_what_waits() {
 }
 
 #[test]
-fn a_log_that_cannot_be_read_is_asked_again_after_a_second() {
+fn a_failed_fetch_is_retried_after_a_second() {
     check(
         "exclusive
         join a
@@ -371,7 +371,7 @@ fn a_log_that_cannot_be_read_is_asked_again_after_a_second() {
 }
 
 #[test]
-fn offsets_that_the_log_does_not_have_are_skipped_aloud() {
+fn missing_offsets_are_skipped_and_reported() {
     check(
         "exclusive
         gap 3
@@ -398,7 +398,7 @@ fn offsets_that_the_log_does_not_have_are_skipped_aloud() {
 }
 
 #[test]
-fn what_blocks_is_told_first_with_its_key_and_reason() {
+fn blocked_messages_are_listed_first_with_key_and_reason() {
     check(
         "keyshared 1,30000,1000,60000,block
         join a

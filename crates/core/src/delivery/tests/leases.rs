@@ -6,7 +6,7 @@ use expect_test::expect;
 
 /// An extension counts from the time of the request, and an expired lease cannot be revived.
 #[test]
-fn u25_a_lease_that_was_lost_stays_lost() {
+fn an_expired_lease_cannot_be_revived() {
     check(
         "shared 5,2000,100,1000,dlq
         join a
@@ -48,7 +48,7 @@ fn u25_a_lease_that_was_lost_stays_lost() {
 
 /// Each lease extension is capped, and so is the total lease time.
 #[test]
-fn u25_extensions_are_bounded_one_by_one_and_in_total() {
+fn extensions_are_capped_individually_and_in_total() {
     check(
         "shared 5,2000,100,1000,dlq lease=5000 total=12000
         join a
@@ -109,7 +109,7 @@ fn an_extension_that_comes_with_the_timer_is_too_late() {
 /// Extending by 0 releases the message without counting the attempt. The previous consumer cannot
 /// ack the next delivery, although it has the same attempt number.
 #[test]
-fn a_release_burns_no_attempt() {
+fn a_release_uses_no_attempt() {
     check(
         "shared 0,2000,100,1000,drop
         join a
@@ -131,7 +131,7 @@ fn a_release_burns_no_attempt() {
 
 /// A seek resets the attempt numbers and invalidates earlier attempt ids.
 #[test]
-fn claims_of_before_a_seek_are_void() {
+fn a_seek_invalidates_earlier_attempt_ids() {
     check(
         "exclusive
         join a
@@ -159,7 +159,7 @@ fn claims_of_before_a_seek_are_void() {
 
 /// A client's response may arrive before the `Drained` event for its delivery.
 #[test]
-fn a_claim_may_come_before_the_drain() {
+fn a_response_may_arrive_before_the_drain() {
     check(
         "shared 5,2000,100,1000,dlq
         join a room=5
@@ -190,7 +190,7 @@ fn a_claim_may_come_before_the_drain() {
 /// The compatible API cannot name an attempt, but can still extend the lease of an in-flight
 /// message.
 #[test]
-fn without_a_claim_whatever_is_out_is_extended() {
+fn an_extension_without_an_attempt_id_applies_to_the_current_delivery() {
     check(
         "shared 5,2000,100,1000,dlq
         join a

@@ -21,7 +21,7 @@ fn shared_is_a_strict_round_robin() {
 }
 
 #[test]
-fn shared_passes_over_a_consumer_without_room_and_comes_back_to_it() {
+fn shared_skips_a_full_consumer_and_returns_to_it() {
     check(
         "shared
         join a room=1
@@ -42,7 +42,7 @@ fn shared_passes_over_a_consumer_without_room_and_comes_back_to_it() {
 }
 
 #[test]
-fn the_window_bounds_what_is_out_and_an_ack_lets_the_next_go() {
+fn the_window_limits_unacked_messages() {
     check(
         "shared 5,30000,1000,60000,block window=2
         join a
@@ -92,7 +92,7 @@ fn exclusive_delivers_in_order_and_refuses_another_name_while_the_holder_lives()
 }
 
 #[test]
-fn a_takeover_by_the_same_name_gets_at_once_what_it_held() {
+fn a_reconnecting_consumer_gets_its_unacked_messages_at_once() {
     check(
         "exclusive
         join a
@@ -169,7 +169,7 @@ fn without_consumers_nothing_is_read() {
 }
 
 #[test]
-fn key_shared_keeps_keys_apart_and_one_message_of_a_key_out() {
+fn key_shared_has_one_message_per_key_in_flight() {
     check(
         "keyshared
         join a
@@ -192,7 +192,7 @@ fn key_shared_keeps_keys_apart_and_one_message_of_a_key_out() {
 }
 
 #[test]
-fn key_shared_sends_to_whom_asks_for_the_key_and_skips_what_nobody_wants() {
+fn key_shared_routes_by_filter_and_skips_unmatched_keys() {
     check(
         "keyshared
         join a filters=eu-*
@@ -265,7 +265,7 @@ fn a_full_owner_holds_its_keys_and_no_others() {
 }
 
 #[test]
-fn new_filters_move_keys_that_are_not_out() {
+fn new_filters_move_keys_that_are_not_in_flight() {
     check(
         "keyshared 5,30000,1000,60000,block window=1
         join a filters=x*

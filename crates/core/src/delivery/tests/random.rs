@@ -21,7 +21,7 @@ const POLICIES: [&str; 5] = [
 
 /// The state of a dispatched, unfinished message in the model.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Out {
+enum ModelDelivery {
     Queued(ConsumerId),
     InFlight(ConsumerId, Tick),
 }
@@ -37,11 +37,11 @@ struct ModelStream {
     ahead: Option<VecDeque<Offset>>,
 }
 
-struct World {
-    subscription: Subscription,
+struct DeliveryModel {
+    subscription: DeliveryEngine,
     now: Tick,
     log: Vec<Option<Arc<str>>>,
-    journal: Vec<Step>,
+    journal: Vec<ProgressStep>,
     progress: Progress,
     /// Finished offsets since the last seek, and everything below its target.
     finished: BTreeSet<u64>,
@@ -49,13 +49,13 @@ struct World {
     attempts: BTreeMap<Offset, u32>,
     /// Messages that a consumer may have: dispatched since the last seek, or possibly in flight at
     /// the last crash.
-    known: BTreeSet<Offset>,
+    maybe_delivered: BTreeSet<Offset>,
     /// Messages dispatched since the last seek or restart, or with a recorded failure from before
     /// it.
-    given: BTreeSet<Offset>,
+    dispatched: BTreeSet<Offset>,
     /// The highest offset delivered for the first time since the last seek or restart.
     newest: Option<Offset>,
-    out: BTreeMap<Offset, Out>,
+    out: BTreeMap<Offset, ModelDelivery>,
     streams: BTreeMap<ConsumerId, ModelStream>,
     bodies: BTreeSet<Offset>,
     evicted: BTreeSet<Offset>,
@@ -64,21 +64,21 @@ struct World {
     reads: Vec<(Offset, u32)>,
     copies: BTreeSet<Offset>,
     /// Offsets that the engine is allowed to finish in the current step.
-    excused: BTreeSet<u64>,
+    may_finish: BTreeSet<u64>,
 }
 
-impl World {
-    fn new(config: Config) -> World {
-        World {
-            subscription: Subscription::new(config, Progress::default(), Offset(0)),
+impl DeliveryModel {
+    fn new(config: EngineConfig) -> DeliveryModel {
+        DeliveryModel {
+            subscription: DeliveryEngine::new(config, Progress::default(), Offset(0)),
             now: Tick(0),
             log: Vec::new(),
             journal: Vec::new(),
             progress: Progress::default(),
             finished: BTreeSet::new(),
             attempts: BTreeMap::new(),
-            known: BTreeSet::new(),
-            given: BTreeSet::new(),
+            maybe_delivered: BTreeSet::new(),
+            dispatched: BTreeSet::new(),
             newest: None,
             out: BTreeMap::new(),
             streams: BTreeMap::new(),
@@ -87,7 +87,7 @@ impl World {
             fetch: None,
             reads: Vec::new(),
             copies: BTreeSet::new(),
-            excused: BTreeSet::new(),
+            may_finish: BTreeSet::new(),
         }
     }
 
@@ -99,7 +99,7 @@ impl World {
         Offset(self.log.len() as u64)
     }
 
-    fn made(&self, offset: Offset) -> u32 {
+    fn attempt_count(&self, offset: Offset) -> u32 {
         self.attempts.get(&offset).copied().unwrap_or(0)
     }
 
@@ -111,19 +111,19 @@ impl World {
             0..=19 => {
                 let key = Arc::from(KEYS[usize::from(x) % KEYS.len()]);
                 self.log.push((y % 16 != 0).then_some(key));
-                self.step(Event::Tail { next: self.tail() });
+                self.step(EngineEvent::Tail { next: self.tail() });
             }
             20..=27 => {
                 let filters = FILTERS[usize::from(y) % FILTERS.len()];
                 let key_filters = filters.iter().map(|f| (*f).to_owned()).collect();
-                self.step(Event::Attached { consumer, key_filters });
+                self.step(EngineEvent::Attached { consumer, key_filters });
             }
             28..=39 => {
                 let size = u32::from(y % 5);
                 self.end_stream(consumer, false);
                 let stream = ModelStream { size: size as usize, ..ModelStream::default() };
                 self.streams.insert(consumer, stream);
-                self.step(Event::Opened { consumer, room: size });
+                self.step(EngineEvent::Opened { consumer, capacity: size });
                 if x % 3 == 0 {
                     self.read_ahead(consumer);
                 }
@@ -132,38 +132,38 @@ impl World {
             70..=75 => self.close(consumer, y % 2 == 0),
             76..=78 => {
                 self.end_stream(consumer, false);
-                self.step(Event::Detached { consumer });
+                self.step(EngineEvent::Detached { consumer });
             }
             79..=101 => self.ack(&[near]),
             102..=109 => self.ack(&[near, near.next(), near.plus(u64::from(x % 5) + 2)]),
             110..=112 => self.ack(&[Offset(u64::from(y) << (x % 58))]),
             113..=134 => self.nack(near, (x % 3 == 0).then_some(u64::from(y) * 5)),
-            135..=159 => self.answer_fetch(usize::from(y % 8), x % 8 == 0),
-            160..=168 => self.answer_read(usize::from(x), y % 8 > 0),
-            169 => self.answer_read(0, false),
+            135..=159 => self.complete_fetch(usize::from(y % 8), x % 8 == 0),
+            160..=168 => self.complete_read(usize::from(x), y % 8 > 0),
+            169 => self.complete_read(0, false),
             170..=172 => {
                 self.fetch = None;
-                self.step(Event::FetchFailed);
+                self.step(EngineEvent::FetchFailed);
             }
             173..=175 => {
                 // Send a fetch result that was not requested.
                 let items = self.items(near.0, self.tail().0);
                 if self.fetch.is_none() {
                     self.bodies.extend(items.iter().map(|item| item.offset));
-                    self.step(Event::Fetched { items, next: self.tail() });
+                    self.step(EngineEvent::Fetched { items, next: self.tail() });
                 }
             }
-            176..=199 => self.answer_copy(near, y % 3 != 0),
+            176..=199 => self.complete_copy(near, y % 3 != 0),
             200..=203 => {
                 let policy = POLICIES[usize::from(y) % POLICIES.len()];
                 let policy = config(&format!("shared {policy}")).policy;
-                self.excused.extend(0..self.tail().0);
-                self.step(Event::PolicyChanged(policy));
+                self.may_finish.extend(0..self.tail().0);
+                self.step(EngineEvent::PolicyChanged(policy));
             }
-            204..=205 => self.step(Event::WindowChanged(u32::from(y % 6))),
+            204..=205 => self.step(EngineEvent::WindowChanged(u32::from(y % 6))),
             206..=208 => self.seek(Offset(u64::from(y) % (self.tail().0 + 3))),
             209..=212 => self.restart(usize::from(y % 4)),
-            213..=217 => self.step(Event::Drained { consumer: ConsumerId(99), count: u32::MAX }),
+            213..=217 => self.step(EngineEvent::Drained { consumer: ConsumerId(99), count: u32::MAX }),
             _ => {
                 let span = u64::from(x) * u64::from(y % 8);
                 self.now = self.now.after_ms(span);
@@ -176,7 +176,7 @@ impl World {
         if let Some(stream) = self.streams.get_mut(&consumer) {
             stream.ahead = Some(VecDeque::new());
         }
-        self.step(Event::ReadsAhead { consumer });
+        self.step(EngineEvent::ReadsAhead { consumer });
     }
 
     fn drain(&mut self, consumer: ConsumerId, count: u32) {
@@ -188,22 +188,22 @@ impl World {
                 None => self.begin(consumer, offset),
             }
         }
-        self.hand_over(consumer, None);
-        self.step(Event::Drained { consumer, count });
+        self.start_next_prefetched(consumer, None);
+        self.step(EngineEvent::Drained { consumer, count });
     }
 
     /// Counts a delivery attempt and starts its ack timeout.
     fn begin(&mut self, consumer: ConsumerId, offset: Offset) {
         let ack_timeout_ms = self.subscription.config().policy.ack_timeout_ms;
-        self.out.insert(offset, Out::InFlight(consumer, self.now.after_ms(ack_timeout_ms)));
+        self.out.insert(offset, ModelDelivery::InFlight(consumer, self.now.after_ms(ack_timeout_ms)));
         *self.attempts.entry(offset).or_default() += 1;
     }
 
     /// Starts the next prefetched message of a consumer that has nothing in flight other than
     /// `leaving`.
-    fn hand_over(&mut self, consumer: ConsumerId, away: Option<Offset>) {
-        let has = |(offset, out): (&Offset, &Out)| {
-            matches!(out, Out::InFlight(c, _) if *c == consumer) && Some(*offset) != away
+    fn start_next_prefetched(&mut self, consumer: ConsumerId, leaving: Option<Offset>) {
+        let has = |(offset, out): (&Offset, &ModelDelivery)| {
+            matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer) && Some(*offset) != leaving
         };
         if self.out.iter().any(has) {
             return;
@@ -216,13 +216,13 @@ impl World {
 
     /// Models a response to a message whose attempt has not started: all messages prefetched before
     /// it have been seen.
-    fn speak(&mut self, offset: Offset) {
-        let Some(Out::Queued(consumer)) = self.out.get(&offset).copied() else { return };
+    fn start_prefetched_before(&mut self, offset: Offset) {
+        let Some(ModelDelivery::Queued(consumer)) = self.out.get(&offset).copied() else { return };
         let ahead = self.streams.get_mut(&consumer).and_then(|stream| stream.ahead.as_mut());
         let Some(ahead) = ahead else { return };
-        let place = ahead.iter().position(|unseen| *unseen == offset);
-        let mut seen: Vec<Offset> = ahead.drain(..place.map_or(ahead.len(), |p| p + 1)).collect();
-        if place.is_some() {
+        let index = ahead.iter().position(|unseen| *unseen == offset);
+        let mut seen: Vec<Offset> = ahead.drain(..index.map_or(ahead.len(), |p| p + 1)).collect();
+        if index.is_some() {
             seen.pop();
         }
         seen.into_iter().for_each(|earlier| self.begin(consumer, earlier));
@@ -230,8 +230,8 @@ impl World {
 
     /// Ends the in-flight delivery of a message in the model.
     fn leave(&mut self, offset: Offset) {
-        if let Some(Out::InFlight(consumer, _)) = self.out.get(&offset).copied() {
-            self.hand_over(consumer, Some(offset));
+        if let Some(ModelDelivery::InFlight(consumer, _)) = self.out.get(&offset).copied() {
+            self.start_next_prefetched(consumer, Some(offset));
             self.out.remove(&offset);
         }
     }
@@ -240,49 +240,49 @@ impl World {
     fn end_stream(&mut self, consumer: ConsumerId, clean: bool) {
         self.streams.remove(&consumer);
         let held =
-            |out: &Out| matches!(out, Out::Queued(c) | Out::InFlight(c, _) if *c == consumer);
-        let back: Vec<(Offset, Out)> =
+            |out: &ModelDelivery| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer);
+        let back: Vec<(Offset, ModelDelivery)> =
             self.out.iter().filter(|(_, out)| held(out)).map(|(o, out)| (*o, *out)).collect();
         for (offset, out) in back {
             self.out.remove(&offset);
-            if clean && matches!(out, Out::InFlight(..)) {
+            if clean && matches!(out, ModelDelivery::InFlight(..)) {
                 *self.attempts.get_mut(&offset).expect("it was counted when drained") -= 1;
             }
             if !clean {
-                self.excuse_exhausted(offset);
+                self.allow_finish_if_exhausted(offset);
             }
         }
     }
 
     fn close(&mut self, consumer: ConsumerId, clean: bool) {
         self.end_stream(consumer, clean);
-        self.step(Event::Closed { consumer, clean });
+        self.step(EngineEvent::Closed { consumer, clean });
     }
 
     /// Allows the engine to finish a message that has exhausted its redeliveries, as the `drop`
     /// policy does.
-    fn excuse_exhausted(&mut self, offset: Offset) {
-        if self.subscription.config().policy.is_exhausted(self.made(offset)) {
-            self.excused.insert(offset.0);
+    fn allow_finish_if_exhausted(&mut self, offset: Offset) {
+        if self.subscription.config().policy.is_exhausted(self.attempt_count(offset)) {
+            self.may_finish.insert(offset.0);
         }
     }
 
     /// Sends several acks in one step and checks that none is lost.
     fn ack(&mut self, offsets: &[Offset]) {
         let counted: Vec<Offset> =
-            offsets.iter().copied().filter(|it| self.hear_ack(*it)).collect();
-        self.step_all(offsets.iter().map(|offset| Event::Acked { offset: *offset, attempt: None }));
+            offsets.iter().copied().filter(|offset| self.apply_ack(*offset)).collect();
+        self.step_all(offsets.iter().map(|offset| EngineEvent::Acked { offset: *offset, attempt: None }));
         for offset in counted {
             assert!(self.finished.contains(&offset.0), "ack of {offset} was lost");
         }
     }
 
     /// Applies an ack to the model and returns whether the engine must accept it.
-    fn hear_ack(&mut self, offset: Offset) -> bool {
-        let counts = self.known.contains(&offset) && !self.finished.contains(&offset.0);
+    fn apply_ack(&mut self, offset: Offset) -> bool {
+        let counts = self.maybe_delivered.contains(&offset) && !self.finished.contains(&offset.0);
         if counts {
-            self.excused.insert(offset.0);
-            self.speak(offset);
+            self.may_finish.insert(offset.0);
+            self.start_prefetched_before(offset);
             self.leave(offset);
         }
         counts
@@ -291,23 +291,23 @@ impl World {
     fn nack(&mut self, offset: Offset, delay_ms: Option<u64>) {
         let before = self.journal.len();
         let counts = match self.out.get(&offset).copied() {
-            Some(Out::Queued(consumer)) => {
+            Some(ModelDelivery::Queued(consumer)) => {
                 self.void_queued(consumer, offset);
-                self.speak(offset);
+                self.start_prefetched_before(offset);
                 self.begin(consumer, offset);
                 true
             }
-            Some(Out::InFlight(..)) => true,
+            Some(ModelDelivery::InFlight(..)) => true,
             None => false,
         };
         if counts {
-            self.excuse_exhausted(offset);
+            self.allow_finish_if_exhausted(offset);
             self.leave(offset);
         }
-        self.step(Event::Nacked { offset, attempt: None, delay_ms, reason: None });
+        self.step(EngineEvent::Nacked { offset, attempt: None, delay_ms, reason: None });
         let failed = self.journal[before..]
             .iter()
-            .any(|step| matches!(step, Step::Failed { offset: o, .. } if *o == offset));
+            .any(|step| matches!(step, ProgressStep::Failed { offset: o, .. } if *o == offset));
         assert_eq!(failed, counts, "nack of {offset}");
     }
 
@@ -318,16 +318,16 @@ impl World {
         }
     }
 
-    fn items(&self, from: u64, end: u64) -> Vec<Item> {
+    fn items(&self, from: u64, end: u64) -> Vec<FetchedMessage> {
         (from..end.min(self.tail().0))
             .filter_map(|offset| {
                 let key = self.log[offset as usize].clone()?;
-                Some(Item { offset: Offset(offset), key, len: 100, task: None })
+                Some(FetchedMessage { offset: Offset(offset), key, len: 100, task: None })
             })
             .collect()
     }
 
-    fn answer_fetch(&mut self, fewer: usize, upside_down: bool) {
+    fn complete_fetch(&mut self, fewer: usize, upside_down: bool) {
         let Some((from, max)) = self.fetch.take() else { return };
         let end = (from.0 + u64::from(max)).min(self.tail().0);
         let end = end.saturating_sub(fewer as u64).max(from.0);
@@ -337,20 +337,20 @@ impl World {
         }
         self.bodies.extend(items.iter().map(|item| item.offset));
         let gaps = (from.0..end).filter(|offset| self.log[*offset as usize].is_none());
-        self.excused.extend(gaps);
+        self.may_finish.extend(gaps);
         let exhausted: Vec<Offset> = items.iter().map(|item| item.offset).collect();
-        exhausted.into_iter().for_each(|offset| self.excuse_exhausted(offset));
-        self.step(Event::Fetched { items, next: Offset(end) });
+        exhausted.into_iter().for_each(|offset| self.allow_finish_if_exhausted(offset));
+        self.step(EngineEvent::Fetched { items, next: Offset(end) });
     }
 
     /// Completes an outstanding read of evicted messages, successfully if `works` is set.
-    fn answer_read(&mut self, place: usize, works: bool) {
+    fn complete_read(&mut self, index: usize, works: bool) {
         if self.reads.is_empty() {
             return;
         }
-        let (from, max) = self.reads.swap_remove(place % self.reads.len());
+        let (from, max) = self.reads.swap_remove(index % self.reads.len());
         if !works {
-            return self.step(Event::RefetchFailed { from });
+            return self.step(EngineEvent::RefetchFailed { from });
         }
         let end = from.0 + u64::from(max);
         let items = self.items(from.0, end);
@@ -358,19 +358,19 @@ impl World {
             self.evicted.remove(&item.offset);
             self.bodies.insert(item.offset);
         }
-        self.step(Event::Refetched { from, items, next: Offset(end) });
+        self.step(EngineEvent::Refetched { from, items, next: Offset(end) });
     }
 
-    fn answer_copy(&mut self, offset: Offset, works: bool) {
+    fn complete_copy(&mut self, offset: Offset, works: bool) {
         if !self.copies.remove(&offset) {
             return;
         }
         if works {
-            self.excused.insert(offset.0);
-            self.step(Event::DeadLettered { offset });
+            self.may_finish.insert(offset.0);
+            self.step(EngineEvent::DeadLettered { offset });
         } else {
-            self.excuse_exhausted(offset);
-            self.step(Event::DeadLetterFailed { offset, reason: "disk full".to_owned() });
+            self.allow_finish_if_exhausted(offset);
+            self.step(EngineEvent::DeadLetterFailed { offset, reason: "disk full".to_owned() });
         }
     }
 
@@ -382,14 +382,14 @@ impl World {
         for ahead in self.streams.values_mut().filter_map(|stream| stream.ahead.as_mut()) {
             ahead.clear();
         }
-        self.step(Event::Seek { to });
+        self.step(EngineEvent::Seek { to });
     }
 
     fn reset(&mut self, cursor: Offset) {
         self.finished = (0..cursor.0).collect();
         self.attempts.clear();
-        self.known.clear();
-        self.given.clear();
+        self.maybe_delivered.clear();
+        self.dispatched.clear();
         self.newest = None;
         self.out.clear();
         self.copies.clear();
@@ -407,8 +407,8 @@ impl World {
         }
         for (offset, attempts) in progress.failures() {
             self.attempts.insert(offset, attempts.count);
-            self.known.insert(offset);
-            self.given.insert(offset);
+            self.maybe_delivered.insert(offset);
+            self.dispatched.insert(offset);
         }
         self.streams.clear();
         self.bodies.clear();
@@ -419,26 +419,26 @@ impl World {
         let config = self.subscription.config().clone();
         // Up to one look-ahead of messages may have been in flight.
         let open = (0..self.tail().0).filter(|offset| !self.finished.contains(offset));
-        self.known.extend(open.take(config.lookahead_max as usize + delayed).map(Offset));
-        self.subscription = Subscription::new(config, progress, self.tail());
+        self.maybe_delivered.extend(open.take(config.lookahead_max as usize + delayed).map(Offset));
+        self.subscription = DeliveryEngine::new(config, progress, self.tail());
     }
 
     fn deadline(&mut self) {
         let expired: Vec<Offset> = self
             .out
             .iter()
-            .filter(|(_, out)| matches!(out, Out::InFlight(_, until) if *until <= self.now))
+            .filter(|(_, out)| matches!(out, ModelDelivery::InFlight(_, until) if *until <= self.now))
             .map(|(offset, _)| *offset)
             .collect();
         for offset in &expired {
-            self.excuse_exhausted(*offset);
+            self.allow_finish_if_exhausted(*offset);
         }
-        self.run_out();
+        self.expire_prefetching_clients();
         let before = self.journal.len();
-        self.step(Event::Deadline);
+        self.step(EngineEvent::Deadline);
         for offset in expired {
             let failed =
-                |step: &Step| matches!(step, Step::Failed { offset: o, .. } if *o == offset);
+                |step: &ProgressStep| matches!(step, ProgressStep::Failed { offset: o, .. } if *o == offset);
             assert!(self.journal[before..].iter().any(failed), "{offset} did not time out");
         }
         let next = self.subscription.next_deadline();
@@ -447,12 +447,12 @@ impl World {
 
     /// Models ack timeouts for prefetching clients. In `Shared` with other consumers, the client's
     /// buffer is released. Otherwise a client with nothing left in flight starts its next message.
-    fn run_out(&mut self) {
+    fn expire_prefetching_clients(&mut self) {
         let now = self.now;
-        let is_over = |out: &Out| matches!(out, Out::InFlight(_, until) if *until <= now);
+        let is_over = |out: &ModelDelivery| matches!(out, ModelDelivery::InFlight(_, until) if *until <= now);
         let others = self.kind() == SubscriptionType::Shared && self.streams.len() > 1;
         for consumer in self.streams.keys().copied().collect::<Vec<_>>() {
-            let own = |out: &&Out| matches!(out, Out::InFlight(c, _) if *c == consumer);
+            let own = |out: &&ModelDelivery| matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer);
             let own: Vec<bool> = self.out.values().filter(own).map(is_over).collect();
             let stream = self.streams.get_mut(&consumer);
             let Some(ahead) = stream.and_then(|stream| stream.ahead.as_mut()) else { continue };
@@ -469,11 +469,11 @@ impl World {
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: EngineEvent) {
         self.step_all([event]);
     }
 
-    fn step_all(&mut self, events: impl IntoIterator<Item = Event>) {
+    fn step_all(&mut self, events: impl IntoIterator<Item = EngineEvent>) {
         let mut effects = Vec::new();
         self.subscription.step_all(self.now, events, |_| {}, &mut effects);
         let skipped: Vec<u64> = effects.iter().filter_map(unmatched).collect();
@@ -483,40 +483,40 @@ impl World {
                 !self.streams.is_empty(),
                 "{offset} was skipped while no consumer was connected"
             );
-            self.excused.insert(offset);
+            self.may_finish.insert(offset);
         }
         effects.into_iter().for_each(|effect| self.perform(effect));
-        self.excused.clear();
+        self.may_finish.clear();
         self.check();
     }
 
-    fn perform(&mut self, effect: Effect) {
+    fn perform(&mut self, effect: EngineEffect) {
         match effect {
-            Effect::Revoke { .. } => panic!("nothing is cancelled here"),
-            Effect::Fetch { from, max } => {
+            EngineEffect::Revoke { .. } => panic!("nothing is cancelled here"),
+            EngineEffect::Fetch { from, max } => {
                 assert!(max > 0 && from < self.tail());
                 assert_eq!(self.fetch.replace((from, max)), None, "one fetch at a time");
             }
-            Effect::Void { consumer, .. } => assert!(self.streams.contains_key(&consumer)),
-            Effect::Evict { offset } => {
+            EngineEffect::CancelQueued { consumer, .. } => assert!(self.streams.contains_key(&consumer)),
+            EngineEffect::Evict { offset } => {
                 assert!(self.bodies.remove(&offset), "body {offset} was not held");
                 self.evicted.insert(offset);
             }
-            Effect::Refetch { from, max } => self.reads.push((from, max)),
-            Effect::Deliver { consumer, offset, attempt, .. } => {
+            EngineEffect::Refetch { from, max } => self.reads.push((from, max)),
+            EngineEffect::Deliver { consumer, offset, attempt, .. } => {
                 self.check_delivery(consumer, offset, attempt);
             }
-            Effect::Release { offset } => {
+            EngineEffect::Release { offset } => {
                 assert!(self.bodies.remove(&offset), "body {offset} was not held");
             }
-            Effect::DeadLetter { offset, attempt, .. } => {
+            EngineEffect::DeadLetter { offset, attempt, .. } => {
                 assert!(self.bodies.contains(&offset) && !self.finished.contains(&offset.0));
-                assert_eq!(attempt, self.made(offset));
+                assert_eq!(attempt, self.attempt_count(offset));
                 self.out.remove(&offset);
                 self.copies.insert(offset);
             }
-            Effect::Record(step) => self.record(step),
-            Effect::Note(_) => {}
+            EngineEffect::Record(step) => self.record(step),
+            EngineEffect::Note(_) => {}
         }
     }
 
@@ -524,14 +524,14 @@ impl World {
         assert!(!self.finished.contains(&offset.0), "{offset} is finished");
         assert!(self.bodies.contains(&offset), "{offset} has no body");
         assert!(!self.copies.contains(&offset), "{offset} is being dead-lettered");
-        assert_eq!(attempt, self.made(offset) + 1, "attempt of {offset}");
+        assert_eq!(attempt, self.attempt_count(offset) + 1, "attempt of {offset}");
         let window_max = self.subscription.config().window_max.max(1);
         assert!(self.out.len() < window_max as usize, "window overrun");
         let stream = self.streams.get_mut(&consumer).expect("deliveries go to open streams");
         assert!(stream.queue.len() < stream.size, "no room");
         stream.queue.push_back((offset, true));
-        self.known.insert(offset);
-        let is_first = self.given.insert(offset);
+        self.maybe_delivered.insert(offset);
+        let is_first = self.dispatched.insert(offset);
         if self.kind() == SubscriptionType::KeyShared {
             let key = &self.log[offset.0 as usize];
             for earlier in self.progress.cursor().0..offset.0 {
@@ -550,36 +550,36 @@ impl World {
         let with_one = self
             .out
             .values()
-            .all(|out| matches!(out, Out::Queued(c) | Out::InFlight(c, _) if *c == consumer));
+            .all(|out| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer));
         let has_active =
             matches!(self.kind(), SubscriptionType::Exclusive | SubscriptionType::Failover);
         assert!(with_one || !has_active, "two consumers are active");
-        let before = self.out.insert(offset, Out::Queued(consumer));
+        let before = self.out.insert(offset, ModelDelivery::Queued(consumer));
         assert_eq!(before, None, "{offset} is out twice");
     }
 
-    fn record(&mut self, step: Step) {
+    fn record(&mut self, step: ProgressStep) {
         match &step {
-            Step::Task(step) => panic!("there are no tasks here: {step:?}"),
-            Step::Finished { first, end } => {
+            ProgressStep::Task(step) => panic!("there are no tasks here: {step:?}"),
+            ProgressStep::Finished { first, end } => {
                 for offset in first.0..end.0 {
                     self.evicted.remove(&Offset(offset));
                     assert!(self.finished.insert(offset), "{offset} finished twice");
-                    assert!(self.excused.contains(&offset), "{offset} finished without a reason");
-                    if let Some(Out::Queued(consumer)) = self.out.remove(&Offset(offset)) {
+                    assert!(self.may_finish.contains(&offset), "{offset} finished without a reason");
+                    if let Some(ModelDelivery::Queued(consumer)) = self.out.remove(&Offset(offset)) {
                         self.void_queued(consumer, Offset(offset));
                     }
                 }
             }
-            Step::Failed { offset, attempt, .. } => {
-                assert_eq!(*attempt, self.made(*offset), "recorded attempt of {offset}");
+            ProgressStep::Failed { offset, attempt, .. } => {
+                assert_eq!(*attempt, self.attempt_count(*offset), "recorded attempt of {offset}");
                 assert!(!self.finished.contains(&offset.0));
                 self.out.remove(offset);
             }
-            Step::Delivered { offset, attempt } => {
-                assert_eq!(*attempt, self.made(*offset), "recorded attempt of {offset}");
+            ProgressStep::Delivered { offset, attempt } => {
+                assert_eq!(*attempt, self.attempt_count(*offset), "recorded attempt of {offset}");
             }
-            Step::Delayed { .. } | Step::Moved { .. } => {}
+            ProgressStep::Delayed { .. } | ProgressStep::Moved { .. } => {}
         }
         self.progress.apply(&step);
         self.journal.push(step);
@@ -590,7 +590,7 @@ impl World {
         let engine = &self.subscription;
         assert_eq!(engine.progress(), &self.progress, "the journal matches the engine's progress");
         let stats = engine.stats(self.now);
-        let queued = self.out.values().filter(|out| matches!(out, Out::Queued(_))).count();
+        let queued = self.out.values().filter(|out| matches!(out, ModelDelivery::Queued(_))).count();
         assert_eq!(stats.queued as usize, queued);
         assert_eq!(stats.in_flight as usize, self.out.len() - queued);
         let held = stats.waiting_redelivery + stats.dead_lettering;
@@ -598,12 +598,12 @@ impl World {
         let window_used = stats.queued + stats.in_flight + held + blocked;
         let fetched = self.bodies.len() + self.evicted.len();
         assert_eq!((window_used + stats.ready) as usize, fetched, "a body per message, or a read");
-        let Config { lookahead_max, delayed_max, .. } = engine.config();
+        let EngineConfig { lookahead_max, delayed_max, .. } = engine.config();
         assert!(fetched <= (lookahead_max + delayed_max) as usize);
         let open = self.progress.cursor().0..self.tail().0;
         let backlog = open.filter(|offset| !self.finished.contains(offset)).count();
         assert_eq!(stats.backlog as usize, backlog);
-        self.check_why(window_used);
+        self.check_wait_reason(window_used);
         if self.subscription.next_deadline().is_none_or(|at| at > self.now) && self.fetch.is_none()
         {
             assert_eq!(engine.stall(self.now), None);
@@ -611,46 +611,46 @@ impl World {
     }
 
     /// Checks that the engine's reported wait reason agrees with the model.
-    fn check_why(&self, window_used: u64) {
+    fn check_wait_reason(&self, window_used: u64) {
         let engine = &self.subscription;
-        let has_room = |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
-        let why = engine.why(self.now);
+        let has_capacity = |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
+        let why = engine.wait_reason(self.now);
         match &why {
-            Why::KeyLimited { .. }
-            | Why::NotDue { .. }
-            | Why::DeferredFull
-            | Why::Parked { .. } => panic!("there are no tasks here: {why}"),
-            Why::Drained => assert_eq!(engine.stats(self.now).backlog, 0),
-            Why::NoConsumer => assert!(self.streams.is_empty()),
-            Why::ConsumersFull => match self.kind() {
-                SubscriptionType::Shared => assert!(!self.streams.keys().any(has_room)),
-                SubscriptionType::KeyShared => assert!(!self.streams.keys().all(has_room)),
-                _ => assert!(!engine.members().active().as_ref().is_some_and(has_room)),
+            WaitReason::KeyLimited { .. }
+            | WaitReason::NotDue { .. }
+            | WaitReason::DeferredFull
+            | WaitReason::Parked { .. } => panic!("there are no tasks here: {why}"),
+            WaitReason::Drained => assert_eq!(engine.stats(self.now).backlog, 0),
+            WaitReason::NoConsumer => assert!(self.streams.is_empty()),
+            WaitReason::ConsumersFull => match self.kind() {
+                SubscriptionType::Shared => assert!(!self.streams.keys().any(has_capacity)),
+                SubscriptionType::KeyShared => assert!(!self.streams.keys().all(has_capacity)),
+                _ => assert!(!engine.members().active().as_ref().is_some_and(has_capacity)),
             },
-            Why::WindowFull { max } => assert!(window_used >= u64::from(*max)),
-            Why::DelayedFull { max } => {
+            WaitReason::WindowFull { max } => assert!(window_used >= u64::from(*max)),
+            WaitReason::DelayedFull { max } => {
                 assert!(engine.stats(self.now).waiting_redelivery > u64::from(*max));
             }
-            Why::Fetching => assert!(self.fetch.is_some() || !self.reads.is_empty()),
-            Why::ReadFailing { .. } => assert!(engine.next_deadline().is_some()),
-            Why::AwaitingAck { offset, .. } | Why::AwaitingDrain { offset, .. } => {
+            WaitReason::Fetching => assert!(self.fetch.is_some() || !self.reads.is_empty()),
+            WaitReason::ReadFailing { .. } => assert!(engine.next_deadline().is_some()),
+            WaitReason::AwaitingAck { offset, .. } | WaitReason::AwaitingDrain { offset, .. } => {
                 assert!(self.out.contains_key(offset));
             }
-            Why::Blocked { offset, .. } | Why::KeyBlocked { offset, .. } => {
+            WaitReason::Blocked { offset, .. } | WaitReason::KeyBlocked { offset, .. } => {
                 assert!(self.progress.attempts(*offset).is_some_and(|a| a.blocked));
             }
-            Why::DeadLettering { offset } => {
+            WaitReason::DeadLettering { offset } => {
                 assert!(self.copies.contains(offset) || self.evicted.contains(offset));
             }
-            Why::RateLimited { .. } => assert!(engine.next_deadline().is_some()),
-            Why::AwaitingRetry { .. } | Why::DeadLetterFailing { .. } => {
+            WaitReason::RateLimited { .. } => assert!(engine.next_deadline().is_some()),
+            WaitReason::AwaitingRetry { .. } | WaitReason::DeadLetterFailing { .. } => {
                 assert!(engine.next_deadline().is_some() || !self.copies.is_empty());
             }
-            Why::NoConsumerForKey { .. } => {
+            WaitReason::NoConsumerForKey { .. } => {
                 assert_eq!(self.kind(), SubscriptionType::KeyShared);
                 assert!(engine.members().len() > self.streams.len());
             }
-            Why::Stalled | Why::Overdue { .. } => {
+            WaitReason::Stalled | WaitReason::Overdue { .. } => {
                 panic!("the subscription stalled without a reason")
             }
         }
@@ -661,19 +661,19 @@ impl World {
     fn heal(&mut self) {
         for id in 1..=4 {
             self.end_stream(ConsumerId(id), false);
-            self.step(Event::Detached { consumer: ConsumerId(id) });
+            self.step(EngineEvent::Detached { consumer: ConsumerId(id) });
         }
         let consumer = ConsumerId(5);
-        self.step(Event::Attached { consumer, key_filters: Vec::new() });
+        self.step(EngineEvent::Attached { consumer, key_filters: Vec::new() });
         self.streams.insert(consumer, ModelStream { size: 3, ..ModelStream::default() });
-        self.step(Event::Opened { consumer, room: 3 });
+        self.step(EngineEvent::Opened { consumer, capacity: 3 });
         for _ in 0..self.log.len() * 4 + 20 {
-            self.answer_fetch(0, false);
+            self.complete_fetch(0, false);
             while !self.reads.is_empty() {
-                self.answer_read(0, true);
+                self.complete_read(0, true);
             }
             while let Some(offset) = self.copies.first().copied() {
-                self.answer_copy(offset, true);
+                self.complete_copy(offset, true);
             }
             self.drain(consumer, 3);
             let settled: Vec<Offset> = self.out.keys().copied().collect();
@@ -687,24 +687,24 @@ impl World {
                 self.deadline();
             }
         }
-        assert_eq!(self.subscription.why(self.now), Why::Drained);
+        assert_eq!(self.subscription.wait_reason(self.now), WaitReason::Drained);
         assert!(self.bodies.is_empty() && self.out.is_empty());
         assert!((0..self.tail().0).all(|offset| self.finished.contains(&offset)));
     }
 }
 
-fn unmatched(effect: &Effect) -> Option<u64> {
+fn unmatched(effect: &EngineEffect) -> Option<u64> {
     match effect {
-        Effect::Note(Note::Unmatched(offset)) => Some(offset.0),
+        EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => Some(offset.0),
         _ => None,
     }
 }
 
-fn live(kind: &str, window: u32, lookahead: u32, policy: usize, operations: Vec<(u8, u8, u8)>) {
+fn run_history(kind: &str, window: u32, lookahead: u32, policy: usize, operations: Vec<(u8, u8, u8)>) {
     let policy = POLICIES[policy % POLICIES.len()];
     let delayed = [0, 2, 100][lookahead as usize % 3];
     let setup = format!("{kind} {policy} window={window} lookahead={lookahead} delayed={delayed}");
-    let mut world = World::new(config(&setup));
+    let mut world = DeliveryModel::new(config(&setup));
     operations.into_iter().for_each(|operation| world.operate(operation));
     world.heal();
 }
@@ -718,21 +718,21 @@ proptest! {
 
     #[test]
     fn exclusive_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
-        live("exclusive", w, l, p, ops);
+        run_history("exclusive", w, l, p, ops);
     }
 
     #[test]
     fn failover_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
-        live("failover", w, l, p, ops);
+        run_history("failover", w, l, p, ops);
     }
 
     #[test]
     fn shared_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
-        live("shared", w, l, p, ops);
+        run_history("shared", w, l, p, ops);
     }
 
     #[test]
     fn key_shared_keeps_its_promises(w in 1_u32..6, l in 1_u32..12, p in 0_usize..5, ops in operations()) {
-        live("keyshared", w, l, p, ops);
+        run_history("keyshared", w, l, p, ops);
     }
 }

@@ -2,17 +2,17 @@
 
 use super::super::*;
 use super::script::config;
-use crate::task::{Task, attribute};
+use crate::task::{TaskOptions, attribute};
 use proptest::prelude::*;
 use std::sync::Arc;
 
 /// Delivers and acks `total` messages, and returns how many each consumer received. An algorithm
 /// that is quadratic in the window or the look-ahead would take minutes here.
 fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -> Vec<u64> {
-    let mut subscription = Subscription::new(config(setup), Progress::default(), Offset(total));
-    let mut events: Vec<Event> = Vec::new();
+    let mut subscription = DeliveryEngine::new(config(setup), Progress::default(), Offset(total));
+    let mut events: Vec<EngineEvent> = Vec::new();
     for id in 1..=consumers {
-        events.push(Event::Opened { consumer: ConsumerId(id), room: 20_000 });
+        events.push(EngineEvent::Opened { consumer: ConsumerId(id), capacity: 20_000 });
     }
     let mut received = vec![0; consumers as usize];
     let mut with_clients: std::collections::VecDeque<Offset> = std::collections::VecDeque::new();
@@ -23,21 +23,21 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
         }
         for effect in std::mem::take(&mut effects) {
             match effect {
-                Effect::Fetch { from, max } => {
+                EngineEffect::Fetch { from, max } => {
                     let next = Offset((from.0 + u64::from(max)).min(total));
-                    let item = |offset: u64| Item {
+                    let item = |offset: u64| FetchedMessage {
                         offset: Offset(offset),
                         key: Arc::from(format!("k{}", offset % keys)),
                         len: 100,
                         task: None,
                     };
                     let items = (from.0..next.0).map(item).collect();
-                    events.push(Event::Fetched { items, next });
+                    events.push(EngineEvent::Fetched { items, next });
                 }
-                Effect::Deliver { consumer, offset, .. } => {
+                EngineEffect::Deliver { consumer, offset, .. } => {
                     received[consumer.0 as usize - 1] += 1;
                     with_clients.push_back(offset);
-                    events.push(Event::Drained { consumer, count: 1 });
+                    events.push(EngineEvent::Drained { consumer, count: 1 });
                 }
                 _ => {}
             }
@@ -46,12 +46,12 @@ fn run(setup: &str, total: u64, keys: u64, consumers: u64, newest_first: bool) -
             let oldest =
                 if newest_first { with_clients.pop_back() } else { with_clients.pop_front() };
             match oldest {
-                Some(offset) => events.push(Event::Acked { offset, attempt: None }),
+                Some(offset) => events.push(EngineEvent::Acked { offset, attempt: None }),
                 None => break,
             }
         }
     }
-    assert_eq!(subscription.why(Tick(0)), Why::Drained);
+    assert_eq!(subscription.wait_reason(Tick(0)), WaitReason::Drained);
     received
 }
 
@@ -85,7 +85,7 @@ fn consumers() -> impl Strategy<Value = ConsumerId> {
     prop_oneof![(0_u64..4).prop_map(ConsumerId), any::<u64>().prop_map(ConsumerId)]
 }
 
-fn tasks() -> impl Strategy<Value = Box<Task>> {
+fn tasks() -> impl Strategy<Value = Box<TaskOptions>> {
     const LARGE: &str = "18446744073709551615";
     let attributes = vec![
         (attribute::ROOT, "r"),
@@ -102,15 +102,15 @@ fn tasks() -> impl Strategy<Value = Box<Task>> {
         (attribute::DEDUP_WINDOW, LARGE),
     ];
     prop::sample::subsequence(attributes, 0..6).prop_map(|attributes| {
-        let mut task = Box::<Task>::default();
-        attributes.iter().for_each(|(name, value)| task.read(name, value).expect("well formed"));
+        let mut task = Box::<TaskOptions>::default();
+        attributes.iter().for_each(|(name, value)| task.apply_attribute(name, value).expect("well formed"));
         task
     })
 }
 
-fn events() -> impl Strategy<Value = Event> {
+fn events() -> impl Strategy<Value = EngineEvent> {
     let item = || {
-        (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| Item {
+        (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| FetchedMessage {
             offset,
             key: key.into(),
             len: 100,
@@ -127,57 +127,57 @@ fn events() -> impl Strategy<Value = Event> {
     };
     let number = prop_oneof![0_u32..5, Just(u32::MAX)];
     prop_oneof![
-        offsets().prop_map(|next| Event::Tail { next }),
-        (offsets(), offsets()).prop_map(|(first, end)| Event::Gap { first, end }),
+        offsets().prop_map(|next| EngineEvent::Tail { next }),
+        (offsets(), offsets()).prop_map(|(first, end)| EngineEvent::Gap { first, end }),
         (prop::collection::vec(item(), 0..6), offsets())
-            .prop_map(|(items, next)| Event::Fetched { items, next }),
-        Just(Event::FetchFailed),
+            .prop_map(|(items, next)| EngineEvent::Fetched { items, next }),
+        Just(EngineEvent::FetchFailed),
         (offsets(), prop::collection::vec(item(), 0..6), offsets())
-            .prop_map(|(from, items, next)| Event::Refetched { from, items, next }),
-        offsets().prop_map(|from| Event::RefetchFailed { from }),
+            .prop_map(|(from, items, next)| EngineEvent::Refetched { from, items, next }),
+        offsets().prop_map(|from| EngineEvent::RefetchFailed { from }),
         (consumers(), prop::collection::vec("[ab*?]{0,3}", 0..3))
-            .prop_map(|(consumer, key_filters)| Event::Attached { consumer, key_filters }),
-        (consumers(), number.clone()).prop_map(|(consumer, room)| Event::Opened { consumer, room }),
-        consumers().prop_map(|consumer| Event::ReadsAhead { consumer }),
+            .prop_map(|(consumer, key_filters)| EngineEvent::Attached { consumer, key_filters }),
+        (consumers(), number.clone()).prop_map(|(consumer, room)| EngineEvent::Opened { consumer, capacity: room }),
+        consumers().prop_map(|consumer| EngineEvent::ReadsAhead { consumer }),
         (consumers(), number.clone())
-            .prop_map(|(consumer, count)| Event::Drained { consumer, count }),
+            .prop_map(|(consumer, count)| EngineEvent::Drained { consumer, count }),
         (consumers(), any::<bool>())
-            .prop_map(|(consumer, clean)| Event::Closed { consumer, clean }),
-        consumers().prop_map(|consumer| Event::Detached { consumer }),
-        (offsets(), attempt()).prop_map(|(offset, attempt)| Event::Acked { offset, attempt }),
+            .prop_map(|(consumer, clean)| EngineEvent::Closed { consumer, clean }),
+        consumers().prop_map(|consumer| EngineEvent::Detached { consumer }),
+        (offsets(), attempt()).prop_map(|(offset, attempt)| EngineEvent::Acked { offset, attempt }),
         (offsets(), attempt(), any::<Option<u64>>()).prop_map(|(offset, attempt, delay_ms)| {
-            Event::Nacked { offset, attempt, delay_ms, reason: None }
+            EngineEvent::Nacked { offset, attempt, delay_ms, reason: None }
         }),
         (offsets(), attempt(), prop_oneof![0_u64..3_000, Just(u64::MAX)])
-            .prop_map(|(offset, attempt, by_ms)| Event::Extended { offset, attempt, by_ms }),
-        offsets().prop_map(|offset| Event::DeadLettered { offset }),
-        offsets().prop_map(|offset| Event::DeadLetterFailed { offset, reason: "no".to_owned() }),
-        Just(Event::Reorders),
-        Just(Event::UsesLeases),
-        consumers().prop_map(|consumer| Event::Busy { consumer }),
+            .prop_map(|(offset, attempt, by_ms)| EngineEvent::Extended { offset, attempt, by_ms }),
+        offsets().prop_map(|offset| EngineEvent::DeadLettered { offset }),
+        offsets().prop_map(|offset| EngineEvent::DeadLetterFailed { offset, reason: "no".to_owned() }),
+        Just(EngineEvent::Reorders),
+        Just(EngineEvent::UsesLeases),
+        consumers().prop_map(|consumer| EngineEvent::WorkerBusy { consumer }),
         (consumers(), number.clone())
-            .prop_map(|(consumer, concurrency)| Event::Works { consumer, concurrency }),
-        consumers().prop_map(|consumer| Event::Reclaimed { consumer }),
-        (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| Event::Reported {
+            .prop_map(|(consumer, concurrency)| EngineEvent::WorkerOpened { consumer, concurrency }),
+        consumers().prop_map(|consumer| EngineEvent::LeasesReclaimed { consumer }),
+        (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| EngineEvent::Reported {
             offset,
             attempt,
-            report: Box::new(Report { by_ms, ..Report::default() })
+            report: Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() })
         }),
         (offsets(), attempt(), prop::sample::select(vec![None, Some(5), Some(u64::MAX)])).prop_map(
-            |(offset, attempt, timeout_ms)| Event::Parked {
+            |(offset, attempt, timeout_ms)| EngineEvent::Parked {
                 offset,
                 attempt,
-                park: Box::new(Park { timeout_ms, ..Park::default() })
+                park: Box::new(ParkOptions { timeout_ms, ..ParkOptions::default() })
             }
         ),
-        offsets().prop_map(|offset| Event::Resumed { offset, answer: Arc::default() }),
+        offsets().prop_map(|offset| EngineEvent::Resumed { offset, answer: Arc::default() }),
         prop::option::of(offsets())
-            .prop_map(|offset| Event::Cancelled { root: "r".into(), offset }),
-        number.clone().prop_map(Event::RateChanged),
-        number.prop_map(Event::WindowChanged),
-        offsets().prop_map(|to| Event::Seek { to }),
-        offsets().prop_map(|to| Event::Purged { to }),
-        Just(Event::Deadline),
+            .prop_map(|offset| EngineEvent::Cancelled { root: "r".into(), offset }),
+        number.clone().prop_map(EngineEvent::RateChanged),
+        number.prop_map(EngineEvent::WindowChanged),
+        offsets().prop_map(|to| EngineEvent::Seek { to }),
+        offsets().prop_map(|to| EngineEvent::Purged { to }),
+        Just(EngineEvent::Deadline),
     ]
 }
 
@@ -192,14 +192,14 @@ proptest! {
         steps in prop::collection::vec((events(), 0_u64..5_000), 0..90),
     ) {
         let setup = format!("{kind} 1,1000,100,1000,{poison} window=3 lookahead=5 delayed=2 bytes=250");
-        let mut subscription = Subscription::new(config(&setup), Progress::at(start), Offset(0));
+        let mut subscription = DeliveryEngine::new(config(&setup), Progress::at(start), Offset(0));
         let mut now = Tick(0);
         let mut effects = Vec::new();
         for (event, pause_ms) in steps {
             now = now.after_ms(pause_ms);
             subscription.set_clock(now, WallMs(now.0));
             subscription.step(now, event, &mut effects);
-            let _ = (subscription.why(now), subscription.stats(now), subscription.stall(now));
+            let _ = (subscription.wait_reason(now), subscription.stats(now), subscription.stall(now));
             let _ = subscription.next_deadline();
             prop_assert!(subscription.window_used() as usize <= subscription.slots.len());
         }

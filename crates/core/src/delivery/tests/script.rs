@@ -38,7 +38,7 @@ use std::sync::Arc;
 
 pub(super) fn check(script: &str, expected: Expect) {
     let mut lines = script.lines().map(str::trim).filter(|line| !line.is_empty());
-    let mut runner = Runner::new(lines.next().expect("a script begins with its set-up"));
+    let mut runner = ScriptRunner::new(lines.next().expect("a script begins with its set-up"));
     for line in lines {
         for command in line.split(';') {
             runner.run(command.trim());
@@ -47,17 +47,17 @@ pub(super) fn check(script: &str, expected: Expect) {
     expected.assert_eq(&runner.trace);
 }
 
-struct Runner {
-    subscription: Subscription,
+struct ScriptRunner {
+    subscription: DeliveryEngine,
     now: Tick,
     log: Vec<Option<Arc<str>>>,
-    journal: Vec<Step>,
+    journal: Vec<ProgressStep>,
     /// Whether each consumer's send queue drains automatically.
     eager: BTreeMap<ConsumerId, bool>,
     is_holding: bool,
-    kept: Option<(Offset, u32)>,
+    suspended_fetch: Option<(Offset, u32)>,
     /// Suspended reads of evicted messages.
-    kept_bodies: VecDeque<(Offset, u32)>,
+    suspended_refetches: VecDeque<(Offset, u32)>,
     /// The offset and ticket of every delivery to each consumer.
     queues: BTreeMap<ConsumerId, Vec<(Offset, u64)>>,
     shown: Vec<String>,
@@ -67,18 +67,18 @@ struct Runner {
     trace: String,
 }
 
-impl Runner {
-    fn new(setup: &str) -> Runner {
+impl ScriptRunner {
+    fn new(setup: &str) -> ScriptRunner {
         let config = config(setup);
-        Runner {
-            subscription: Subscription::new(config, Progress::at(Offset(0)), Offset(0)),
+        ScriptRunner {
+            subscription: DeliveryEngine::new(config, Progress::at(Offset(0)), Offset(0)),
             now: Tick(0),
             log: Vec::new(),
             journal: Vec::new(),
             eager: BTreeMap::new(),
             is_holding: false,
-            kept: None,
-            kept_bodies: VecDeque::new(),
+            suspended_fetch: None,
+            suspended_refetches: VecDeque::new(),
             queues: BTreeMap::new(),
             shown: Vec::new(),
             shows_time: false,
@@ -99,23 +99,23 @@ impl Runner {
             "attach" => self.attach(rest),
             "open" => self.open(consumer(rest[0]), rest.get(1).map(|n| n.parse().expect("room"))),
             "drain" => self
-                .step(Event::Drained { consumer: consumer(rest[0]), count: num(rest[1]) as u32 }),
-            "kill" => self.step(Event::Closed { consumer: consumer(rest[0]), clean: false }),
-            "close" => self.step(Event::Closed { consumer: consumer(rest[0]), clean: true }),
-            "detach" => self.step(Event::Detached { consumer: consumer(rest[0]) }),
+                .step(EngineEvent::Drained { consumer: consumer(rest[0]), count: num(rest[1]) as u32 }),
+            "kill" => self.step(EngineEvent::Closed { consumer: consumer(rest[0]), clean: false }),
+            "close" => self.step(EngineEvent::Closed { consumer: consumer(rest[0]), clean: true }),
+            "detach" => self.step(EngineEvent::Detached { consumer: consumer(rest[0]) }),
             "publish" => self.publish(rest),
             "gap" => {
                 self.log.extend((0..num(rest[0])).map(|_| None));
-                self.step(Event::Tail { next: Offset(self.log.len() as u64) });
+                self.step(EngineEvent::Tail { next: Offset(self.log.len() as u64) });
             }
             "promised" => {
                 let first = Offset(self.log.len() as u64);
                 self.log.extend((0..num(rest[0])).map(|_| None));
-                self.step(Event::Gap { first, end: Offset(self.log.len() as u64) });
+                self.step(EngineEvent::Gap { first, end: Offset(self.log.len() as u64) });
             }
             "ack" => {
                 for offset in rest.iter().flat_map(|word| range(word)) {
-                    self.step(Event::Acked { offset: Offset(offset), attempt: None });
+                    self.step(EngineEvent::Acked { offset: Offset(offset), attempt: None });
                 }
             }
             "nack" => self.nack(rest),
@@ -127,36 +127,36 @@ impl Runner {
                 let epoch =
                     option(rest, "epoch=").map_or(self.subscription.epoch(), |e| num(e) as u32);
                 let attempt = Some(AttemptId { number, consumer, epoch });
-                let answer = self.answered(match rest[2] {
-                    "ack" => Event::Acked { offset, attempt },
-                    "nack" => Event::Nacked { offset, attempt, delay_ms: None, reason: None },
+                let answer = self.step_with_outcome(match rest[2] {
+                    "ack" => EngineEvent::Acked { offset, attempt },
+                    "nack" => EngineEvent::Nacked { offset, attempt, delay_ms: None, reason: None },
                     what => {
                         let by_ms = num(what.strip_prefix("extend=").expect("a claim"));
-                        Event::Extended { offset, attempt, by_ms }
+                        EngineEvent::Extended { offset, attempt, by_ms }
                     }
                 });
                 self.shown.push(format!("{answer:?}"));
             }
             "extend" => {
                 let (offset, by_ms) = (Offset(num(rest[0])), num(rest[1]));
-                let answer = self.answered(Event::Extended { offset, attempt: None, by_ms });
+                let answer = self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
                 self.shown.push(format!("{answer:?}"));
             }
             "lost" => {
-                let (from, _) = self.kept_bodies.pop_front().expect("a read is under way");
-                self.step(Event::RefetchFailed { from });
+                let (from, _) = self.suspended_refetches.pop_front().expect("a read is under way");
+                self.step(EngineEvent::RefetchFailed { from });
             }
             "dead" => {
                 let offset = Offset(num(rest[1]));
                 self.step(match rest[0] {
-                    "ok" => Event::DeadLettered { offset },
-                    _ => Event::DeadLetterFailed { offset, reason: rest[2..].join(" ") },
+                    "ok" => EngineEvent::DeadLettered { offset },
+                    _ => EngineEvent::DeadLetterFailed { offset, reason: rest[2..].join(" ") },
                 });
             }
-            "seek" => self.step(Event::Seek { to: Offset(num(rest[0])) }),
-            "purge" => self.step(Event::Purged { to: Offset(num(rest[0])) }),
-            "policy" => self.step(Event::PolicyChanged(policy(rest[0]))),
-            "window" => self.step(Event::WindowChanged(num(rest[0]) as u32)),
+            "seek" => self.step(EngineEvent::Seek { to: Offset(num(rest[0])) }),
+            "purge" => self.step(EngineEvent::Purged { to: Offset(num(rest[0])) }),
+            "policy" => self.step(EngineEvent::PolicyChanged(policy(rest[0]))),
+            "window" => self.step(EngineEvent::WindowChanged(num(rest[0]) as u32)),
             "admits" => {
                 let answer = self.subscription.admits(self.now, consumer(rest[0]));
                 self.shown.push(match answer {
@@ -164,7 +164,7 @@ impl Runner {
                     Err(refusal) => format!("no, {} holds it", name(refusal.holder)),
                 });
             }
-            "why" => self.shown.push(self.subscription.why(self.now).to_string()),
+            "why" => self.shown.push(self.subscription.wait_reason(self.now).to_string()),
             "failing" => {
                 self.shown.extend(self.subscription.failing(self.now, 3).iter().map(failing))
             }
@@ -179,12 +179,12 @@ impl Runner {
             "sleep" => self.now = self.now.after_ms(num(rest[0])),
             "answer" => {
                 self.is_holding = false;
-                self.answer();
+                self.complete_reads();
             }
             "unreadable" => {
-                self.kept = None;
+                self.suspended_fetch = None;
                 self.is_holding = false;
-                self.step(Event::FetchFailed);
+                self.step(EngineEvent::FetchFailed);
             }
             "restart" => self.restart(),
             verb => match verb.strip_prefix('+') {
@@ -201,12 +201,12 @@ impl Runner {
         let filters = option(rest, "filters=");
         let key_filters =
             filters.map(|f| f.split(',').map(str::to_owned).collect()).unwrap_or_default();
-        self.step(Event::Attached { consumer: consumer(rest[0]), key_filters });
+        self.step(EngineEvent::Attached { consumer: consumer(rest[0]), key_filters });
     }
 
     fn open(&mut self, consumer: ConsumerId, room: Option<u32>) {
         self.eager.insert(consumer, room.is_none());
-        self.step(Event::Opened { consumer, room: room.unwrap_or(1_000) });
+        self.step(EngineEvent::Opened { consumer, capacity: room.unwrap_or(1_000) });
     }
 
     fn publish(&mut self, keys: &[&str]) {
@@ -214,7 +214,7 @@ impl Runner {
             let (key, times) = word.split_once('*').unwrap_or((word, "1"));
             self.log.extend((0..num(times)).map(|_| Some(Arc::from(key))));
         }
-        self.step(Event::Tail { next: Offset(self.log.len() as u64) });
+        self.step(EngineEvent::Tail { next: Offset(self.log.len() as u64) });
     }
 
     fn nack(&mut self, rest: &[&str]) {
@@ -224,7 +224,7 @@ impl Runner {
         let reason = (!words.is_empty()).then(|| words.join(" "));
         for offset in range(rest[0]) {
             let (offset, reason) = (Offset(offset), reason.clone());
-            self.step(Event::Nacked { offset, attempt: None, delay_ms, reason });
+            self.step(EngineEvent::Nacked { offset, attempt: None, delay_ms, reason });
         }
     }
 
@@ -238,9 +238,9 @@ impl Runner {
         );
         let config = self.subscription.config().clone();
         let tail = Offset(self.log.len() as u64);
-        self.subscription = Subscription::new(config, progress, tail);
-        self.kept = None;
-        self.kept_bodies.clear();
+        self.subscription = DeliveryEngine::new(config, progress, tail);
+        self.suspended_fetch = None;
+        self.suspended_refetches.clear();
     }
 
     /// Advances the clock and sends a deadline event at each time that the engine requests.
@@ -253,17 +253,17 @@ impl Runner {
         self.shows_time = true;
         while let Some(at) = self.subscription.next_deadline().filter(|at| *at <= end) {
             self.now = self.now.max(at);
-            self.step(Event::Deadline);
+            self.step(EngineEvent::Deadline);
         }
         self.shows_time = false;
         self.now = end;
     }
 
-    fn step(&mut self, event: Event) {
-        self.answered(event);
+    fn step(&mut self, event: EngineEvent) {
+        self.step_with_outcome(event);
     }
 
-    fn answered(&mut self, event: Event) -> Answer {
+    fn step_with_outcome(&mut self, event: EngineEvent) -> EventOutcome {
         let mut events = VecDeque::from([event]);
         let mut first = None;
         while let Some(event) = events.pop_front() {
@@ -276,62 +276,62 @@ impl Runner {
         }
         assert_eq!(self.subscription.stall(self.now), None);
         if !self.is_holding {
-            self.answer();
+            self.complete_reads();
         }
         first.expect("there was an event")
     }
 
-    fn perform(&mut self, effect: Effect, events: &mut VecDeque<Event>) {
+    fn perform(&mut self, effect: EngineEffect, events: &mut VecDeque<EngineEvent>) {
         let because = |reason: &str| match reason {
             "" => String::new(),
             reason => format!("({reason})"),
         };
         let shown = match effect {
-            Effect::Fetch { from, max } => {
-                assert_eq!(self.kept.replace((from, max)), None, "one fetch at a time");
+            EngineEffect::Fetch { from, max } => {
+                assert_eq!(self.suspended_fetch.replace((from, max)), None, "one fetch at a time");
                 return;
             }
-            Effect::Refetch { from, max } => {
-                self.kept_bodies.push_back((from, max));
+            EngineEffect::Refetch { from, max } => {
+                self.suspended_refetches.push_back((from, max));
                 format!("read:{from}..{}", from.plus(max.into()))
             }
-            Effect::Evict { offset } => format!("evict:{offset}"),
-            Effect::Void { consumer, ticket } => {
+            EngineEffect::Evict { offset } => format!("evict:{offset}"),
+            EngineEffect::CancelQueued { consumer, ticket } => {
                 let queue = self.queues.entry(consumer).or_default();
                 let offset = queue.iter().find(|entry| entry.1 == ticket).expect("it is queued").0;
                 format!("void:{}<-{offset}", name(consumer))
             }
-            Effect::Deliver { consumer, offset, attempt, ticket } => {
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
                 self.queues.entry(consumer).or_default().push((offset, ticket));
                 if self.eager[&consumer] {
-                    events.push_back(Event::Drained { consumer, count: 1 });
+                    events.push_back(EngineEvent::Drained { consumer, count: 1 });
                 }
                 format!("{}<-{offset}#{attempt}", name(consumer))
             }
-            Effect::Record(step) => {
+            EngineEffect::Record(step) => {
                 self.journal.push(step.clone());
                 match step {
-                    Step::Finished { first, end } if first.next() == end => format!("done:{first}"),
-                    Step::Finished { first, end } => format!("done:{first}..{end}"),
-                    Step::Failed { offset, attempt, blocked, reason } => {
+                    ProgressStep::Finished { first, end } if first.next() == end => format!("done:{first}"),
+                    ProgressStep::Finished { first, end } => format!("done:{first}..{end}"),
+                    ProgressStep::Failed { offset, attempt, blocked, reason } => {
                         let what = if blocked { "blocked" } else { "failed" };
                         format!("{what}:{offset}#{attempt}{}", because(&reason))
                     }
-                    Step::Moved { cursor } => format!("moved:{cursor}"),
-                    Step::Task(step) => format!("{step:?}"),
+                    ProgressStep::Moved { cursor } => format!("moved:{cursor}"),
+                    ProgressStep::Task(step) => format!("{step:?}"),
                     // These records are implied by the rest of the trace.
-                    Step::Delivered { .. } | Step::Delayed { .. } if !self.shows_all => return,
-                    Step::Delivered { offset, attempt } => format!("sent:{offset}#{attempt}"),
-                    Step::Delayed { offset, delay_ms } => format!("delay:{offset}={delay_ms}ms"),
+                    ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. } if !self.shows_all => return,
+                    ProgressStep::Delivered { offset, attempt } => format!("sent:{offset}#{attempt}"),
+                    ProgressStep::Delayed { offset, delay_ms } => format!("delay:{offset}={delay_ms}ms"),
                 }
             }
-            Effect::DeadLetter { offset, attempt, reason } => {
+            EngineEffect::DeadLetter { offset, attempt, reason } => {
                 format!("DLQ:{offset}#{attempt}{}", because(&reason.unwrap_or_default()))
             }
-            Effect::Note(Note::Unmatched(offset)) => format!("unmatched:{offset}"),
-            Effect::Note(Note::Dropped(offset)) => format!("dropped:{offset}"),
-            Effect::Note(Note::Gap { first, end }) => format!("gap:{first}..{end}"),
-            Effect::Note(_) | Effect::Release { .. } | Effect::Revoke { .. } => return,
+            EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => format!("unmatched:{offset}"),
+            EngineEffect::Note(DeliveryNotice::Dropped(offset)) => format!("dropped:{offset}"),
+            EngineEffect::Note(DeliveryNotice::Gap { first, end }) => format!("gap:{first}..{end}"),
+            EngineEffect::Note(_) | EngineEffect::Release { .. } | EngineEffect::Revoke { .. } => return,
         };
         let Tick(ms) = self.now;
         self.shown.push(match self.shows_time {
@@ -340,30 +340,30 @@ impl Runner {
         });
     }
 
-    fn answer(&mut self) {
-        if let Some((from, max)) = self.kept.take() {
+    fn complete_reads(&mut self) {
+        if let Some((from, max)) = self.suspended_fetch.take() {
             let (items, next) = self.read(from, max);
-            self.step(Event::Fetched { items, next });
+            self.step(EngineEvent::Fetched { items, next });
         }
-        while let Some((from, max)) = self.kept_bodies.pop_front() {
+        while let Some((from, max)) = self.suspended_refetches.pop_front() {
             let (items, next) = self.read(from, max);
-            self.step(Event::Refetched { from, items, next });
+            self.step(EngineEvent::Refetched { from, items, next });
         }
     }
 
-    fn read(&self, from: Offset, max: u32) -> (Vec<Item>, Offset) {
+    fn read(&self, from: Offset, max: u32) -> (Vec<FetchedMessage>, Offset) {
         let end = Offset(from.0.saturating_add(u64::from(max)).min(self.log.len() as u64));
         let items = (from.0..end.0).filter_map(|offset| {
             let key = self.log[offset as usize].clone()?;
-            Some(Item { offset: Offset(offset), key, len: 100, task: None })
+            Some(FetchedMessage { offset: Offset(offset), key, len: 100, task: None })
         });
         (items.collect(), end)
     }
 }
 
 /// Formats the non-zero statistics.
-fn stats(stats: &Stats) -> String {
-    let figures = [
+fn stats(stats: &DeliveryStats) -> String {
+    let counters = [
         ("backlog", stats.backlog),
         ("ready", stats.ready),
         ("queued", stats.queued),
@@ -375,11 +375,11 @@ fn stats(stats: &Stats) -> String {
         ("expected", stats.expected),
         ("attached", stats.attached),
     ];
-    let shown = figures.iter().filter(|(_, figure)| *figure > 0);
-    shown.map(|(name, figure)| format!("{name}={figure}")).collect::<Vec<_>>().join(" ")
+    let shown = counters.iter().filter(|(_, value)| *value > 0);
+    shown.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) fn config(setup: &str) -> Config {
+pub(super) fn config(setup: &str) -> EngineConfig {
     let words: Vec<&str> = setup.split_whitespace().collect();
     let kind = match words[0] {
         "exclusive" => SubscriptionType::Exclusive,
@@ -393,12 +393,12 @@ pub(super) fn config(setup: &str) -> Config {
     let mut queue = QueuePolicy::default();
     queue.lease_ms_max = option(&words, "lease=").map_or(queue.lease_ms_max, num);
     queue.lease_total_ms_max = option(&words, "total=").map_or(queue.lease_total_ms_max, num);
-    Config {
+    EngineConfig {
         lookahead_max: limit("lookahead="),
         delayed_max: option(&words, "delayed=").map_or(DELAYED_MAX, |n| num(n) as u32),
         body_bytes_max: option(&words, "bytes=").map_or(BODY_BYTES_MAX, num),
         queue: Arc::new(queue),
-        ..Config::new(kind, policy, limit("window="))
+        ..EngineConfig::new(kind, policy, limit("window="))
     }
 }
 
@@ -445,8 +445,8 @@ fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(name))
 }
 
-fn failing(failing: &Failing) -> String {
-    let Failing { offset, key, attempts, reason, blocked, for_ms, in_ms } = failing;
+fn failing(failing: &FailingMessage) -> String {
+    let FailingMessage { offset, key, attempts, reason, blocked, for_ms, in_ms } = failing;
     let held = match (blocked, for_ms, in_ms) {
         (true, for_ms, _) => format!("blocks for {for_ms:?}"),
         (false, _, Some(in_ms)) => format!("again in {in_ms}"),

@@ -7,7 +7,7 @@ use expect_test::expect;
 /// A message that crashes both consumer and broker is eventually dead-lettered. Every delivery
 /// counts except the first, which is not journaled.
 #[test]
-fn u03_a_message_that_kills_consumer_and_broker_together_wears_out() {
+fn a_message_that_crashes_consumer_and_broker_is_dead_lettered() {
     check(
         "shared 2,30000,100,1000,dlq all
         join a
@@ -44,7 +44,7 @@ fn u03_a_message_that_kills_consumer_and_broker_together_wears_out() {
 /// A delivery is journaled if the message may have been in flight before the restart, but not if it
 /// is new.
 #[test]
-fn only_what_may_have_been_out_is_recorded_at_its_first_delivery() {
+fn a_first_delivery_is_journaled_only_if_it_may_be_a_repeat() {
     check(
         "shared 5,30000,1000,60000,block window=2 lookahead=3 all
         join a
@@ -67,7 +67,7 @@ fn only_what_may_have_been_out_is_recorded_at_its_first_delivery() {
 /// A redelivery delay starts again in full after a restart, unless the redelivery has already
 /// begun.
 #[test]
-fn waits_go_on_after_a_restart() {
+fn redelivery_delays_survive_a_restart() {
     check(
         "shared 5,30000,1000,60000,block all
         join a

@@ -2,11 +2,11 @@
 //! nothing else counts toward its memory.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing, open};
+use super::{Scale, Scratch, close, announce, open};
 use crate::failure::Failure;
 use crate::output;
 use bytes::Bytes;
-use danube_core::delivery::progress::{ProgressRecord, Step};
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Offset, SubscriptionId, TopicId, WalSyncMode};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -29,14 +29,14 @@ const MESSAGES: u64 = 3;
 /// Measures memory per idle topic and the time to recover all of them.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let topics = scale.idle_topics;
-    doing("idle topics");
+    announce("idle topics");
     let dir = scratch.sub("idle");
     fill(&dir, topics)?;
     let seen = start(&dir, topics)?;
-    let figure = |key: &str| {
+    let number = |key: &str| {
         seen[key].as_f64().ok_or_else(|| Failure::refused(format!("no `{key}` was measured")))
     };
-    let bytes = (figure("after_kib")? - figure("before_kib")?) * 1024.0;
+    let bytes = (number("after_kib")? - number("before_kib")?) * 1024.0;
     let share = f64::from(topics) / 20_000.0;
     Ok(vec![
         Row {
@@ -51,7 +51,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "memory of all idle topics",
             limit_name: "the budget for as many",
             unit: "MiB",
-            engine: figure("after_kib")? / 1024.0,
+            engine: number("after_kib")? / 1024.0,
             limit: 400.0 * share,
             target: Target::AtMost(1.0),
         },
@@ -59,7 +59,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "recovery of all idle topics",
             limit_name: "the budget for as many",
             unit: "ms",
-            engine: figure("recovery_ms")?,
+            engine: number("recovery_ms")?,
             limit: 5_000.0 * share,
             target: Target::AtMost(1.0),
         },
@@ -72,20 +72,20 @@ fn fill(dir: &Path, topics: u32) -> Result<(), Failure> {
     let record = Bytes::from(vec![b'd'; 256]);
     for id in 1..=topics {
         let log = store.topic(TopicId(id), Epoch(1));
-        let (tell, answers) = mpsc::sync_channel(2);
-        let told = tell.clone();
+        let (tx, rx) = mpsc::sync_channel(2);
+        let append_tx = tx.clone();
         let records = vec![record.clone(); MESSAGES as usize];
         log.append(records, WalSyncMode::OsCacheFlush, move |outcome| {
-            let _ = told.send(outcome.map(drop).map_err(|error| error.to_string()));
+            let _ = append_tx.send(outcome.map(drop).map_err(|error| error.to_string()));
         });
-        let step = Step::Finished { first: Offset(0), end: Offset(1) };
+        let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
         let records = vec![ProgressRecord { subscription: SubscriptionId(1), step }];
         log.record(records, WalSyncMode::OsCacheFlush, move |outcome| {
-            let _ = tell.send(outcome.map_err(|error| error.to_string()));
+            let _ = tx.send(outcome.map_err(|error| error.to_string()));
         });
         for _ in 0..2 {
             let answer: Result<(), String> =
-                answers.recv().map_err(|_| Failure::refused("an append was never answered"))?;
+                rx.recv().map_err(|_| Failure::refused("an append was never answered"))?;
             answer.map_err(Failure::refused)?;
         }
     }

@@ -4,7 +4,7 @@
 //! both. Every row is reported with its target, whether met or not.
 
 mod idle;
-mod limit;
+mod baseline;
 mod report;
 mod segments;
 mod stream;
@@ -126,8 +126,8 @@ fn measure(arguments: &Arguments) -> Result<Report, Failure> {
 }
 
 /// Prints the name of the current measurement to stderr.
-fn doing(what: &str) {
-    tell!("measuring {what}");
+fn announce(what: &str) {
+    eprint_line!("measuring {what}");
 }
 
 /// Opens the log in `dir` with incarnation number `start`.

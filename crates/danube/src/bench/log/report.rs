@@ -82,8 +82,8 @@ impl Report {
             let ratio = row.ratio();
             table.row([
                 row.name.to_owned(),
-                figure(row.engine),
-                figure(row.limit),
+                format_value(row.engine),
+                format_value(row.limit),
                 row.unit.to_owned(),
                 format!("{ratio:.2}"),
                 row.target.text(),
@@ -105,7 +105,7 @@ impl Report {
     }
 }
 
-fn figure(value: f64) -> String {
+fn format_value(value: f64) -> String {
     if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
 

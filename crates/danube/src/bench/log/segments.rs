@@ -1,7 +1,7 @@
 //! Measures append latency while full journal files are compacted into segments in the background.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing};
+use super::{Scale, Scratch, close, announce};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};
@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 const BATCH: usize = 10;
 const SIZE: usize = 1024;
 /// Minimum number of latency samples for a percentile.
-const LEAST: usize = 500;
+const SAMPLES_MIN: usize = 500;
 /// Maximum number of latency samples, in case compaction never finishes.
-const MOST: usize = 2_000_000;
+const SAMPLES_MAX: usize = 2_000_000;
 
 /// Measures p99 append latency during compaction, with and without fsync.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
@@ -27,7 +27,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     ];
     let mut rows = Vec::new();
     for (mode, name, dir) in modes {
-        doing(name);
+        announce(name);
         let dir = scratch.sub(&format!("segments-{dir}"));
         fill(&dir, scale.stream_bytes)?;
         let (busy, idle) = publish(&dir, mode)?;
@@ -64,7 +64,7 @@ fn publish(dir: &Path, mode: WalSyncMode) -> Result<(Duration, Duration), Failur
     let store = open(dir, 2, 0)?;
     let log = store.topic(TopicId(2), Epoch(1));
     let mut busy = Vec::new();
-    while busy.len() < LEAST || (store.stats().files > 1 && busy.len() < MOST) {
+    while busy.len() < SAMPLES_MIN || (store.stats().files > 1 && busy.len() < SAMPLES_MAX) {
         busy.push(one(&log, mode)?);
     }
     let mut idle = Vec::new();
@@ -87,10 +87,10 @@ fn one(log: &TopicLog, mode: WalSyncMode) -> Result<Duration, Failure> {
 }
 
 fn append(log: &TopicLog, records: Vec<Bytes>, mode: WalSyncMode) -> Result<(), Failure> {
-    let (tell, answer) = mpsc::sync_channel(1);
+    let (tx, answer) = mpsc::sync_channel(1);
     log.append(records, mode, move |outcome| {
         // The receiver is dropped only after the run has failed.
-        let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
+        let _ = tx.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
     let answer = answer.recv().map_err(|_| Failure::refused("an append was never answered"))?;
     answer.map_err(Failure::refused)

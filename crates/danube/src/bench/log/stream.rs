@@ -1,7 +1,7 @@
 //! Measures writing a backlog at full speed and reading it back with a cold page cache.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing, limit, median, open};
+use super::{Scale, Scratch, close, announce, baseline, median, open};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
@@ -25,12 +25,12 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let chunk = vec![b'd'; BATCH * SIZE];
     let batches = scale.stream_bytes / chunk.len();
     let bytes = batches * chunk.len();
-    doing("os_cache_flush, batches of 100 messages of 1 KiB");
+    announce("os_cache_flush, batches of 100 messages of 1 KiB");
     let (mut engine, mut bare) = (Vec::new(), Vec::new());
     let kept = scratch.sub("stream");
     for turn in 0..TURNS {
         let dir = scratch.sub(&format!("bare-stream-{turn}"));
-        bare.push(limit::write_with_checksum(&dir, &chunk, bytes)?);
+        bare.push(baseline::write_with_checksum(&dir, &chunk, bytes)?);
         let _ = std::fs::remove_dir_all(dir);
         let dir = scratch.sub(&format!("stream-{turn}"));
         engine.push(write(&dir, batches)?);
@@ -41,11 +41,11 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
         }
     }
 
-    doing("a cold sequential read of a backlog");
+    announce("a cold sequential read of a backlog");
     let (mut reads, mut cats) = (Vec::new(), Vec::new());
     for turn in 0..TURNS {
-        let files = limit::forget(&kept)?;
-        cats.push(limit::cat(&files)?);
+        let files = baseline::evict_from_page_cache(&kept)?;
+        cats.push(baseline::cat(&files)?);
         reads.push(read_cold(&kept, turn + 2, batches * BATCH)?);
     }
     let rate = |times: &mut Vec<Duration>| bytes as f64 / 1e6 / median(times).as_secs_f64();
@@ -77,20 +77,20 @@ fn write(dir: &Path, batches: usize) -> Result<Duration, Failure> {
     let store = open(dir, 1)?;
     let log = topic(&store);
     let record = Bytes::from(vec![b'd'; SIZE]);
-    let (tell, answers) = mpsc::sync_channel(IN_FLIGHT);
+    let (tx, rx) = mpsc::sync_channel(IN_FLIGHT);
     let begun = Instant::now();
     for at in 0..batches + IN_FLIGHT {
         if at >= IN_FLIGHT.min(batches) && at - IN_FLIGHT.min(batches) < batches {
             let answer: Result<(), String> =
-                answers.recv().map_err(|_| Failure::refused("an append was never answered"))?;
+                rx.recv().map_err(|_| Failure::refused("an append was never answered"))?;
             answer.map_err(Failure::refused)?;
         }
         if at < batches {
-            let tell = tell.clone();
+            let tx = tx.clone();
             let records = vec![record.clone(); BATCH];
             log.append(records, WalSyncMode::OsCacheFlush, move |outcome| {
                 // The receiver is dropped only after the run has failed.
-                let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
+                let _ = tx.send(outcome.map(drop).map_err(|error| error.to_string()));
             });
         }
     }
@@ -103,7 +103,7 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
     let store = open(dir, start)?;
     let log = topic(&store);
     // Recovery has loaded the files into the page cache again.
-    limit::forget(dir)?;
+    baseline::evict_from_page_cache(dir)?;
     let (mut next, mut seen) = (Offset(0), 0);
     let begun = Instant::now();
     while seen < messages {
@@ -120,10 +120,10 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
 }
 
 fn read(log: &TopicLog, from: Offset) -> Result<ReadBatch, Failure> {
-    let (tell, answer) = mpsc::sync_channel(1);
+    let (tx, answer) = mpsc::sync_channel(1);
     log.read(from, READ, move |outcome| {
         // The receiver is dropped only after the run has failed.
-        let _ = tell.send(outcome);
+        let _ = tx.send(outcome);
     });
     let outcome = answer.recv().map_err(|_| Failure::refused("a read was never answered"))?;
     outcome.map_err(|error| Failure::refused(error.to_string()))

@@ -1,8 +1,8 @@
 //! Measures fsynced appends: one at a time, many in flight, and across 1,000 topics.
 
-use super::limit::BareSync;
+use super::baseline::BareSync;
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing, median, open};
+use super::{Scale, Scratch, close, announce, median, open};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -27,7 +27,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let store = open(&scratch.sub("sync"), 1)?;
     let log = store.topic(TopicId(1), Epoch(1));
 
-    doing("fsync_batch, one append in flight");
+    announce("fsync_batch, one append in flight");
     let (mut bare, mut one, mut rounds) = (Vec::new(), Vec::new(), Vec::new());
     append(&log)?;
     for _ in 0..TURNS {
@@ -40,10 +40,10 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     }
     let alone = f64::from(scale.syncs) / one.iter().sum::<Duration>().as_secs_f64();
 
-    doing("fsync_batch, 256 appends in flight");
+    announce("fsync_batch, 256 appends in flight");
     let many = throughput(&log, scale.syncs as usize * 50)?;
 
-    doing("fsync_batch, a message to each of 1,000 topics per round");
+    announce("fsync_batch, a message to each of 1,000 topics per round");
     let topics: Vec<TopicLog> =
         (2..2 + TOPICS).map(|id| store.topic(TopicId(id), Epoch(1))).collect();
     round(&topics)?;
@@ -87,41 +87,41 @@ fn finish(store: Store) -> Result<(), Failure> {
     close(&store)
 }
 
-type Told = Result<(), String>;
+type AppendResult = Result<(), String>;
 
-fn send(log: &TopicLog, record: Bytes, tell: SyncSender<Told>) {
+fn send(log: &TopicLog, record: Bytes, tx: SyncSender<AppendResult>) {
     log.append(vec![record], WalSyncMode::FsyncBatch, move |outcome| {
         // The receiver is dropped only after the run has failed.
-        let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
+        let _ = tx.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
 }
 
-fn wait(answers: &Receiver<Told>) -> Result<(), Failure> {
-    answers
+fn wait(rx: &Receiver<AppendResult>) -> Result<(), Failure> {
+    rx
         .recv()
         .map_err(|_| Failure::refused("an append was never answered"))?
         .map_err(Failure::refused)
 }
 
 fn append(log: &TopicLog) -> Result<Duration, Failure> {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let begun = Instant::now();
-    send(log, Bytes::from(vec![b'd'; SIZE]), tell);
-    wait(&answers)?;
+    send(log, Bytes::from(vec![b'd'; SIZE]), tx);
+    wait(&rx)?;
     Ok(begun.elapsed())
 }
 
 /// Returns the appends per second achieved with [`IN_FLIGHT`] appends in flight.
 fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
-    let (tell, answers) = mpsc::sync_channel(IN_FLIGHT);
+    let (tx, rx) = mpsc::sync_channel(IN_FLIGHT);
     let record = Bytes::from(vec![b'd'; SIZE]);
     let begun = Instant::now();
     for at in 0..count + IN_FLIGHT {
         if at >= IN_FLIGHT {
-            wait(&answers)?;
+            wait(&rx)?;
         }
         if at < count {
-            send(log, record.clone(), tell.clone());
+            send(log, record.clone(), tx.clone());
         }
     }
     Ok(count as f64 / begun.elapsed().as_secs_f64())
@@ -130,19 +130,19 @@ fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
 /// Times one append to each of `topics`. The caller wakes only once, after the last completes, so
 /// that wake-ups are not measured.
 fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
-    let (tell, failures) = mpsc::sync_channel::<String>(topics.len());
+    let (tx, failures) = mpsc::sync_channel::<String>(topics.len());
     let stored = Arc::new(AtomicUsize::new(0));
     let record = Bytes::from(vec![b'd'; SIZE]);
     let begun = Instant::now();
     for log in topics {
-        let (tell, stored) = (tell.clone(), Arc::clone(&stored));
+        let (tx, stored) = (tx.clone(), Arc::clone(&stored));
         log.append(vec![record.clone()], WalSyncMode::FsyncBatch, move |outcome| match outcome {
             Ok(_) => drop(stored.fetch_add(1, Relaxed)),
             // The receiver is dropped only after the run has failed.
-            Err(error) => drop(tell.send(error.to_string())),
+            Err(error) => drop(tx.send(error.to_string())),
         });
     }
-    drop(tell);
+    drop(tx);
     if let Ok(failure) = failures.recv() {
         return Err(Failure::refused(failure));
     }

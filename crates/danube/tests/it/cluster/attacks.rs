@@ -63,7 +63,7 @@ impl Authority {
 
 fn introduction(ca: &[u8], secret: &[u8], host: &str) -> String {
     let key = TokenKey::new(&secret.to_vec().into()).expect("long enough");
-    BrokerTrust::new(ca, key).expect("an authority").introduction(host)
+    BrokerTrust::new(ca, key).expect("an authority").peer_credential(host)
 }
 
 async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Channel {

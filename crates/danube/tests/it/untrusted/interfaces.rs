@@ -2,7 +2,7 @@
 //! command line, MCP and the console.
 
 use crate::harness::{Node, Run, address, command, danube};
-use danube_ops::tools::{Level, tools};
+use danube_ops::tools::{ToolAccess, tools};
 use danube_ops::{Credentials, OPS, Op, OpError, Reply, Session};
 use danube_wire::connect::Token;
 use serde_json::{Map, Value, json};
@@ -160,7 +160,7 @@ impl Mcp {
     }
 
     pub fn call(&mut self, op: &Op, arguments: &Arguments) -> Value {
-        let tool = tools(Level::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
+        let tool = tools(ToolAccess::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
         let mut arguments = arguments.clone();
         arguments.insert("confirm_destructive".into(), true.into());
         let name = tool.expect("every operation is a tool").name();

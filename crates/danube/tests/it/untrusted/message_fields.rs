@@ -7,7 +7,7 @@ use crate::wire::{Wire, message, within};
 use danube_core::{Epoch, ProducerId, WalSyncMode};
 use danube_sdk::{Client, NewMessage};
 use danube_store::disk::OsDisk;
-use danube_store::started::Started;
+use danube_store::started::StartMarker;
 use danube_store::{Store, StoreOptions};
 use danube_wire::limit::{ATTRIBUTE_VALUE_LEN_MAX, ROUTING_KEY_LEN_MAX};
 use danube_wire::proto::danube::StreamMessage;
@@ -55,7 +55,7 @@ async fn a_key_past_the_limit_is_refused_on_both_wires() {
 
 /// Appends `message` to the log of a stopped broker, as a version without the limits stored it.
 fn store_unchecked(log: &Path, producer: ProducerId, message: &StreamMessage) {
-    let started = Started::read(&OsDisk, log).expect("readable").expect("it ran before");
+    let started = StartMarker::read(&OsDisk, log).expect("readable").expect("it ran before");
     let store = Store::open(StoreOptions::new(log, started.incarnation), &mut |_| {});
     let store = store.expect("the broker has stopped");
     let topic = store.topic(producer.topic().expect("a producer's id has its topic"), Epoch(1));

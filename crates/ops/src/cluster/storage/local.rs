@@ -1,6 +1,6 @@
 //! `cluster storage local`: turns remote storage off.
 
-use super::{Configured, configure};
+use super::{StorageConfigured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -16,7 +16,7 @@ pub struct Local {
 }
 
 impl Operation for Local {
-    type Output = Configured;
+    type Output = StorageConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "local"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureClusterStorage"),
@@ -24,7 +24,7 @@ impl Operation for Local {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
         let mode = "local".to_owned();
         let request =
             ConfigureClusterStorageRequest { mode, force: self.force, ..Default::default() };

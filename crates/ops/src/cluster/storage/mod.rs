@@ -22,18 +22,18 @@ use std::time::Duration;
 
 /// RPC timeout. It is long because the broker tests the remote storage before it accepts the
 /// change.
-const TRIAL_TIMEOUT: Duration = Duration::from_mins(1);
+const CONFIGURE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The storage mode now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
+pub struct StorageConfigured {
     /// Storage mode: `local`, `shared_fs` or `object_store`.
     mode: String,
     /// A description of the new storage configuration.
     message: String,
 }
 
-impl Output for Configured {
+impl Output for StorageConfigured {
     fn text(&self) -> String {
         self.message.clone()
     }
@@ -41,18 +41,18 @@ impl Output for Configured {
 
 /// Converts `--persistence` into the storage option that sets the default persistence level of new
 /// topics.
-fn level(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
+fn persistence_option(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
     persistence.into_iter().map(|level| ("persistence".to_owned(), level))
 }
 
 async fn configure(
     session: &Session,
     request: ConfigureClusterStorageRequest,
-) -> Result<Configured, OpError> {
+) -> Result<StorageConfigured, OpError> {
     let mut cluster = session.cluster().await?;
-    let asked = cluster.configure_cluster_storage(session.request(request));
-    let answer = call_within(TRIAL_TIMEOUT, asked).await;
-    let answer = answer
+    let rpc = cluster.configure_cluster_storage(session.request(request));
+    let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
+    let response = response
         .map_err(|status| channel::error("storage of the cluster cannot be configured", &status))?;
-    Ok(Configured { mode: answer.active_mode, message: answer.message })
+    Ok(StorageConfigured { mode: response.active_mode, message: response.message })
 }

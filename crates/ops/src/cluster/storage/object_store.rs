@@ -1,12 +1,12 @@
 //! `cluster storage object-store`: configures an object store as remote storage.
 
-use super::{Configured, configure, level};
+use super::{StorageConfigured, configure, persistence_option};
 use crate::args::pairs;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretOption;
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
@@ -14,7 +14,7 @@ use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 #[derive(Debug, clap::Args)]
 pub struct ObjectStore {
     /// Type of object store; use s3 for any S3-compatible service
-    #[arg(long, value_name = "BACKEND", value_parser = words::backend())]
+    #[arg(long, value_name = "BACKEND", value_parser = choices::backend())]
     backend: String,
     /// Bucket name, optionally followed by a key prefix
     #[arg(long, value_name = "BUCKET/PREFIX")]
@@ -24,7 +24,7 @@ pub struct ObjectStore {
     #[arg(long = "option", value_name = "NAME=VALUE")]
     options: Vec<SecretOption>,
     /// Default persistence level of new topics that have an intent [default: wal_shipped]
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Proceed even if topics rely on the current remote storage for their persistence guarantee
     #[arg(long)]
@@ -32,7 +32,7 @@ pub struct ObjectStore {
 }
 
 impl Operation for ObjectStore {
-    type Output = Configured;
+    type Output = StorageConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "object-store"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureClusterStorage"),
@@ -40,13 +40,13 @@ impl Operation for ObjectStore {
         example: "--backend s3 --root logs/danube --option region=eu-central-1",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
         let options = pairs(&SecretOption::expose_all(&self.options)?)?;
         let request = ConfigureClusterStorageRequest {
             mode: "object_store".to_owned(),
             backend: self.backend,
             root: self.root,
-            options: options.into_iter().chain(level(self.persistence)).collect(),
+            options: options.into_iter().chain(persistence_option(self.persistence)).collect(),
             force: self.force,
         };
         configure(session, request).await

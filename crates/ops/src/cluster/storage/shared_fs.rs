@@ -1,10 +1,10 @@
 //! `cluster storage shared-fs`: configures a shared directory as remote storage.
 
-use super::{Configured, configure, level};
+use super::{StorageConfigured, configure, persistence_option};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
@@ -15,7 +15,7 @@ pub struct SharedFs {
     #[arg(long, value_name = "PATH")]
     root: String,
     /// Default persistence level of new topics that have an intent [default: wal_shipped]
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
     /// Proceed even if topics rely on the current remote storage for their persistence guarantee
     #[arg(long)]
@@ -23,7 +23,7 @@ pub struct SharedFs {
 }
 
 impl Operation for SharedFs {
-    type Output = Configured;
+    type Output = StorageConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "shared-fs"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureClusterStorage"),
@@ -31,12 +31,12 @@ impl Operation for SharedFs {
         example: "--root /mnt/shared/danube",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
         let request = ConfigureClusterStorageRequest {
             mode: "shared_fs".to_owned(),
             root: self.root,
             force: self.force,
-            options: level(self.persistence).collect(),
+            options: persistence_option(self.persistence).collect(),
             ..Default::default()
         };
         configure(session, request).await

@@ -15,7 +15,7 @@ pub struct Status {}
 
 /// The status of the broker's remote storage.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Storage {
+pub struct RemoteStorageStatus {
     /// Storage mode: `local`, `shared_fs` or `object_store`.
     mode: String,
     /// Location of the remote storage, such as `s3://bucket/prefix`.
@@ -39,7 +39,7 @@ pub struct Storage {
 }
 
 impl Operation for Status {
-    type Output = Storage;
+    type Output = RemoteStorageStatus;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "status"),
         access: access::of("/danube.control.v1.Control/DescribeStorage"),
@@ -47,20 +47,20 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Storage, OpError> {
+    async fn run(self, session: &Session) -> Result<RemoteStorageStatus, OpError> {
         let mut control = session.control().await?;
-        let answer = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
-        let answer = answer
+        let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
+        let response = response
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;
-        let DescribeStorageResponse { mode, place, state, behind_ms, why, topics, .. } = answer;
-        let DescribeStorageResponse { bytes, writes, reads, .. } = answer;
-        Ok(Storage { mode, place, state, behind_ms, why, topics, bytes, writes, reads })
+        let DescribeStorageResponse { mode, place, state, behind_ms, why, topics, .. } = response;
+        let DescribeStorageResponse { bytes, writes, reads, .. } = response;
+        Ok(RemoteStorageStatus { mode, place, state, behind_ms, why, topics, bytes, writes, reads })
     }
 }
 
-impl Storage {
+impl RemoteStorageStatus {
     /// Explains the upload state in terms of what would be lost if the machine failed.
-    fn sentence(&self) -> String {
+    fn describe_risk(&self) -> String {
         let behind = self.behind_ms.unwrap_or(0).div_ceil(1000);
         match &*self.state {
             "local" => {
@@ -84,11 +84,11 @@ impl Storage {
     }
 }
 
-impl Output for Storage {
+impl Output for RemoteStorageStatus {
     fn text(&self) -> String {
         let mut lines = vec![format!("Mode: {}", self.mode)];
         lines.extend(self.place.iter().map(|place| format!("Location: {place}")));
-        lines.push(format!("State: {}, {}", self.state, self.sentence()));
+        lines.push(format!("State: {}, {}", self.state, self.describe_risk()));
         lines.extend(self.why.iter().map(|why| format!("Fault: {why}")));
         if self.place.is_some() {
             lines.push(format!("Topics: {} require remote persistence", self.topics));

@@ -1,6 +1,6 @@
 //! `cluster write-buffer disable`: turns the write buffer off.
 
-use super::{Configured, configure};
+use super::{WriteBufferConfigured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -12,7 +12,7 @@ use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 pub struct Disable {}
 
 impl Operation for Disable {
-    type Output = Configured;
+    type Output = WriteBufferConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster write-buffer", "disable"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureWriteBuffer"),
@@ -20,7 +20,7 @@ impl Operation for Disable {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<WriteBufferConfigured, OpError> {
         configure(session, ConfigureWriteBufferRequest::default()).await
     }
 }

@@ -1,6 +1,6 @@
 //! `cluster write-buffer enable`: turns the write buffer on or changes its settings.
 
-use super::{Configured, configure};
+use super::{WriteBufferConfigured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretUrl;
@@ -35,7 +35,7 @@ pub struct Enable {
 }
 
 impl Operation for Enable {
-    type Output = Configured;
+    type Output = WriteBufferConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster write-buffer", "enable"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureWriteBuffer"),
@@ -43,7 +43,7 @@ impl Operation for Enable {
         example: "--endpoints redis://buffer.example:6379 --profile ha",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<WriteBufferConfigured, OpError> {
         let request = ConfigureWriteBufferRequest {
             enabled: true,
             endpoints: self.endpoints.iter().map(|url| url.expose().to_owned()).collect(),

@@ -20,18 +20,18 @@ use std::time::Duration;
 
 /// RPC timeout. It is long because the broker tests the Valkey servers before it accepts the
 /// change.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
+const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The write buffer configuration now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
+pub struct WriteBufferConfigured {
     enabled: bool,
     /// Replication profile: `ha`, `dev` or `custom`. Empty if the write buffer is disabled.
     profile: String,
     message: String,
 }
 
-impl Output for Configured {
+impl Output for WriteBufferConfigured {
     fn text(&self) -> String {
         self.message.clone()
     }
@@ -40,15 +40,15 @@ impl Output for Configured {
 async fn configure(
     session: &Session,
     request: ConfigureWriteBufferRequest,
-) -> Result<Configured, OpError> {
+) -> Result<WriteBufferConfigured, OpError> {
     let mut cluster = session.cluster().await?;
-    let asked = cluster.configure_write_buffer(session.request(request));
-    let answer = call_within(TRIAL_TIMEOUT, asked).await;
-    let answer = answer
+    let rpc = cluster.configure_write_buffer(session.request(request));
+    let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
+    let response = response
         .map_err(|status| channel::error("the write buffer cannot be configured", &status))?;
-    Ok(Configured {
-        enabled: answer.enabled,
-        profile: answer.effective_profile,
-        message: answer.message,
+    Ok(WriteBufferConfigured {
+        enabled: response.enabled,
+        profile: response.effective_profile,
+        message: response.message,
     })
 }

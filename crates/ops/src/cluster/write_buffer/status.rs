@@ -15,7 +15,7 @@ pub struct Status {}
 
 /// The status of the write buffer.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Buffer {
+pub struct WriteBufferReport {
     enabled: bool,
     /// Replication profile: `ha`, `dev` or `custom`.
     profile: Option<String>,
@@ -25,7 +25,7 @@ pub struct Buffer {
 }
 
 impl Operation for Status {
-    type Output = Buffer;
+    type Output = WriteBufferReport;
     const SPEC: Spec = Spec {
         path: ("cluster write-buffer", "status"),
         access: access::of("/danube.control.v1.Control/DescribeStorage"),
@@ -33,13 +33,13 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Buffer, OpError> {
+    async fn run(self, session: &Session) -> Result<WriteBufferReport, OpError> {
         let mut control = session.control().await?;
-        let answer = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
-        let answer =
-            answer.map_err(|status| channel::error("the write buffer cannot be read", &status))?;
-        let buffer = answer.write_buffer;
-        Ok(Buffer {
+        let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
+        let response =
+            response.map_err(|status| channel::error("the write buffer cannot be read", &status))?;
+        let buffer = response.write_buffer;
+        Ok(WriteBufferReport {
             enabled: buffer.is_some(),
             profile: buffer.as_ref().map(|buffer| buffer.profile.clone()),
             endpoints: buffer.as_ref().map(|buffer| buffer.endpoints.clone()).unwrap_or_default(),
@@ -48,7 +48,7 @@ impl Operation for Status {
     }
 }
 
-impl Output for Buffer {
+impl Output for WriteBufferReport {
     fn text(&self) -> String {
         let Some(profile) = &self.profile else {
             return "there is no write buffer".to_owned();

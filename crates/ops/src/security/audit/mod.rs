@@ -15,18 +15,18 @@ use danube_wire::proto::danube_admin::Empty;
 use tonic::{Code, Status};
 
 /// Message shown when the audit log is empty.
-const NO_LINE: &str = "the audit log is empty; a broker records every change when authentication is on: `danube \
+const EMPTY_LOG: &str = "the audit log is empty; a broker records every change when authentication is on: `danube \
      start --auth-mode auto-tls`";
 
 /// Returns the name of the topic that holds a broker's audit log. Defaults to the connected broker.
-async fn topic(session: &Session, broker: Option<u64>) -> Result<String, OpError> {
+async fn audit_log_topic(session: &Session, broker: Option<u64>) -> Result<String, OpError> {
     let broker = match broker {
         Some(broker) => broker,
         // `ClusterStatus` fails on a standalone broker, and for a caller who may only read the
         // audit log. Assume a standalone broker in both cases.
         None => match call(session.cluster().await?.cluster_status(Empty {})).await {
             Ok(status) => status.self_node_id,
-            Err(_) => NodeId::ALONE.0,
+            Err(_) => NodeId::STANDALONE.0,
         },
     };
     Ok(audit_topic(NodeId(broker)))
@@ -37,10 +37,10 @@ async fn topic(session: &Session, broker: Option<u64>) -> Result<String, OpError
 ///
 /// # Errors
 /// Any RPC failure other than `NOT_FOUND`.
-fn read<T>(answer: Result<T, Status>) -> Result<Option<T>, OpError> {
-    match answer {
+fn response_if_exists<T>(response: Result<T, Status>) -> Result<Option<T>, OpError> {
+    match response {
         Err(status) if status.code() == Code::NotFound => Ok(None),
-        answer => answer
+        response => response
             .map(Some)
             .map_err(|status| channel::error("the audit log cannot be read", &status)),
     }

@@ -1,6 +1,6 @@
 //! `security audit tail`: shows the latest audit log entries.
 
-use super::{NO_LINE, read, topic};
+use super::{EMPTY_LOG, response_if_exists, audit_log_topic};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -29,10 +29,10 @@ pub struct Tail {
 /// The latest audit log entries, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Lines(Vec<Line>);
+pub struct AuditRows(Vec<AuditRow>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Line {
+struct AuditRow {
     /// Sequence number of the entry, starting at 1.
     number: u64,
     /// Time of the call, in milliseconds since the Unix epoch.
@@ -55,7 +55,7 @@ struct Line {
 }
 
 impl Operation for Tail {
-    type Output = Lines;
+    type Output = AuditRows;
     const SPEC: Spec = Spec {
         path: ("security audit", "tail"),
         access: access::of("/danube_admin.TopicAdmin/SampleTopicJson"),
@@ -63,26 +63,26 @@ impl Operation for Tail {
         example: "-n 50",
     };
 
-    async fn run(self, session: &Session) -> Result<Lines, OpError> {
-        let topic = topic(session, self.broker_id).await?;
+    async fn run(self, session: &Session) -> Result<AuditRows, OpError> {
+        let topic = audit_log_topic(session, self.broker_id).await?;
         let request = SampleTopicJsonRequest { topic, count: self.count };
         let mut topics = session.topics().await?;
-        let answer = read(call(topics.sample_topic_json(request)).await)?;
-        let samples = answer.map(|answer| answer.json_samples).unwrap_or_default();
+        let response = response_if_exists(call(topics.sample_topic_json(request)).await)?;
+        let samples = response.map(|response| response.json_samples).unwrap_or_default();
         let lines = samples.iter().map(|text| {
             let line: Result<AuditLine, _> = serde_json::from_str(text);
-            line.map(Line::from).map_err(|why| {
+            line.map(AuditRow::from).map_err(|why| {
                 OpError::refused(format!("the audit log contains a malformed line: {why}"))
                     .help("`danube ctl security audit verify` shows where")
             })
         });
-        lines.collect::<Result<_, _>>().map(Lines)
+        lines.collect::<Result<_, _>>().map(AuditRows)
     }
 }
 
-impl From<AuditLine> for Line {
-    fn from(AuditLine { number, entry, .. }: AuditLine) -> Line {
-        Line {
+impl From<AuditLine> for AuditRow {
+    fn from(AuditLine { number, entry, .. }: AuditLine) -> AuditRow {
+        AuditRow {
             number,
             at: entry.at.0,
             who: entry.who,
@@ -96,19 +96,19 @@ impl From<AuditLine> for Line {
     }
 }
 
-impl Output for Lines {
+impl Output for AuditRows {
     fn text(&self) -> String {
         if self.0.is_empty() {
             return String::new();
         }
         let mut table = Table::new(&["TIME", "WHO", "FROM", "CALL", "ON", "OUTCOME"]);
         for line in &self.0 {
-            let known = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), one_line);
+            let or_dash = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), one_line);
             let (_, verb) = line.call.rsplit_once('/').unwrap_or(("", &line.call));
             table.row([
                 view::time(line.at),
-                known(&line.who),
-                known(&line.from),
+                or_dash(&line.who),
+                or_dash(&line.from),
                 one_line(verb),
                 one_line(&line.on),
                 match &line.why {
@@ -122,7 +122,7 @@ impl Output for Lines {
 
     fn notes(&self) -> Vec<String> {
         if self.0.is_empty() {
-            return vec![NO_LINE.to_owned()];
+            return vec![EMPTY_LOG.to_owned()];
         }
         let missed: u64 = self.0.iter().map(|line| line.missed).sum();
         let note = format!("{missed} more denials were not recorded: too many arrived at once");
@@ -136,10 +136,10 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn it_says_who_did_what_and_who_was_denied() {
+    fn the_table_shows_changes_and_denials() {
         let golden = include_str!("../../../../../docs/formats/golden/audit.jsonl");
         let lines = golden.lines().map(serde_json::from_str::<AuditLine>);
-        let lines = Lines(lines.map(|line| line.expect("ours").into()).collect());
+        let lines = AuditRows(lines.map(|line| line.expect("ours").into()).collect());
         expect![[r#"
             TIME                      WHO       FROM      CALL         ON            OUTCOME
             2023-11-14T22:13:20.000Z  user:ann  10.0.0.7  DeleteTopic  topic `/a/b`  ok

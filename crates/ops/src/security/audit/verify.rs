@@ -1,13 +1,13 @@
 //! `security audit verify`: checks the audit log's hash chain.
 
-use super::{NO_LINE, read, topic};
+use super::{EMPTY_LOG, response_if_exists, audit_log_topic};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_core::{Offset, Position};
-use danube_keys::{Chain, ChainError};
+use danube_keys::{AuditChain, AuditChainError};
 use danube_wire::proto::control::PeekMessagesRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -15,7 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Number of audit lines to fetch per request.
-const PAGE: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 /// Maximum number of hash chain errors to report.
 const FAULTS_MAX: usize = 20;
 
@@ -59,7 +59,7 @@ impl fmt::Display for Seal {
 
 /// The result of verifying the audit log.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-pub struct Verdict {
+pub struct AuditVerification {
     /// Number of lines that were read.
     lines: u64,
     /// Number of the oldest line that is still retained.
@@ -73,55 +73,55 @@ pub struct Verdict {
 
 /// Verifies the hash chain one line at a time.
 #[derive(Default)]
-struct Reader {
-    chain: Option<Chain>,
-    wanted: Option<Seal>,
-    found: Verdict,
+struct ChainVerifier {
+    chain: Option<AuditChain>,
+    expected_seal: Option<Seal>,
+    report: AuditVerification,
 }
 
-impl Reader {
-    fn line(&mut self, offset: u64, line: &[u8]) {
-        self.found.lines += 1;
+impl ChainVerifier {
+    fn verify_line(&mut self, offset: u64, line: &[u8]) {
+        self.report.lines += 1;
         let followed = match &mut self.chain {
-            Some(chain) => chain.follow(line).map(drop),
-            None => Chain::after(line).map(|chain| {
-                self.found.first = chain.end().0;
+            Some(chain) => chain.verify_next(line).map(drop),
+            None => AuditChain::after(line).map(|chain| {
+                self.report.first = chain.end().0;
                 self.chain = Some(chain);
             }),
         };
         if let Err(why) = followed {
             self.fault(offset, &why);
         }
-        let Some((number, hash)) = self.chain.as_ref().map(Chain::end) else { return };
-        if let Some(Seal(wanted, sealed)) = &self.wanted
-            && *wanted == number
+        let Some((number, hash)) = self.chain.as_ref().map(AuditChain::end) else { return };
+        if let Some(Seal(sealed_number, sealed)) = &self.expected_seal
+            && *sealed_number == number
         {
             if sealed != hash {
                 let fault = format!("offset {offset}: line {number} does not match the seal");
-                self.found.faults.push(fault);
+                self.report.faults.push(fault);
             }
-            self.wanted = None;
+            self.expected_seal = None;
         }
     }
 
-    fn fault(&mut self, offset: u64, why: &ChainError) {
-        if self.found.faults.len() < FAULTS_MAX {
-            self.found.faults.push(format!("offset {offset}: {why}"));
+    fn fault(&mut self, offset: u64, why: &AuditChainError) {
+        if self.report.faults.len() < FAULTS_MAX {
+            self.report.faults.push(format!("offset {offset}: {why}"));
         }
     }
 
-    fn end(mut self) -> Verdict {
-        if let Some(Seal(number, _)) = self.wanted {
-            self.found.faults.push(format!("line {number}, which was sealed, is missing"));
+    fn finish(mut self) -> AuditVerification {
+        if let Some(Seal(number, _)) = self.expected_seal {
+            self.report.faults.push(format!("line {number}, which was sealed, is missing"));
         }
-        let end = self.chain.as_ref().map(Chain::end);
-        self.found.seal = end.map(|(number, hash)| Seal(number, hash.to_owned()).to_string());
-        self.found
+        let end = self.chain.as_ref().map(AuditChain::end);
+        self.report.seal = end.map(|(number, hash)| Seal(number, hash.to_owned()).to_string());
+        self.report
     }
 }
 
 impl Operation for Verify {
-    type Output = Verdict;
+    type Output = AuditVerification;
     const SPEC: Spec = Spec {
         path: ("security audit", "verify"),
         access: access::of("/danube.control.v1.Control/PeekMessages"),
@@ -129,31 +129,31 @@ impl Operation for Verify {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Verdict, OpError> {
+    async fn run(self, session: &Session) -> Result<AuditVerification, OpError> {
         let mut control = session.control().await?;
-        let topic = topic(session, self.broker_id).await?;
-        let mut reader = Reader { wanted: self.seal, ..Reader::default() };
+        let topic = audit_log_topic(session, self.broker_id).await?;
+        let mut reader = ChainVerifier { expected_seal: self.seal, ..ChainVerifier::default() };
         let mut from = Offset(0);
         loop {
             let request = PeekMessagesRequest {
                 name: topic.clone(),
                 position: Some(Position::Offset(from).to_string()),
                 subscription: None,
-                limit: PAGE,
+                limit: PAGE_SIZE,
             };
-            let page = read(call(control.peek_messages(request)).await)?;
+            let page = response_if_exists(call(control.peek_messages(request)).await)?;
             let messages = page.map(|page| page.messages).unwrap_or_default();
-            let Some(last) = messages.last() else { return Ok(reader.end()) };
+            let Some(last) = messages.last() else { return Ok(reader.finish()) };
             from = Offset(last.offset).next();
-            messages.iter().for_each(|message| reader.line(message.offset, &message.payload));
+            messages.iter().for_each(|message| reader.verify_line(message.offset, &message.payload));
         }
     }
 }
 
-impl Output for Verdict {
+impl Output for AuditVerification {
     fn text(&self) -> String {
         match &self.seal {
-            None => NO_LINE.to_owned(),
+            None => EMPTY_LOG.to_owned(),
             Some(seal) => {
                 format!(
                     "{} lines, each chained to the previous one by its hash\nseal: {seal}",
@@ -183,25 +183,25 @@ mod tests {
         golden.lines().map(str::as_bytes).collect()
     }
 
-    fn look(lines: &[&[u8]], seal: Option<&str>) -> Verdict {
+    fn verify(lines: &[&[u8]], seal: Option<&str>) -> AuditVerification {
         let wanted = seal.map(|seal| seal.parse().expect("a seal"));
-        let mut reader = Reader { wanted, ..Reader::default() };
-        (0..).zip(lines).for_each(|(offset, line)| reader.line(offset, line));
-        reader.end()
+        let mut reader = ChainVerifier { expected_seal: wanted, ..ChainVerifier::default() };
+        (0..).zip(lines).for_each(|(offset, line)| reader.verify_line(offset, line));
+        reader.finish()
     }
 
     #[test]
-    fn what_is_whole_has_a_seal_by_which_a_missing_end_shows() {
+    fn a_seal_detects_truncation() {
         let lines = golden();
-        let whole = look(&lines, None);
+        let whole = verify(&lines, None);
         assert_eq!((whole.lines, whole.first, whole.refused()), (3, 1, None));
         let seal = whole.seal.expect("there are lines");
-        assert_eq!(look(&lines, Some(&seal)).refused(), None);
-        let cut = look(&lines[..2], Some(&seal)).refused().expect("the last line is missing");
+        assert_eq!(verify(&lines, Some(&seal)).refused(), None);
+        let cut = verify(&lines[..2], Some(&seal)).refused().expect("the last line is missing");
         assert!(cut.contains("line 3, which was sealed, is missing"), "{cut}");
         let other = format!("2:{}", seal.split_once(':').expect("two parts").1);
         assert!(
-            look(&lines, Some(&other))
+            verify(&lines, Some(&other))
                 .refused()
                 .expect("another")
                 .contains("line 2 does not match")
@@ -209,18 +209,18 @@ mod tests {
     }
 
     #[test]
-    fn a_log_may_begin_anywhere_and_has_no_gap() {
+    fn a_trimmed_start_is_accepted_and_a_gap_is_not() {
         let lines = golden();
-        let rest = look(&lines[1..], None);
+        let rest = verify(&lines[1..], None);
         assert_eq!((rest.first, rest.refused()), (2, None));
         assert_eq!(rest.notes().len(), 1);
-        let gap = look(&[lines[0], lines[2]], None).refused().expect("a line is missing");
+        let gap = verify(&[lines[0], lines[2]], None).refused().expect("a line is missing");
         assert!(gap.contains("offset 1"), "{gap}");
-        assert_eq!(look(&[], None).text(), NO_LINE);
+        assert_eq!(verify(&[], None).text(), EMPTY_LOG);
     }
 
     #[test]
-    fn what_is_no_seal_is_refused() {
+    fn malformed_seals_are_rejected() {
         for text in ["", "3", "3:", "x:00", &format!("-1:{}", "0".repeat(64)), "1:é"] {
             assert!(text.parse::<Seal>().is_err(), "{text}");
         }

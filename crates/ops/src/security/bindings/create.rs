@@ -5,7 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{BindingDefinition, CreateBindingRequest};
 
@@ -15,7 +15,7 @@ pub struct Create {
     #[command(flatten)]
     binding: BindingArg,
     /// Whether the principal is a person or a program
-    #[arg(long, value_name = "TYPE", value_parser = words::principal_type())]
+    #[arg(long, value_name = "TYPE", value_parser = choices::principal_type())]
     principal_type: String,
     /// Name of the principal, as it appears in its tokens
     #[arg(long, value_name = "NAME")]
@@ -46,8 +46,8 @@ impl Operation for Create {
         };
         let request = CreateBindingRequest { binding: Some(binding.clone()) };
         let mut security = session.security().await?;
-        let made = call(security.create_binding(session.request(request))).await;
-        made.map_err(|status| {
+        let response = call(security.create_binding(session.request(request))).await;
+        response.map_err(|status| {
             channel::error(&format!("binding `{}` cannot be created", binding.id), &status)
         })?;
         Ok(binding.into())

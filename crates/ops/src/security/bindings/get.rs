@@ -26,13 +26,13 @@ impl Operation for Get {
 
     async fn run(self, session: &Session) -> Result<Binding, OpError> {
         let BindingArg { id, scope, resource } = self.binding;
-        let doing = format!("binding `{id}` cannot be read");
+        let context = format!("binding `{id}` cannot be read");
         let request = GetBindingRequest { scope, resource_name: resource, binding_id: id };
         let mut security = session.security().await?;
-        let answer = call(security.get_binding(session.request(request))).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let binding = answer.binding;
-        let binding = binding.ok_or_else(|| OpError::refused(format!("{doing}: it is missing")))?;
+        let response = call(security.get_binding(session.request(request))).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        let binding = response.binding;
+        let binding = binding.ok_or_else(|| OpError::refused(format!("{context}: it is missing")))?;
         Ok(binding.into())
     }
 }

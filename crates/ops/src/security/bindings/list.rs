@@ -4,12 +4,12 @@ use super::Binding;
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
-use crate::security::place;
+use crate::security::format_scope;
 use crate::session::Session;
 use crate::view::Table;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
-use danube_catalog::security::{Place, Scope};
+use danube_catalog::security::{OwnedTarget, Scope};
 use danube_wire::proto::danube_admin::{Empty, ListBindingsRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -18,7 +18,7 @@ use serde::Serialize;
 #[derive(Debug, clap::Args)]
 pub struct List {
     /// Show only bindings with this scope
-    #[arg(long, value_name = "SCOPE", value_parser = words::scope())]
+    #[arg(long, value_name = "SCOPE", value_parser = choices::scope())]
     scope: Option<String>,
     /// The namespace or topics of that scope, exactly as the bindings name them
     #[arg(long, value_name = "RESOURCE", default_value = "", requires = "scope")]
@@ -46,26 +46,26 @@ impl Operation for List {
     };
 
     async fn run(self, session: &Session) -> Result<Bindings, OpError> {
-        let on = self.on.as_deref().map(Place::parse).transpose()?;
+        let on = self.on.as_deref().map(OwnedTarget::parse).transpose()?;
         let mut security = session.security().await?;
-        let answer = match self.scope {
+        let response = match self.scope {
             Some(scope) => {
                 let request = ListBindingsRequest { scope, resource_name: self.resource };
                 call(security.list_bindings(session.request(request))).await
             }
             None => call(security.list_all_bindings(session.request(Empty {}))).await,
         };
-        let answer = answer.map_err(|status| channel::error("bindings cannot be read", &status))?;
-        let is_theirs = |one: &Binding| {
-            let mut wanted = self.principal.iter();
-            wanted.all(|wanted| [&one.principal_name, &one.principal()].contains(&wanted))
+        let response = response.map_err(|status| channel::error("bindings cannot be read", &status))?;
+        let matches_principal = |binding: &Binding| {
+            let mut principal = self.principal.iter();
+            principal.all(|principal| [&binding.principal_name, &binding.principal()].contains(&principal))
         };
-        let counts = |one: &Binding| {
-            let scope = Scope::parse(&one.scope, &one.resource_name);
+        let applies = |binding: &Binding| {
+            let scope = Scope::parse(&binding.scope, &binding.resource_name);
             on.iter().all(|on| scope.as_ref().is_ok_and(|scope| scope.covers(on.target())))
         };
-        let all = answer.bindings.into_iter().map(Binding::from);
-        Ok(Bindings(all.filter(|one| is_theirs(one) && counts(one)).collect()))
+        let all = response.bindings.into_iter().map(Binding::from);
+        Ok(Bindings(all.filter(|binding| matches_principal(binding) && applies(binding)).collect()))
     }
 }
 
@@ -76,7 +76,7 @@ impl Output for Bindings {
             table.row([
                 binding.principal(),
                 binding.role_names.join(", "),
-                place(&binding.scope, &binding.resource_name),
+                format_scope(&binding.scope, &binding.resource_name),
                 binding.id.clone(),
             ]);
         }

@@ -10,9 +10,9 @@ pub use delete::Delete;
 pub use get::Get;
 pub use list::List;
 
-use super::place;
+use super::format_scope;
 use crate::operation::Output;
-use crate::words;
+use crate::choices;
 use danube_wire::proto::danube_admin::BindingDefinition;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -60,7 +60,7 @@ impl Output for Binding {
             self.id,
             self.principal(),
             self.role_names.join(", "),
-            place(&self.scope, &self.resource_name)
+            format_scope(&self.scope, &self.resource_name)
         )
     }
 }
@@ -72,7 +72,7 @@ struct BindingArg {
     #[arg(value_name = "ID")]
     id: String,
     /// Scope in which the binding applies
-    #[arg(long, value_name = "SCOPE", value_parser = words::scope())]
+    #[arg(long, value_name = "SCOPE", value_parser = choices::scope())]
     scope: String,
     /// Namespace or topics that the binding applies to; `/agents/**` means all topics in a
     /// namespace

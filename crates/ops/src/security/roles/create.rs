@@ -5,7 +5,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
+use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{CreateRoleRequest, RoleDefinition};
 
@@ -21,7 +21,7 @@ pub struct Create {
         value_name = "PERMISSIONS",
         value_delimiter = ',',
         required = true,
-        value_parser = words::permission()
+        value_parser = choices::permission()
     )]
     permissions: Vec<String>,
 }
@@ -40,8 +40,8 @@ impl Operation for Create {
         let role = RoleDefinition { name, permissions, system: false };
         let request = CreateRoleRequest { role: Some(role.clone()) };
         let mut security = session.security().await?;
-        let made = call(security.create_role(session.request(request))).await;
-        made.map_err(|status| {
+        let response = call(security.create_role(session.request(request))).await;
+        response.map_err(|status| {
             channel::error(&format!("role `{}` cannot be created", role.name), &status)
         })?;
         Ok(role.into())

@@ -27,11 +27,11 @@ impl Operation for Get {
 
     async fn run(self, session: &Session) -> Result<Role, OpError> {
         let mut security = session.security().await?;
-        let doing = format!("role `{}` cannot be read", self.name);
-        let answer = call(security.get_role(session.request(GetRoleRequest { name: self.name })));
-        let answer = answer.await.map_err(|status| channel::error(&doing, &status))?;
+        let context = format!("role `{}` cannot be read", self.name);
+        let response = call(security.get_role(session.request(GetRoleRequest { name: self.name })));
+        let response = response.await.map_err(|status| channel::error(&context, &status))?;
         let role =
-            answer.role.ok_or_else(|| OpError::refused(format!("{doing}: it is missing")))?;
+            response.role.ok_or_else(|| OpError::refused(format!("{context}: it is missing")))?;
         Ok(role.into())
     }
 }

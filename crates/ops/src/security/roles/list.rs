@@ -31,9 +31,9 @@ impl Operation for List {
 
     async fn run(self, session: &Session) -> Result<Roles, OpError> {
         let mut security = session.security().await?;
-        let answer = call(security.list_roles(session.request(Empty {}))).await;
-        let answer = answer.map_err(|status| channel::error("roles cannot be read", &status))?;
-        Ok(Roles(answer.roles.into_iter().map(Role::from).collect()))
+        let response = call(security.list_roles(session.request(Empty {}))).await;
+        let response = response.map_err(|status| channel::error("roles cannot be read", &status))?;
+        Ok(Roles(response.roles.into_iter().map(Role::from).collect()))
     }
 }
 

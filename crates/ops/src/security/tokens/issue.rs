@@ -4,7 +4,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::{view, words};
+use crate::{view, choices};
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::lifetime_s;
 use danube_wire::proto::danube_admin::IssueTokenRequest;
@@ -19,7 +19,7 @@ pub struct Issue {
     #[arg(long, value_name = "NAME")]
     subject: String,
     /// Whether the principal is a person or a program
-    #[arg(long, value_name = "TYPE", default_value = "service_account", value_parser = words::principal_type())]
+    #[arg(long, value_name = "TYPE", default_value = "service_account", value_parser = choices::principal_type())]
     r#type: String,
     /// Lifetime of the token, such as 30m, 24h, 30d or 4w
     #[arg(long, value_name = "TIME", default_value = "24h")]
@@ -53,11 +53,11 @@ impl Operation for Issue {
     async fn run(self, session: &Session) -> Result<Issued, OpError> {
         let ttl_seconds = lifetime_s(&self.ttl)?;
         let Issue { subject, r#type: principal_type, .. } = self;
-        let doing = format!("failed to issue a token for `{subject}`");
+        let context = format!("failed to issue a token for `{subject}`");
         let request = IssueTokenRequest { subject, principal_type, ttl_seconds };
         let mut security = session.security().await?;
         let issued = call(security.issue_token(session.request(request))).await;
-        let issued = issued.map_err(|status| channel::error(&doing, &status))?;
+        let issued = issued.map_err(|status| channel::error(&context, &status))?;
         let expires_at = view::time(issued.expires_at.saturating_mul(1_000));
         Ok(Issued { token: issued.token, expires_at })
     }

@@ -16,23 +16,23 @@ pub(super) const LEN_MAX: usize = 512;
 const DOUBLE_DIGITS_MAX: usize = 15;
 
 /// A number as `digits` times ten to the power of minus `scale`.
-struct Parsed {
+struct ParsedDecimal {
     is_negative: bool,
     /// Decimal digits without leading zeros; empty for zero.
     digits: String,
     scale: i64,
 }
 
-impl Parsed {
-    fn of(value: &Value) -> Result<Option<Parsed>, String> {
+impl ParsedDecimal {
+    fn of(value: &Value) -> Result<Option<ParsedDecimal>, String> {
         let number = match value {
-            Value::String(text) => return Ok(Parsed::of_text(text.trim_matches(' '))),
+            Value::String(text) => return Ok(ParsedDecimal::of_text(text.trim_matches(' '))),
             Value::Number(number) => number,
             _ => return Ok(None),
         };
         let text = number.to_string();
-        let parsed = Parsed::of_text(text.strip_suffix(".0").unwrap_or(&text));
-        let is_inexact = |parsed: &Parsed| {
+        let parsed = ParsedDecimal::of_text(text.strip_suffix(".0").unwrap_or(&text));
+        let is_inexact = |parsed: &ParsedDecimal| {
             parsed.digits.len() as i64 - parsed.scale.min(0) > DOUBLE_DIGITS_MAX as i64
         };
         if number.is_f64() && parsed.as_ref().is_some_and(is_inexact) {
@@ -43,7 +43,7 @@ impl Parsed {
         Ok(parsed)
     }
 
-    fn of_text(text: &str) -> Option<Parsed> {
+    fn of_text(text: &str) -> Option<ParsedDecimal> {
         let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
         let (mantissa, exponent) = match unsigned.split_once(['e', 'E']) {
             Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),
@@ -54,7 +54,7 @@ impl Parsed {
         if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
-        Some(Parsed {
+        Some(ParsedDecimal {
             is_negative: text.starts_with('-'),
             digits: digits.trim_start_matches('0').to_owned(),
             scale: fraction.len() as i64 - i64::from(exponent),
@@ -89,7 +89,7 @@ pub(super) fn encode(
     of: Decimal,
     size: Option<usize>,
 ) -> Result<Option<Vec<u8>>, String> {
-    let Some(parsed) = Parsed::of(value)? else { return Ok(None) };
+    let Some(parsed) = ParsedDecimal::of(value)? else { return Ok(None) };
     let unscaled = parsed.unscaled(of.scale.cast_signed(), of.precision)?;
     let bytes = unscaled.to_signed_bytes_be();
     let size = size.unwrap_or(bytes.len());
@@ -102,7 +102,7 @@ pub(super) fn encode(
 /// Encodes `value` as a `big-decimal`: the unscaled value as Avro bytes, then the scale as an Avro
 /// int. `Ok(None)` means that `value` is not a number.
 pub(super) fn encode_big(value: &Value) -> Result<Option<Vec<u8>>, String> {
-    let Some(parsed) = Parsed::of(value)? else { return Ok(None) };
+    let Some(parsed) = ParsedDecimal::of(value)? else { return Ok(None) };
     if parsed.scale.unsigned_abs() > DIGITS_MAX {
         return Err(format!("has a scale beyond {DIGITS_MAX}"));
     }

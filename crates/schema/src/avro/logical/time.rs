@@ -12,18 +12,18 @@ const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const NANOS_PER_DAY: i128 = 86_400 * NANOS_PER_SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::avro) enum Unit {
+pub(in crate::avro) enum TimeUnit {
     Millis,
     Micros,
     Nanos,
 }
 
-impl Unit {
+impl TimeUnit {
     fn nanos(self) -> i128 {
         match self {
-            Unit::Millis => 1_000_000,
-            Unit::Micros => 1_000,
-            Unit::Nanos => 1,
+            TimeUnit::Millis => 1_000_000,
+            TimeUnit::Micros => 1_000,
+            TimeUnit::Nanos => 1,
         }
     }
 
@@ -37,17 +37,17 @@ pub(super) fn parse_date(text: &str) -> Option<i64> {
     (nanos_since_epoch(&pieces) / NANOS_PER_DAY).try_into().ok()
 }
 
-pub(super) fn parse_time(text: &str, unit: Unit) -> Option<i64> {
+pub(super) fn parse_time(text: &str, unit: TimeUnit) -> Option<i64> {
     text.contains(':').then(|| parse_local_timestamp(&format!("1970-01-01T{text}"), unit))?
 }
 
-pub(super) fn parse_timestamp(text: &str, unit: Unit) -> Option<i64> {
+pub(super) fn parse_timestamp(text: &str, unit: TimeUnit) -> Option<i64> {
     let pieces = pieces(text)?;
     let offset = i128::from(pieces.to_numeric_offset()?.seconds()) * NANOS_PER_SECOND;
     unit.count(nanos_since_epoch(&pieces) - offset)
 }
 
-pub(super) fn parse_local_timestamp(text: &str, unit: Unit) -> Option<i64> {
+pub(super) fn parse_local_timestamp(text: &str, unit: TimeUnit) -> Option<i64> {
     unit.count(nanos_since_epoch(&pieces(text).filter(|pieces| pieces.offset().is_none())?))
 }
 
@@ -66,12 +66,12 @@ pub(super) fn show_date(days: i64) -> Option<String> {
     Some(after_epoch(i128::from(days) * NANOS_PER_DAY)?.date().to_string())
 }
 
-pub(super) fn show_time(count: i64, unit: Unit) -> Option<String> {
+pub(super) fn show_time(count: i64, unit: TimeUnit) -> Option<String> {
     let nanos = i128::from(count) * unit.nanos();
     Some(after_epoch(nanos).filter(|at| at.date() == EPOCH.date())?.time().to_string())
 }
 
-pub(super) fn show_datetime(count: i64, unit: Unit) -> Option<String> {
+pub(super) fn show_datetime(count: i64, unit: TimeUnit) -> Option<String> {
     Some(after_epoch(i128::from(count) * unit.nanos())?.to_string())
 }
 

@@ -5,10 +5,10 @@
 //! declared by a conditional subschema (`anyOf`, `oneOf`, `if`, `dependentSchemas`) is evaluated
 //! when the condition holds. Any other property must match the keyword's own schema.
 
-use super::{Compiler, DEPTH_MAX, step};
+use super::{Compiler, DEPTH_MAX, child_location};
 use crate::error::SchemaError;
-use crate::json::documents::Place;
-use crate::json::node::{Form, Node, Props, all, any, node, not, truth};
+use crate::json::documents::SchemaLocation;
+use crate::json::node::{Form, Node, PropertySchemas, all, any, node, not, truth};
 use crate::json::pattern::Pattern;
 use danube_core::schema::SchemaType;
 use serde_json::Value;
@@ -25,7 +25,7 @@ const EXPANDED_MAX: usize = 100_000;
 /// The properties that the subschemas of one JSON object evaluate, each with the condition under
 /// which they do. The condition `true` means always.
 #[derive(Default)]
-struct Evaluated {
+struct EvaluatedProperties {
     /// For each property name, the conditions under which it is evaluated, keyed by node ID.
     names: BTreeMap<String, BTreeMap<u128, Node>>,
     patterns: Vec<(Pattern, Node)>,
@@ -37,12 +37,12 @@ impl Compiler<'_> {
     /// Compiles `unevaluatedProperties: inner` at `location`, given its compiled sibling keywords.
     pub(super) fn unevaluated_properties(
         &mut self,
-        place: &Place,
+        location: &SchemaLocation,
         siblings: &[(String, Node)],
         inner: Node,
     ) -> Result<Form, SchemaError> {
-        let Some(evaluated) = self.evaluated(place) else {
-            let keyword = format!("unevaluatedProperties at {place:?} in {:x}", self.salt);
+        let Some(evaluated) = self.evaluated(location) else {
+            let keyword = format!("unevaluatedProperties at {location:?} in {:x}", self.salt);
             return Ok(Form::Opaque { keyword, inner: vec![inner], children: true });
         };
         if self.keys.is_empty() {
@@ -64,37 +64,37 @@ impl Compiler<'_> {
 
     /// Enforces the limit on validator size for an `unevaluated*` keyword at `location`. The
     /// validator compiles each subschema that applies to the same value once per path to it.
-    pub(super) fn count_expansion(&mut self, place: &Place) -> Result<(), SchemaError> {
+    pub(super) fn count_expansion(&mut self, location: &SchemaLocation) -> Result<(), SchemaError> {
         if self.keys.is_empty() {
-            self.expanded = self.expansion(place, 0).saturating_add(self.expanded);
+            self.expanded = self.expansion(location, 0).saturating_add(self.expanded);
         }
         let what =
             "the number of subschemas beside its `unevaluated*` keywords, references written out,";
         self.origin.limit(SchemaType::JsonSchema, what, self.expanded, EXPANDED_MAX)
     }
 
-    fn expansion(&mut self, place: &Place, depth: usize) -> usize {
-        if let Some(known) = self.expansions.get(place) {
+    fn expansion(&mut self, location: &SchemaLocation, depth: usize) -> usize {
+        if let Some(known) = self.expansions.get(location) {
             return *known;
         }
-        let Some(object) = self.documents.value(place).and_then(Value::as_object) else { return 1 };
+        let Some(object) = self.documents.value(location).and_then(Value::as_object) else { return 1 };
         if depth > DEPTH_MAX {
             return usize::MAX;
         }
         // A cycle is reported by the compiler.
-        self.expansions.insert(place.clone(), 1);
+        self.expansions.insert(location.clone(), 1);
         let (mut size, mut inner) = (1_usize, Vec::new());
         for (keyword, value) in object {
-            let here = step(place, keyword);
+            let here = child_location(location, keyword);
             match (keyword.as_str(), value) {
                 ("$ref" | "$dynamicRef", Value::String(to)) => {
-                    inner.extend(self.documents.resolve(place, to));
+                    inner.extend(self.documents.resolve(location, to));
                 }
                 ("allOf" | "anyOf" | "oneOf", Value::Array(listed)) => {
-                    inner.extend((0..listed.len()).map(|at| step(&here, &at.to_string())));
+                    inner.extend((0..listed.len()).map(|at| child_location(&here, &at.to_string())));
                 }
                 ("dependentSchemas", Value::Object(schemas)) => {
-                    inner.extend(schemas.keys().map(|name| step(&here, name)));
+                    inner.extend(schemas.keys().map(|name| child_location(&here, name)));
                 }
                 ("if" | "then" | "else", _) => inner.push(here),
                 ("properties" | "patternProperties", Value::Object(schemas)) => {
@@ -105,19 +105,19 @@ impl Compiler<'_> {
         }
         let size =
             inner.iter().map(|at| self.expansion(at, depth + 1)).fold(size, usize::saturating_add);
-        self.expansions.insert(place.clone(), size);
+        self.expansions.insert(location.clone(), size);
         size
     }
 
     /// Collects the properties that the schema at `top` evaluates. Returns `None` if a dynamic
     /// reference, a cycle or the step limit prevents that.
-    fn evaluated(&mut self, top: &Place) -> Option<Evaluated> {
-        let mut evaluated = Evaluated::default();
+    fn evaluated(&mut self, top: &SchemaLocation) -> Option<EvaluatedProperties> {
+        let mut evaluated = EvaluatedProperties::default();
         let mut visited = BTreeSet::new();
         let mut pending = vec![(top.clone(), truth(true))];
-        while let Some((place, condition)) = pending.pop() {
-            let Some(object) = self.documents.value(&place)?.as_object() else { continue };
-            if !visited.insert((place.clone(), condition.id)) {
+        while let Some((location, condition)) = pending.pop() {
+            let Some(object) = self.documents.value(&location)?.as_object() else { continue };
+            if !visited.insert((location.clone(), condition.id)) {
                 continue;
             }
             let keys = |keyword: &str| {
@@ -139,10 +139,10 @@ impl Compiler<'_> {
             }
             if let Some(reference) = object.get("$ref") {
                 pending.push((
-                    self.documents.resolve(&place, reference.as_str()?)?,
+                    self.documents.resolve(&location, reference.as_str()?)?,
                     condition.clone(),
                 ));
-                if self.draft(&place).is_old() {
+                if self.draft(&location).is_draft7_or_earlier() {
                     continue;
                 }
             }
@@ -151,53 +151,53 @@ impl Compiler<'_> {
                 conditions.insert(condition.id, condition.clone());
             }
             for text in keys("patternProperties") {
-                let pattern = self.patterns.get(text, &place.pointer).ok()?;
+                let pattern = self.patterns.get(text, &location.pointer).ok()?;
                 evaluated.patterns.push((pattern, condition.clone()));
             }
             if object.contains_key("additionalProperties")
-                || place != *top && object.contains_key("unevaluatedProperties")
+                || location != *top && object.contains_key("unevaluatedProperties")
             {
                 evaluated.everything.push(condition.clone());
             }
-            let mut under = |place: Place, further: Node| {
+            let mut under = |location: SchemaLocation, further: Node| {
                 let both = vec![(String::new(), condition.clone()), (String::new(), further)];
-                pending.push((place, all(both)));
+                pending.push((location, all(both)));
             };
             for keyword in ["anyOf", "oneOf"] {
                 for at in 0..len(keyword) {
-                    let branch = step(&step(&place, keyword), &at.to_string());
+                    let branch = child_location(&child_location(&location, keyword), &at.to_string());
                     let holds = self.conditions.get(&branch)?.clone();
                     under(branch, holds);
                 }
             }
             for name in keys("dependentSchemas") {
-                let dependent = step(&step(&place, "dependentSchemas"), name);
+                let dependent = child_location(&child_location(&location, "dependentSchemas"), name);
                 under(dependent, node(Form::Required(name.clone())));
             }
             if object.contains_key("if") {
-                let holds = self.conditions.get(&step(&place, "if"))?;
+                let holds = self.conditions.get(&child_location(&location, "if"))?;
                 for (keyword, when) in
                     [("if", holds), ("then", holds), ("else", &not(holds.clone()))]
                 {
                     if object.contains_key(keyword) {
-                        under(step(&place, keyword), when.clone());
+                        under(child_location(&location, keyword), when.clone());
                     }
                 }
             }
-            let all_of = (0..len("allOf")).map(|at| step(&step(&place, "allOf"), &at.to_string()));
+            let all_of = (0..len("allOf")).map(|at| child_location(&child_location(&location, "allOf"), &at.to_string()));
             pending.extend(all_of.map(|part| (part, condition.clone())));
         }
         Some(evaluated)
     }
 }
 
-impl Evaluated {
+impl EvaluatedProperties {
     /// Builds a node equivalent to `unevaluatedProperties: inner`. The result is exact only if
     /// every pattern is unconditional and does not backtrack.
     fn model(&self, inner: &Node) -> Node {
         let properties = |names: Vec<&String>, of: &Node, patterns, rest: &Node| {
             let named = names.into_iter().map(|name| (name.clone(), of.clone())).collect();
-            node(Form::Props(Props { named, patterns, rest: rest.clone() }))
+            node(Form::Props(PropertySchemas { named, patterns, rest: rest.clone() }))
         };
         let anything = truth(true);
         let patterns = self.patterns.iter().map(|(pattern, _)| (pattern.clone(), anything.clone()));

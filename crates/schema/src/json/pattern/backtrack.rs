@@ -60,7 +60,7 @@ impl Program {
     pub(super) fn compile(expr: &Expr, classes: &mut Classes) -> Result<Program, String> {
         let groups = count_groups(expr);
         let program = Program { instructions: Vec::new(), registers: 2 * groups };
-        let mut compiler = Compiler { program, classes, groups, next_group: 0 };
+        let mut compiler = ProgramCompiler { program, classes, groups, next_group: 0 };
         compiler.expr(expr)?;
         compiler.emit(Instruction::Match);
         Ok(compiler.program)
@@ -84,14 +84,14 @@ impl Program {
     }
 }
 
-struct Compiler<'a> {
+struct ProgramCompiler<'a> {
     program: Program,
     classes: &'a mut Classes,
     groups: usize,
     next_group: usize,
 }
 
-impl Compiler<'_> {
+impl ProgramCompiler<'_> {
     fn emit(&mut self, instruction: Instruction) -> usize {
         self.program.instructions.push(instruction);
         self.program.instructions.len() - 1
@@ -291,7 +291,7 @@ impl Matcher<'_> {
                     self.set(counter + 1, position)?
                 }
                 Instruction::Look { behind, negative, next } => {
-                    let found = self.look(address, position, *behind)?;
+                    let found = self.look_around(address, position, *behind)?;
                     address = *next;
                     found != *negative
                 }
@@ -307,7 +307,7 @@ impl Matcher<'_> {
 
     /// Runs a look-around assertion. Its captures are kept, but later failures do not backtrack
     /// into it.
-    fn look(&mut self, address: usize, position: usize, behind: Option<usize>) -> Option<bool> {
+    fn look_around(&mut self, address: usize, position: usize, behind: Option<usize>) -> Option<bool> {
         let base = self.stack.len();
         let earlier = self.text[..position].char_indices().rev().map(|(at, _)| at);
         for start in [position].into_iter().chain(earlier.take(behind.unwrap_or(0))) {

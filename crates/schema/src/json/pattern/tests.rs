@@ -5,12 +5,12 @@ use super::*;
 use proptest::prelude::*;
 
 fn is_match(pattern: &str, text: &str) -> bool {
-    let compiled = Patterns::new(Origin::New).get(pattern, "").unwrap();
+    let compiled = PatternCache::new(DefinitionOrigin::New).get(pattern, "").unwrap();
     compiled.is_match(text, &mut { MATCH_STEPS_MAX }).unwrap()
 }
 
 #[test]
-fn patterns_mean_what_ecma_262_says() {
+fn patterns_follow_ecma_262() {
     for (pattern, matching, other) in [
         (r"^(?![.]*$)[0-9.]+$", "1.5", ".."),
         (r"^(?=.*\d)\w+$", "a1", "a٣"),
@@ -58,7 +58,7 @@ fn syntax_of_other_dialects_keeps_its_meaning() {
 #[test]
 fn work_without_backtracking_is_counted_too() {
     for pattern in [r"((((?=a)){1000}){1000}){1000}", r"^(?:(?=.*b).)*$", r"^(a+)+\1c"] {
-        let compiled = Patterns::new(Origin::New).get(pattern, "").unwrap();
+        let compiled = PatternCache::new(DefinitionOrigin::New).get(pattern, "").unwrap();
         assert_eq!(compiled.is_match(&format!("{}b", "a".repeat(2_000)), &mut 100_000), None);
     }
 }
@@ -111,7 +111,7 @@ proptest! {
     ]), 1..7)) {
         let pattern = parts.concat();
         if jsonschema_regex::to_rust_regex(&pattern).is_ok_and(|rust| regex::Regex::new(&rust).is_ok()) {
-            let compiled = Patterns::new(Origin::Stored).get(&pattern, "");
+            let compiled = PatternCache::new(DefinitionOrigin::Stored).get(&pattern, "");
             prop_assert!(compiled.is_ok(), "{}: {:?}", pattern, compiled.err());
         }
     }

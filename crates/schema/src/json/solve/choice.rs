@@ -1,7 +1,7 @@
 //! Resolves the solver's disjunctions: drops those already satisfied, prunes impossible
 //! alternatives and orders the rest for the search.
 
-use super::{Branch, Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
+use super::{Branch, SolveResult, Goal, Solver, BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, merge_unsure};
 use crate::json::node::{Form, Node, TypeSet, node, not};
 
 /// Number of schema pair overlap checks charged as one solver step.
@@ -28,11 +28,11 @@ impl Choice {
 impl Solver<'_> {
     /// Searches the open choices of `branch`. Alternatives that fail even without the other choices
     /// are pruned first.
-    pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> Found {
+    pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> SolveResult {
         let mut choices = std::mem::take(&mut branch.choices);
         choices.retain(|choice| !self.is_met(&choice.goal, &branch));
         if choices.is_empty() {
-            return self.settle(&branch, location);
+            return self.solve_literals(&branch, location);
         }
         // Check negative goals first: they are the most likely to have no alternative, which ends
         // the search.
@@ -45,14 +45,14 @@ impl Solver<'_> {
             let known = choice.alternatives.take();
             let Some(mut left) = known.or_else(|| self.alternatives(&choice.goal, branch.types))
             else {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             };
             left.retain(|alternative| {
                 branch.allows(alternative)
                     && !(lookahead && self.fails(alternative, &branch, location, &mut unsure))
             });
             if left.is_empty() {
-                return Found::No;
+                return SolveResult::No;
             }
             choice.alternatives = Some(left);
         }
@@ -60,17 +60,17 @@ impl Solver<'_> {
         // before them unless they leave no choice.
         choices.sort_by_key(|choice| (choice.len() > 1, !choice.goal.positive, choice.len()));
         let first = choices.remove(0);
-        let mut answer = Found::No;
+        let mut answer = SolveResult::No;
         for alternative in first.alternatives.unwrap_or_default() {
             let mut next = branch.clone();
             next.choices = choices.clone();
             match self.expand(vec![alternative], next, location) {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
             if self.work_left == 0 {
-                return better(answer, unsure.unwrap_or(TOO_MUCH_WHY), None);
+                return merge_unsure(answer, unsure.unwrap_or(BUDGET_EXCEEDED_REASON), None);
             }
         }
         answer
@@ -84,7 +84,7 @@ impl Solver<'_> {
         unsure: &mut Option<&'static str>,
     ) -> bool {
         let found = self.expand(vec![alternative.clone()], branch.clone(), location);
-        if let Found::Unsure(why, _) = found {
+        if let SolveResult::Unsure(why, _) = found {
             *unsure = Some(why);
         }
         found.is_no()

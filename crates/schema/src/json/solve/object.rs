@@ -4,8 +4,8 @@
 //! classes by the patterns they match, and a concrete name is generated only for a class that can
 //! have a value.
 
-use super::{Declared, Found, Goal, Side, Solver, TOO_MUCH, better};
-use crate::json::node::{Form, Node, Props, TypeSet, node};
+use super::{DeclaredProperties, SolveResult, Goal, Side, Solver, BUDGET_EXCEEDED, merge_unsure};
+use crate::json::node::{Form, Node, PropertySchemas, TypeSet, node};
 use crate::json::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,48 +18,48 @@ const NEEDS_MAX: usize = 5;
 /// them.
 const PATTERNS_MAX: usize = 6;
 /// Number of cheap property comparisons or regex steps charged as one solver step.
-const GLANCES_PER_STEP: u64 = 32;
+const COMPARISONS_PER_STEP: u64 = 32;
 /// Largest `minProperties` for which the solver builds an object.
 const FILL_MAX: u64 = 100;
 
-struct Shape<'n> {
-    boxes: Vec<(&'n Props, Side)>,
-    name_boxes: Vec<Goal>,
+struct ObjectConstraints<'n> {
+    property_schemas: Vec<(&'n PropertySchemas, Side)>,
+    name_goals: Vec<Goal>,
     required: BTreeSet<&'n str>,
     forbidden: BTreeSet<&'n str>,
     min: u64,
     max: Option<u64>,
-    needs: Vec<Need<'n>>,
+    needs: Vec<PropertyRequirement<'n>>,
     /// Every property name that the constraints mention explicitly.
-    spelled: BTreeSet<&'n str>,
+    listed_names: BTreeSet<&'n str>,
     patterns: Vec<&'n Pattern>,
-    writer_declares: Vec<Arc<Declared>>,
-    reader_declares: Vec<Arc<Declared>>,
+    writer_declares: Vec<Arc<DeclaredProperties>>,
+    reader_declares: Vec<Arc<DeclaredProperties>>,
 }
 
 #[derive(Clone, Copy)]
-enum Need<'n> {
+enum PropertyRequirement<'n> {
     /// Some property must violate these property schemas.
-    Breaks(&'n Props, Side),
+    Breaks(&'n PropertySchemas, Side),
     /// Some property name must violate this `propertyNames` schema.
     BadName(&'n Node, Side),
 }
 
 /// The properties chosen for an object so far, each with the goals for its value in addition to the
 /// property schemas.
-type Placed = BTreeMap<String, Vec<Goal>>;
+type ChosenProperties = BTreeMap<String, Vec<Goal>>;
 
 /// A concrete property name, or a class of unlisted names given by which patterns they match.
-enum Kind<'s> {
-    Spelled(&'s str),
+enum PropertyKey<'s> {
+    Named(&'s str),
     Class(&'s [bool]),
 }
 
 impl Solver<'_> {
-    pub(super) fn object(&mut self, literals: &[Goal], location: &[Goal]) -> Found {
-        let Some(mut shape) = Shape::gather(literals) else { return Found::No };
+    pub(super) fn object(&mut self, literals: &[Goal], location: &[Goal]) -> SolveResult {
+        let Some(mut shape) = ObjectConstraints::gather(literals) else { return SolveResult::No };
         if !self.can_match_names(&shape) {
-            return Found::Unsure(
+            return SolveResult::Unsure(
                 "a property name takes too long to match against a pattern",
                 None,
             );
@@ -70,26 +70,26 @@ impl Solver<'_> {
         }
         if shape.required.iter().any(|name| shape.forbidden.contains(name) || shape.is_unused(name))
         {
-            return Found::No;
+            return SolveResult::No;
         }
         if shape.max.is_some_and(|max| shape.min.max(shape.required.len() as u64) > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         if shape.needs.len() > NEEDS_MAX {
-            return Found::Unsure("the objects are too complex to compare", None);
+            return SolveResult::Unsure("the objects are too complex to compare", None);
         }
-        let mut placed = Placed::new();
+        let mut placed = ChosenProperties::new();
         self.place_property(&shape, 0, &mut placed, literals)
     }
 
     /// Returns whether every backtracking pattern can be matched against every listed property name
     /// within the step limit.
-    fn can_match_names(&mut self, shape: &Shape<'_>) -> bool {
+    fn can_match_names(&mut self, shape: &ObjectConstraints<'_>) -> bool {
         shape.patterns.iter().filter(|pattern| pattern.backtracks()).all(|pattern| {
-            shape.spelled.iter().all(|name| {
+            shape.listed_names.iter().all(|name| {
                 let mut left = COMPARE_MATCH_STEPS_MAX;
                 let found = pattern.is_match(name, &mut left);
-                self.spend((COMPARE_MATCH_STEPS_MAX - left) / GLANCES_PER_STEP) && found.is_some()
+                self.spend((COMPARE_MATCH_STEPS_MAX - left) / COMPARISONS_PER_STEP) && found.is_some()
             })
         })
     }
@@ -98,32 +98,32 @@ impl Solver<'_> {
     /// the object.
     fn place_property(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         literals: &[Goal],
-    ) -> Found {
+    ) -> SolveResult {
         let Some(need) = shape.needs.get(at) else {
             return self.fill_properties(shape, placed, literals);
         };
-        let mut answer = Found::No;
+        let mut answer = SolveResult::No;
         // Most properties are identical in both versions and are skipped cheaply.
-        if let Need::Breaks(props, _) = need
-            && !self.spend(props.named.len() as u64 / GLANCES_PER_STEP)
+        if let PropertyRequirement::Breaks(props, _) = need
+            && !self.spend(props.named.len() as u64 / COMPARISONS_PER_STEP)
         {
-            return TOO_MUCH;
+            return BUDGET_EXCEEDED;
         }
         let mut names: BTreeSet<String> = match need {
             // Without patterns or `additionalProperties`, only a listed name can violate the
             // schema.
-            Need::Breaks(props, _)
+            PropertyRequirement::Breaks(props, _)
                 if props.patterns.is_empty() && matches!(props.rest.form, Form::True) =>
             {
                 let named = props.named.iter().map(|(name, _)| name);
-                named.filter(|name| !shape.keeps(props, name)).cloned().collect()
+                named.filter(|name| !shape.implies_property(props, name)).cloned().collect()
             }
             _ => shape
-                .spelled
+                .listed_names
                 .iter()
                 .map(|name| (*name).to_owned())
                 .chain(placed.keys().cloned())
@@ -132,7 +132,7 @@ impl Solver<'_> {
         names.retain(|name| !shape.forbidden.contains(name.as_str()) && !shape.is_unused(name));
         for name in names {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             let found = match self.need_at(shape, need, &name) {
                 Some(alternatives) => {
@@ -141,32 +141,32 @@ impl Solver<'_> {
                 None => continue,
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
-        if let Need::Breaks(props, _) = need
+        if let PropertyRequirement::Breaks(props, _) = need
             && props.patterns.is_empty()
             && matches!(props.rest.form, Form::True)
         {
             return answer;
         }
-        match self.unspelled(shape, need, at, placed, literals) {
-            Found::Yes(value) => Found::Yes(value),
-            Found::Unsure(why, value) => better(answer, why, value),
-            Found::No => answer,
+        match self.try_unlisted_names(shape, need, at, placed, literals) {
+            SolveResult::Yes(value) => SolveResult::Yes(value),
+            SolveResult::Unsure(why, value) => merge_unsure(answer, why, value),
+            SolveResult::No => answer,
         }
     }
 
     /// Returns the ways in which property `name` can meet the requirement, each as a goal for its
     /// value; `None` if it cannot.
-    fn need_at(&mut self, shape: &Shape<'_>, need: &Need<'_>, name: &str) -> Option<Vec<Goal>> {
+    fn need_at(&mut self, shape: &ObjectConstraints<'_>, need: &PropertyRequirement<'_>, name: &str) -> Option<Vec<Goal>> {
         match need {
-            Need::Breaks(props, side) => Some(
+            PropertyRequirement::Breaks(props, side) => Some(
                 props.of_name(name).iter().map(|inner| Goal::new(inner, false, *side)).collect(),
             ),
-            Need::BadName(inner, side) => {
+            PropertyRequirement::BadName(inner, side) => {
                 let value = Value::String(name.to_owned());
                 let bad = self.meets(&value, &[Goal::new(inner, false, *side)]) != Some(false);
                 let _ = shape;
@@ -177,24 +177,24 @@ impl Solver<'_> {
 
     fn try_name(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         name: &str,
         alternatives: Vec<Goal>,
         literals: &[Goal],
-    ) -> Found {
-        let mut answer = Found::No;
+    ) -> SolveResult {
+        let mut answer = SolveResult::No;
         for goal in alternatives {
             let before = placed.get(name).cloned();
             let goals = placed.entry(name.to_owned()).or_default();
             goals.push(goal);
             let mut wanted = goals.clone();
-            wanted.extend(shape.goals_of(&Kind::Spelled(name)));
+            wanted.extend(shape.goals_of(&PropertyKey::Named(name)));
             // Solve this property alone first: most fail regardless of the other properties.
             let alone = self.solve(wanted);
             let found = if alone.is_no() {
-                Found::No
+                SolveResult::No
             } else {
                 self.place_property(shape, at + 1, placed, literals)
             };
@@ -203,33 +203,33 @@ impl Solver<'_> {
                 None => placed.remove(name),
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
     }
 
     /// Tries to meet the requirement with a property name that no schema lists.
-    fn unspelled(
+    fn try_unlisted_names(
         &mut self,
-        shape: &Shape<'_>,
-        need: &Need<'_>,
+        shape: &ObjectConstraints<'_>,
+        need: &PropertyRequirement<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         literals: &[Goal],
-    ) -> Found {
-        if matches!(need, Need::Breaks(props, _) if shape.keeps_unspelled(props)) {
-            return Found::No;
+    ) -> SolveResult {
+        if matches!(need, PropertyRequirement::Breaks(props, _) if shape.implies_unlisted(props)) {
+            return SolveResult::No;
         }
         if shape.patterns.len() > PATTERNS_MAX {
-            return Found::Unsure("too many patterns of property names to compare", None);
+            return SolveResult::Unsure("too many patterns of property names to compare", None);
         }
-        let mut answer = Found::No;
+        let mut answer = SolveResult::No;
         for bits in 0..1_usize << shape.patterns.len() {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             let class: Vec<bool> =
                 (0..shape.patterns.len()).map(|at| bits >> at & 1 == 1).collect();
@@ -237,19 +237,19 @@ impl Solver<'_> {
                 continue;
             }
             let alternatives: Vec<Goal> = match need {
-                Need::Breaks(props, side) => shape
+                PropertyRequirement::Breaks(props, side) => shape
                     .of_class(props, &class)
                     .into_iter()
                     .map(|inner| Goal::new(inner, false, *side))
                     .collect(),
-                Need::BadName(_, side) => {
+                PropertyRequirement::BadName(_, side) => {
                     vec![Goal { node: node(Form::True), positive: true, side: *side }]
                 }
             };
             // Does any alternative have a value in this class at all?
             let mut alive = Vec::new();
             for goal in alternatives {
-                let mut wanted = shape.goals_of(&Kind::Class(&class));
+                let mut wanted = shape.goals_of(&PropertyKey::Class(&class));
                 wanted.push(goal.clone());
                 if !self.solve(wanted).is_no() {
                     alive.push(goal);
@@ -259,21 +259,21 @@ impl Solver<'_> {
                 continue;
             }
             let bad_name = match need {
-                Need::BadName(inner, side) => Some(Goal::new(inner, false, *side)),
-                Need::Breaks(..) => None,
+                PropertyRequirement::BadName(inner, side) => Some(Goal::new(inner, false, *side)),
+                PropertyRequirement::Breaks(..) => None,
             };
             let found = match self.fresh_name(shape, &class, bad_name, placed) {
-                Found::Yes(Value::String(name)) => {
+                SolveResult::Yes(Value::String(name)) => {
                     self.try_name(shape, at, placed, &name, alive, literals)
                 }
-                Found::No => Found::No,
-                Found::Unsure(why, _) => Found::Unsure(why, None),
-                Found::Yes(_) => Found::Unsure("a property name could not be found", None),
+                SolveResult::No => SolveResult::No,
+                SolveResult::Unsure(why, _) => SolveResult::Unsure(why, None),
+                SolveResult::Yes(_) => SolveResult::Unsure("a property name could not be found", None),
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
@@ -283,12 +283,12 @@ impl Solver<'_> {
     /// nor already used.
     fn fresh_name(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         class: &[bool],
         extra: Option<Goal>,
-        placed: &Placed,
-    ) -> Found {
-        let mut goals: Vec<Goal> = shape.name_boxes.clone();
+        placed: &ChosenProperties,
+    ) -> SolveResult {
+        let mut goals: Vec<Goal> = shape.name_goals.clone();
         goals.extend(extra);
         let mut add = |form: Form, positive: bool| {
             goals.push(Goal { node: node(form), positive, side: Side::Writer });
@@ -298,14 +298,14 @@ impl Solver<'_> {
             add(Form::Pattern((*pattern).clone()), *matches);
         }
         let taken: BTreeSet<&str> =
-            shape.spelled.iter().copied().chain(placed.keys().map(String::as_str)).collect();
+            shape.listed_names.iter().copied().chain(placed.keys().map(String::as_str)).collect();
         let mut taken: Vec<Value> = taken.into_iter().map(Value::from).collect();
         // "z" reads better in a witness than "a".
         if class.iter().all(|matches| !matches) && goals.len() == shape.patterns.len() + 1 {
             for name in ["z", "y", "x", "w", "v", "u"] {
                 let value = Value::from(name);
                 if !taken.contains(&value) && self.meets(&value, &goals) == Some(true) {
-                    return Found::Yes(value);
+                    return SolveResult::Yes(value);
                 }
             }
         }
@@ -316,29 +316,29 @@ impl Solver<'_> {
 
     /// Builds an object with values for all chosen and required properties, adding more to reach
     /// `minProperties`.
-    fn fill_properties(&mut self, shape: &Shape<'_>, placed: &Placed, literals: &[Goal]) -> Found {
+    fn fill_properties(&mut self, shape: &ObjectConstraints<'_>, placed: &ChosenProperties, literals: &[Goal]) -> SolveResult {
         let mut wanted = placed.clone();
         for name in &shape.required {
             wanted.entry((*name).to_owned()).or_default();
         }
         if shape.max.is_some_and(|max| wanted.len() as u64 > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         let mut unsure = None;
         let mut entries = Map::new();
         for (name, mut goals) in wanted {
             match self.name_allowed(shape, &name) {
                 Some(true) => {}
-                Some(false) => return Found::No,
+                Some(false) => return SolveResult::No,
                 None => unsure = Some("a property name could not be judged"),
             }
-            goals.extend(shape.goals_of(&Kind::Spelled(&name)));
+            goals.extend(shape.goals_of(&PropertyKey::Named(&name)));
             match self.solve(goals) {
-                Found::No => return Found::No,
-                Found::Yes(value) => {
+                SolveResult::No => return SolveResult::No,
+                SolveResult::Yes(value) => {
                     entries.insert(name, value);
                 }
-                Found::Unsure(why, value) => {
+                SolveResult::Unsure(why, value) => {
                     unsure = Some(why);
                     entries.insert(name, value.unwrap_or(Value::Null));
                 }
@@ -346,44 +346,44 @@ impl Solver<'_> {
         }
         if (entries.len() as u64) < shape.min {
             match self.add_more(shape, &mut entries) {
-                Found::Yes(_) => {}
+                SolveResult::Yes(_) => {}
                 other => return other,
             }
         }
         let value = Value::Object(entries);
         match (unsure, self.meets(&value, literals)) {
-            (None, Some(true)) => Found::Yes(value),
-            (Some(why), _) => Found::Unsure(why, Some(value)),
-            (None, _) => self.another(shape, value, literals),
+            (None, Some(true)) => SolveResult::Yes(value),
+            (Some(why), _) => SolveResult::Unsure(why, Some(value)),
+            (None, _) => self.retry_with_extra_property(shape, value, literals),
         }
     }
 
     /// Retries with one more property when the constructed object is excluded by a negated `enum`
     /// or `const`.
-    fn another(&mut self, shape: &Shape<'_>, value: Value, literals: &[Goal]) -> Found {
-        let Value::Object(mut entries) = value else { return Found::No };
+    fn retry_with_extra_property(&mut self, shape: &ObjectConstraints<'_>, value: Value, literals: &[Goal]) -> SolveResult {
+        let Value::Object(mut entries) = value else { return SolveResult::No };
         let more =
-            Shape { min: entries.len() as u64 + 1, ..shape.clone_for(entries.len() as u64 + 1) };
-        if let Found::Yes(_) = self.add_more(&more, &mut entries) {
+            ObjectConstraints { min: entries.len() as u64 + 1, ..shape.clone_for(entries.len() as u64 + 1) };
+        if let SolveResult::Yes(_) = self.add_more(&more, &mut entries) {
             let value = Value::Object(entries);
             if self.meets(&value, literals) == Some(true) {
-                return Found::Yes(value);
+                return SolveResult::Yes(value);
             }
         }
-        Found::Unsure("whole objects are excluded by value", None)
+        SolveResult::Unsure("whole objects are excluded by value", None)
     }
 
-    fn add_more(&mut self, shape: &Shape<'_>, entries: &mut Map<String, Value>) -> Found {
+    fn add_more(&mut self, shape: &ObjectConstraints<'_>, entries: &mut Map<String, Value>) -> SolveResult {
         if shape.min > FILL_MAX {
-            return Found::Unsure("the witness would have too many properties", None);
+            return SolveResult::Unsure("the witness would have too many properties", None);
         }
         if shape.max.is_some_and(|max| shape.min > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         let mut unsure = false;
-        for name in shape.spelled.clone() {
+        for name in shape.listed_names.clone() {
             if entries.len() as u64 >= shape.min {
-                return Found::Yes(Value::Null);
+                return SolveResult::Yes(Value::Null);
             }
             if entries.contains_key(name) || shape.forbidden.contains(name) || shape.is_unused(name)
             {
@@ -392,32 +392,32 @@ impl Solver<'_> {
             if self.name_allowed(shape, name) != Some(true) {
                 continue;
             }
-            match self.solve(shape.goals_of(&Kind::Spelled(name))) {
-                Found::Yes(value) => {
+            match self.solve(shape.goals_of(&PropertyKey::Named(name))) {
+                SolveResult::Yes(value) => {
                     entries.insert(name.to_owned(), value);
                 }
-                Found::Unsure(..) => unsure = true,
-                Found::No => {}
+                SolveResult::Unsure(..) => unsure = true,
+                SolveResult::No => {}
             }
         }
         for bits in 0..1_usize << shape.patterns.len().min(PATTERNS_MAX) {
             let class: Vec<bool> =
                 (0..shape.patterns.len()).map(|at| bits >> at & 1 == 1).collect();
-            let value = match self.solve(shape.goals_of(&Kind::Class(&class))) {
-                Found::Yes(value) => value,
-                Found::No => continue,
-                Found::Unsure(..) => {
+            let value = match self.solve(shape.goals_of(&PropertyKey::Class(&class))) {
+                SolveResult::Yes(value) => value,
+                SolveResult::No => continue,
+                SolveResult::Unsure(..) => {
                     unsure = true;
                     continue;
                 }
             };
             while (entries.len() as u64) < shape.min {
-                let taken: Placed = entries.keys().map(|name| (name.clone(), Vec::new())).collect();
+                let taken: ChosenProperties = entries.keys().map(|name| (name.clone(), Vec::new())).collect();
                 match self.fresh_name(shape, &class, None, &taken) {
-                    Found::Yes(Value::String(name)) => {
+                    SolveResult::Yes(Value::String(name)) => {
                         entries.insert(name, value.clone());
                     }
-                    Found::No => break,
+                    SolveResult::No => break,
                     _ => {
                         unsure = true;
                         break;
@@ -426,30 +426,30 @@ impl Solver<'_> {
             }
         }
         match (entries.len() as u64 >= shape.min, unsure || shape.patterns.len() > PATTERNS_MAX) {
-            (true, _) => Found::Yes(Value::Null),
-            (false, true) => Found::Unsure("the number of properties could not be compared", None),
-            (false, false) => Found::No,
+            (true, _) => SolveResult::Yes(Value::Null),
+            (false, true) => SolveResult::Unsure("the number of properties could not be compared", None),
+            (false, false) => SolveResult::No,
         }
     }
 
-    fn name_allowed(&mut self, shape: &Shape<'_>, name: &str) -> Option<bool> {
-        self.meets(&Value::String(name.to_owned()), &shape.name_boxes)
+    fn name_allowed(&mut self, shape: &ObjectConstraints<'_>, name: &str) -> Option<bool> {
+        self.meets(&Value::String(name.to_owned()), &shape.name_goals)
     }
 }
 
-impl<'n> Shape<'n> {
+impl<'n> ObjectConstraints<'n> {
     /// Collects the object constraints from `literals`. Returns `None` if no object can satisfy
     /// them.
-    fn gather(literals: &'n [Goal]) -> Option<Shape<'n>> {
-        let mut shape = Shape {
-            boxes: Vec::new(),
-            name_boxes: Vec::new(),
+    fn gather(literals: &'n [Goal]) -> Option<ObjectConstraints<'n>> {
+        let mut shape = ObjectConstraints {
+            property_schemas: Vec::new(),
+            name_goals: Vec::new(),
             required: BTreeSet::new(),
             forbidden: BTreeSet::new(),
             min: 0,
             max: None,
             needs: Vec::new(),
-            spelled: BTreeSet::new(),
+            listed_names: BTreeSet::new(),
             patterns: Vec::new(),
             writer_declares: Vec::new(),
             reader_declares: Vec::new(),
@@ -461,22 +461,22 @@ impl<'n> Shape<'n> {
                 (Form::MaxProps(len), true) => shape.lower(*len),
                 (Form::MaxProps(len), false) => shape.min = shape.min.max(len.saturating_add(1)),
                 (Form::Required(name), positive) => {
-                    shape.spelled.insert(name);
+                    shape.listed_names.insert(name);
                     let set = if positive { &mut shape.required } else { &mut shape.forbidden };
                     set.insert(name.as_str());
                 }
                 (Form::Props(props), true) => {
                     shape.mention(props);
-                    shape.boxes.push((props, goal.side));
+                    shape.property_schemas.push((props, goal.side));
                 }
                 (Form::Props(props), false) => {
                     shape.mention(props);
-                    shape.needs.push(Need::Breaks(props, goal.side));
+                    shape.needs.push(PropertyRequirement::Breaks(props, goal.side));
                 }
                 (Form::Names(inner), true) => {
-                    shape.name_boxes.push(Goal::new(inner, true, goal.side))
+                    shape.name_goals.push(Goal::new(inner, true, goal.side))
                 }
-                (Form::Names(inner), false) => shape.needs.push(Need::BadName(inner, goal.side)),
+                (Form::Names(inner), false) => shape.needs.push(PropertyRequirement::BadName(inner, goal.side)),
                 _ => {}
             }
         }
@@ -487,8 +487,8 @@ impl<'n> Shape<'n> {
         self.max = Some(self.max.map_or(len, |known| known.min(len)));
     }
 
-    fn mention(&mut self, props: &'n Props) {
-        self.spelled.extend(props.named.iter().map(|(name, _)| name.as_str()));
+    fn mention(&mut self, props: &'n PropertySchemas) {
+        self.listed_names.extend(props.named.iter().map(|(name, _)| name.as_str()));
         for (pattern, _) in &props.patterns {
             if !self.patterns.iter().any(|known| known.text == pattern.text) {
                 self.patterns.push(pattern);
@@ -496,16 +496,16 @@ impl<'n> Shape<'n> {
         }
     }
 
-    fn clone_for(&self, min: u64) -> Shape<'n> {
-        Shape {
-            boxes: self.boxes.clone(),
-            name_boxes: self.name_boxes.clone(),
+    fn clone_for(&self, min: u64) -> ObjectConstraints<'n> {
+        ObjectConstraints {
+            property_schemas: self.property_schemas.clone(),
+            name_goals: self.name_goals.clone(),
             required: self.required.clone(),
             forbidden: self.forbidden.clone(),
             min,
             max: self.max,
             needs: Vec::new(),
-            spelled: self.spelled.clone(),
+            listed_names: self.listed_names.clone(),
             patterns: self.patterns.clone(),
             writer_declares: self.writer_declares.clone(),
             reader_declares: self.reader_declares.clone(),
@@ -513,16 +513,16 @@ impl<'n> Shape<'n> {
     }
 
     /// Returns the goals that the object's property schemas impose on the value of one property.
-    fn goals_of(&self, kind: &Kind<'_>) -> Vec<Goal> {
+    fn goals_of(&self, kind: &PropertyKey<'_>) -> Vec<Goal> {
         let mut goals = Vec::new();
-        for (props, side) in &self.boxes {
+        for (props, side) in &self.property_schemas {
             match kind {
-                Kind::Spelled(name) => {
+                PropertyKey::Named(name) => {
                     goals.extend(
                         props.of_name(name).iter().map(|inner| Goal::new(inner, true, *side)),
                     );
                 }
-                Kind::Class(class) => {
+                PropertyKey::Class(class) => {
                     goals.extend(
                         self.of_class(props, class)
                             .into_iter()
@@ -536,9 +536,9 @@ impl<'n> Shape<'n> {
 
     /// Returns whether the object must already satisfy the same schema for `name` as `props` has,
     /// so that this property cannot violate `props`.
-    fn keeps(&self, props: &Props, name: &str) -> bool {
+    fn implies_property(&self, props: &PropertySchemas, name: &str) -> bool {
         let Some(wanted) = props.named(name) else { return false };
-        self.boxes.iter().any(|(known, _)| match known.named(name) {
+        self.property_schemas.iter().any(|(known, _)| match known.named(name) {
             Some(inner) => inner.id == wanted.id,
             None => known.patterns.is_empty() && known.rest.id == wanted.id,
         })
@@ -546,15 +546,15 @@ impl<'n> Shape<'n> {
 
     /// Returns whether the object must already satisfy the same constraints on unlisted names as
     /// `props` has.
-    fn keeps_unspelled(&self, props: &Props) -> bool {
+    fn implies_unlisted(&self, props: &PropertySchemas) -> bool {
         let key = |(pattern, inner): &(Pattern, Node)| (Arc::clone(&pattern.text), inner.id);
-        self.boxes.iter().any(|(known, _)| {
+        self.property_schemas.iter().any(|(known, _)| {
             known.rest.id == props.rest.id
                 && known.patterns.iter().map(key).eq(props.patterns.iter().map(key))
         })
     }
 
-    fn of_class<'p>(&self, props: &'p Props, class: &[bool]) -> Vec<&'p Node> {
+    fn of_class<'p>(&self, props: &'p PropertySchemas, class: &[bool]) -> Vec<&'p Node> {
         let mut nodes: Vec<&Node> = Vec::new();
         for (pattern, inner) in &props.patterns {
             let at = self.patterns.iter().position(|known| known.text == pattern.text);
@@ -577,7 +577,7 @@ impl<'n> Shape<'n> {
     }
 
     fn is_class_unused(&self, class: &[bool]) -> bool {
-        let declared_by = |by: &[Arc<Declared>]| {
+        let declared_by = |by: &[Arc<DeclaredProperties>]| {
             self.patterns.iter().zip(class).any(|(pattern, matches)| {
                 *matches
                     && by.iter().any(|declared| {
@@ -592,10 +592,10 @@ impl<'n> Shape<'n> {
 
     /// Returns whether the writer schema leaves undeclared properties unconstrained.
     fn writer_is_open(&self) -> bool {
-        self.boxes
+        self.property_schemas
             .iter()
             .filter(|(_, side)| *side == Side::Writer)
             .all(|(props, _)| matches!(props.rest.form, Form::True))
-            && self.name_boxes.iter().all(|goal| goal.side != Side::Writer)
+            && self.name_goals.iter().all(|goal| goal.side != Side::Writer)
     }
 }

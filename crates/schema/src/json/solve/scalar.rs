@@ -1,10 +1,10 @@
 //! Constructs numbers and strings that satisfy the solver's constraints.
 
-use super::{Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
+use super::{SolveResult, Goal, Solver, BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, merge_unsure};
 use crate::json::node::Form;
 use crate::json::pattern::Pattern;
 use crate::json::ratio::Ratio;
-use crate::json::regular::{Search, Wanted, search};
+use crate::json::regular::{StringSearchResult, StringQuery, search};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -18,17 +18,17 @@ const STRING_LEN_MAX: u64 = 2_000;
 /// Combined numeric constraints: lower and upper bounds as (value, is exclusive), and the required
 /// multiple.
 #[derive(Default)]
-struct Numbers {
+struct NumberConstraints {
     low: Option<(Ratio, bool)>,
     high: Option<(Ratio, bool)>,
     step: Option<Ratio>,
 }
 
-impl Numbers {
+impl NumberConstraints {
     /// Collects the numeric constraints from `literals`. Returns `None` if exact arithmetic
     /// overflows.
-    fn gather(literals: &[Goal]) -> Option<Numbers> {
-        let mut numbers = Numbers::default();
+    fn gather(literals: &[Goal]) -> Option<NumberConstraints> {
+        let mut numbers = NumberConstraints::default();
         for goal in literals {
             match (&goal.node.form, goal.positive) {
                 (Form::Min { at, exclusive }, true) => numbers.raise(*at, *exclusive)?,
@@ -112,36 +112,36 @@ impl Numbers {
 }
 
 impl Solver<'_> {
-    pub(super) fn integer(&mut self, literals: &[Goal]) -> Found {
-        let step = |numbers: &Numbers| match numbers.step {
+    pub(super) fn integer(&mut self, literals: &[Goal]) -> SolveResult {
+        let step = |numbers: &NumberConstraints| match numbers.step {
             Some(step) => step.lcm(Ratio::ONE),
             None => Some(Ratio::ONE),
         };
-        let Some((numbers, step)) = Numbers::gather(literals)
+        let Some((numbers, step)) = NumberConstraints::gather(literals)
             .and_then(|numbers| Some((step(&numbers)?, numbers)).map(|(s, n)| (n, s)))
         else {
-            return Found::Unsure("a number is too large for exact arithmetic", None);
+            return SolveResult::Unsure("a number is too large for exact arithmetic", None);
         };
         // Unsatisfiable if every multiple of the step is also a forbidden multiple.
-        if never_other_than(step, literals) {
-            return Found::No;
+        if all_multiples_forbidden(step, literals) {
+            return SolveResult::No;
         }
         match numbers.multiples(step) {
             Some((candidates, complete)) => self.try_numbers(&candidates, complete, literals),
-            None => Found::Unsure("a number is too large for exact arithmetic", None),
+            None => SolveResult::Unsure("a number is too large for exact arithmetic", None),
         }
     }
 
-    pub(super) fn fraction(&mut self, literals: &[Goal]) -> Found {
-        let candidates = Numbers::gather(literals).and_then(|numbers| match numbers.step {
+    pub(super) fn fraction(&mut self, literals: &[Goal]) -> SolveResult {
+        let candidates = NumberConstraints::gather(literals).and_then(|numbers| match numbers.step {
             Some(step) if step.is_whole() => Some((Vec::new(), true)),
             Some(step) => {
-                if never_other_than(step, literals) {
+                if all_multiples_forbidden(step, literals) {
                     return Some((Vec::new(), true));
                 }
                 numbers.multiples(step)
             }
-            None => dense(&numbers),
+            None => interval_samples(&numbers),
         });
         match candidates {
             Some((candidates, complete)) => {
@@ -149,28 +149,28 @@ impl Solver<'_> {
                     candidates.into_iter().filter(|candidate| !candidate.is_whole()).collect();
                 self.try_numbers(&fractions, complete, literals)
             }
-            None => Found::Unsure("a number is too large for exact arithmetic", None),
+            None => SolveResult::Unsure("a number is too large for exact arithmetic", None),
         }
     }
 
-    fn try_numbers(&mut self, candidates: &[Ratio], complete: bool, literals: &[Goal]) -> Found {
-        let mut answer = Found::No;
+    fn try_numbers(&mut self, candidates: &[Ratio], complete: bool, literals: &[Goal]) -> SolveResult {
+        let mut answer = SolveResult::No;
         for candidate in candidates {
             let Some(value) = candidate.to_value() else { continue };
             // A candidate that a double cannot represent is checked as its rounded value.
             match self.meets(&value, literals) {
-                Some(true) => return Found::Yes(value),
+                Some(true) => return SolveResult::Yes(value),
                 Some(false) if Ratio::of_value(&value) == Some(*candidate) => {}
-                _ => answer = better(answer, "numbers are involved that doubles cannot hold", None),
+                _ => answer = merge_unsure(answer, "numbers are involved that doubles cannot hold", None),
             }
             if self.work_left == 0 {
-                return better(answer, TOO_MUCH_WHY, None);
+                return merge_unsure(answer, BUDGET_EXCEEDED_REASON, None);
             }
         }
-        if complete { answer } else { better(answer, "multiples could not be compared", None) }
+        if complete { answer } else { merge_unsure(answer, "multiples could not be compared", None) }
     }
 
-    pub(super) fn string(&mut self, literals: &[Goal]) -> Found {
+    pub(super) fn string(&mut self, literals: &[Goal]) -> SolveResult {
         let (mut min, mut max) = (0_u64, None::<u64>);
         let mut lower = |len: u64| max = Some(max.map_or(len, |known| known.min(len)));
         let (mut matching, mut not_matching): (Vec<&Pattern>, Vec<&Pattern>) =
@@ -181,7 +181,7 @@ impl Solver<'_> {
                 (Form::MinLength(len), true) => min = min.max(*len),
                 (Form::MinLength(len), false) => match len.checked_sub(1) {
                     Some(len) => lower(len),
-                    None => return Found::No,
+                    None => return SolveResult::No,
                 },
                 (Form::MaxLength(len), true) => lower(*len),
                 (Form::MaxLength(len), false) => min = min.max(len.saturating_add(1)),
@@ -196,13 +196,13 @@ impl Solver<'_> {
             }
         }
         if max.is_some_and(|max| min > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         if matching.is_empty() && not_matching.is_empty() {
             return plain_string(min, max, &excluded);
         }
         for attempt in 0..STRING_TRIES_MAX {
-            let wanted = Wanted {
+            let query = StringQuery {
                 matching: &matching,
                 not_matching: &not_matching,
                 len_min: min,
@@ -211,26 +211,26 @@ impl Solver<'_> {
                 punctuation_first: attempt % 2 == 1,
             };
             if !self.spend(100 * (matching.len() + not_matching.len()) as u64) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
-            let text = match search(&wanted, &mut self.work_left) {
-                Search::Found(text) => text,
-                Search::Empty => return Found::No,
-                Search::Undecided => break,
+            let text = match search(&query, &mut self.work_left) {
+                StringSearchResult::Found(text) => text,
+                StringSearchResult::Empty => return SolveResult::No,
+                StringSearchResult::Undecided => break,
             };
             let value = Value::String(text.clone());
             match self.meets(&value, literals) {
-                Some(true) => return Found::Yes(value),
+                Some(true) => return SolveResult::Yes(value),
                 Some(false) => excluded.insert(text),
-                None => return Found::Unsure("the patterns could not be compared", Some(value)),
+                None => return SolveResult::Unsure("the patterns could not be compared", Some(value)),
             };
         }
-        Found::Unsure("the patterns could not be compared", None)
+        SolveResult::Unsure("the patterns could not be compared", None)
     }
 }
 
 /// Returns whether every multiple of `step` violates a negated `multipleOf` in `literals`.
-fn never_other_than(step: Ratio, literals: &[Goal]) -> bool {
+fn all_multiples_forbidden(step: Ratio, literals: &[Goal]) -> bool {
     literals.iter().any(|goal| match &goal.node.form {
         Form::MultipleOf(other) if !goal.positive => step.is_multiple_of(*other) == Some(true),
         _ => false,
@@ -239,7 +239,7 @@ fn never_other_than(step: Ratio, literals: &[Goal]) -> bool {
 
 /// Returns sample numbers from an interval with no `multipleOf`, and whether the list is complete,
 /// which it is only for an empty or single-point interval.
-fn dense(numbers: &Numbers) -> Option<(Vec<Ratio>, bool)> {
+fn interval_samples(numbers: &NumberConstraints) -> Option<(Vec<Ratio>, bool)> {
     if let (Some((low, low_open)), Some((high, high_open))) = (numbers.low, numbers.high) {
         let order = low.compare(high)?;
         if order.is_gt() || (order.is_eq() && (low_open || high_open)) {
@@ -277,17 +277,17 @@ fn dense(numbers: &Numbers) -> Option<(Vec<Ratio>, bool)> {
 }
 
 /// Returns a string with a length between `min` and `max` that is not in `excluded`.
-fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Found {
+fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> SolveResult {
     let mut min = min;
     if min == 0 {
         if max == Some(0) {
             let empty = excluded.contains("");
-            return if empty { Found::No } else { Found::Yes(Value::String(String::new())) };
+            return if empty { SolveResult::No } else { SolveResult::Yes(Value::String(String::new())) };
         }
         min = 1;
     }
     if min > STRING_LEN_MAX {
-        return Found::Unsure("the witness would be too long to write out", None);
+        return SolveResult::Unsure("the witness would be too long to write out", None);
     }
     // Try one more distinct string than are excluded, so that at least one is allowed.
     let len = usize::try_from(min).expect("below the bound above");
@@ -304,8 +304,8 @@ fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Foun
                 .unwrap_or_default();
         }
         if !excluded.contains(&text) {
-            return Found::Yes(Value::String(text));
+            return SolveResult::Yes(Value::String(text));
         }
     }
-    Found::Unsure("too many values are excluded", None)
+    SolveResult::Unsure("too many values are excluded", None)
 }

@@ -4,10 +4,10 @@
 //! command is retried on the topic's current delivery queue. A lease counts as lost only when the
 //! broker reports it lost.
 
-use super::inbox::Room;
-use super::member::Queue;
+use super::prefetch::FreedCredit;
+use super::session_consumer::DeliveryQueue;
 use super::message::Message;
-use super::ranges::{Range, Ranges, first_common};
+use super::ranges::{Range, DeliveryRanges, first_common};
 use super::settle;
 use crate::error::Error;
 use danube_wire::proto::stream::{Extension, Left, Park, Refusal, Report, Settled};
@@ -20,17 +20,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// Delay before resending a command that the broker did not accept.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All leases of one worker.
-pub(crate) struct Leases {
-    topics: Mutex<HashMap<Arc<str>, OfTopic>>,
-    start: Box<dyn Fn(Lease) + Send + Sync>,
+pub(crate) struct WorkerLeases {
+    topics: Mutex<HashMap<Arc<str>, TopicLeases>>,
+    start: Box<dyn Fn(TaskLease) + Send + Sync>,
 }
 
 #[derive(Default)]
-struct OfTopic {
-    queue: Weak<Queue>,
+struct TopicLeases {
+    queue: Weak<DeliveryQueue>,
     /// Held leases by offset. Removing an entry drops its sender, which signals that the lease is
     /// lost.
     held: BTreeMap<u64, (Range, watch::Sender<()>)>,
@@ -39,16 +39,16 @@ struct OfTopic {
 
 /// The lease on one task delivered to a worker.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct TaskLease {
     pub(crate) message: Message,
     length: Duration,
     held: watch::Receiver<()>,
-    leases: Arc<Leases>,
+    leases: Arc<WorkerLeases>,
 }
 
 /// A command that a worker sends to the broker about a task. The delivery range is filled in on
 /// sending.
-pub(crate) enum Word {
+pub(crate) enum TaskCommand {
     Ack,
     Nack(String),
     Extend,
@@ -56,17 +56,17 @@ pub(crate) enum Word {
     Park(Park),
 }
 
-impl Leases {
+impl WorkerLeases {
     /// Creates an empty set of leases. `start` is called for each delivery and must not block.
-    pub(crate) fn new(start: impl Fn(Lease) + Send + Sync + 'static) -> Arc<Leases> {
-        Arc::new(Leases { topics: Mutex::default(), start: Box::new(start) })
+    pub(crate) fn new(start: impl Fn(TaskLease) + Send + Sync + 'static) -> Arc<WorkerLeases> {
+        Arc::new(WorkerLeases { topics: Mutex::default(), start: Box::new(start) })
     }
 
     /// Switches a topic to a new delivery queue. After a reconnect, reclaims the leases that are
     /// still held.
-    pub(super) fn joined(&self, queue: &Arc<Queue>) {
+    pub(super) fn joined(&self, queue: &Arc<DeliveryQueue>) {
         let mut topics = self.topics.lock();
-        let is_back = topics.contains_key(queue.topic());
+        let is_rejoin = topics.contains_key(queue.topic());
         let topic = topics.entry(Arc::clone(queue.topic())).or_default();
         topic.queue = Arc::downgrade(queue);
         let held = topic
@@ -75,15 +75,15 @@ impl Leases {
             .map(|(range, _)| Extension { range: Some(*range), by_ms: topic.lease_ms });
         let held: Vec<_> = held.collect();
         drop(topics);
-        if is_back {
-            drop(queue.say(Ranges::default(), |settle| {
+        if is_rejoin {
+            drop(queue.send_now(DeliveryRanges::default(), |settle| {
                 settle.extensions.extend(held);
                 settle.holds_no_other = true;
             }));
         }
     }
 
-    pub(super) fn delivered(self: &Arc<Leases>, queue: &Arc<Queue>, deliveries: Deliveries) {
+    pub(super) fn delivered(self: &Arc<WorkerLeases>, queue: &Arc<DeliveryQueue>, deliveries: Deliveries) {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         for Delivered { offset, attempt, record } in messages {
             let message = Message {
@@ -99,7 +99,7 @@ impl Leases {
                 topic.lease_ms = lease_ms;
                 topic.held.insert(offset.0, (message.range(), holds));
             }
-            (self.start)(Lease {
+            (self.start)(TaskLease {
                 message,
                 length: Duration::from_millis(lease_ms),
                 held,
@@ -136,13 +136,13 @@ impl Leases {
     }
 }
 
-impl fmt::Debug for Leases {
+impl fmt::Debug for WorkerLeases {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Leases").finish_non_exhaustive()
     }
 }
 
-impl Lease {
+impl TaskLease {
     pub(crate) fn is_lost(&self) -> bool {
         self.held.has_changed().is_err()
     }
@@ -153,19 +153,19 @@ impl Lease {
     }
 
     /// Extends the lease each time a third of it has elapsed, and returns when it is lost.
-    pub(crate) async fn keep(&self) {
-        let mut left = self.length;
+    pub(crate) async fn keep_alive(&self) {
+        let mut remaining = self.length;
         while self.message.is_leased
-            && tokio::time::timeout((left / 3).max(AGAIN / 10), self.lost()).await.is_err()
+            && tokio::time::timeout((remaining / 3).max(RETRY_INTERVAL / 10), self.lost()).await.is_err()
         {
-            left = self.say(&Word::Extend).await.ok().flatten().unwrap_or(left);
+            remaining = self.send(&TaskCommand::Extend).await.ok().flatten().unwrap_or(remaining);
         }
         self.lost().await;
     }
 
     /// Returns one message of credit, so that the broker can deliver the next task.
-    pub(crate) fn make_room(&self) {
-        self.message.queue.give_back(Room { messages: 1, bytes: 0 });
+    pub(crate) fn return_credit(&self) {
+        self.message.queue.return_credit(FreedCredit { messages: 1, bytes: 0 });
     }
 
     /// Stops tracking the lease.
@@ -179,11 +179,11 @@ impl Lease {
     /// # Errors
     /// Fails if the lease is lost, or if the broker repeatedly rejects a checkpoint or a park
     /// command.
-    pub(crate) async fn say(&self, word: &Word) -> Result<Option<Duration>, Error> {
+    pub(crate) async fn send(&self, command: &TaskCommand) -> Result<Option<Duration>, Error> {
         // Retry a few rejections: the topic may have just stopped, or the rejection may concern
         // another task in the same settlement.
         let mut refusals_left =
-            if matches!(word, Word::Report(_) | Word::Park(_)) { 3 } else { u64::MAX };
+            if matches!(command, TaskCommand::Report(_) | TaskCommand::Park(_)) { 3 } else { u64::MAX };
         if !self.message.is_leased {
             return Ok(None);
         }
@@ -201,30 +201,30 @@ impl Lease {
                 .topics
                 .lock()
                 .get(self.message.topic())
-                .and_then(|it| it.queue.upgrade());
+                .and_then(|topic| topic.queue.upgrade());
             if let Some(queue) = queue {
-                match self.ask(&queue, word).await {
+                match self.send_once(&queue, command).await {
                     Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
                     Err(Error::LeaseLost { .. }) => {}
-                    answer => return answer,
+                    result => return result,
                 }
             }
-            let _ = tokio::time::timeout(AGAIN, self.lost()).await;
+            let _ = tokio::time::timeout(RETRY_INTERVAL, self.lost()).await;
         }
     }
 
-    fn ask(&self, queue: &Queue, word: &Word) -> settle::Extension {
+    fn send_once(&self, queue: &DeliveryQueue, command: &TaskCommand) -> settle::Extension {
         let own = self.message.range();
-        let (one, range) = (Ranges::one(own), Some(own));
-        settle::Extension(match word {
-            Word::Ack => queue.ack(one),
-            Word::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
-            Word::Extend => queue.extend(own, self.length),
-            Word::Report(it) => {
-                queue.say(one, |settle| settle.reports.push(Report { range, ..it.clone() }))
+        let (one, range) = (DeliveryRanges::one(own), Some(own));
+        settle::Extension(match command {
+            TaskCommand::Ack => queue.ack(one),
+            TaskCommand::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
+            TaskCommand::Extend => queue.extend(own, self.length),
+            TaskCommand::Report(report) => {
+                queue.send_now(one, |settle| settle.reports.push(Report { range, ..report.clone() }))
             }
-            Word::Park(it) => {
-                queue.say(one, |settle| settle.parks.push(Park { range, ..it.clone() }))
+            TaskCommand::Park(park) => {
+                queue.send_now(one, |settle| settle.parks.push(Park { range, ..park.clone() }))
             }
         })
     }

@@ -1,11 +1,11 @@
 //! Drives a consumer's receive and ack path without a network, for the `path` benchmark.
 
-use super::crew::{Crew, Spec};
-use super::member::{Member, Queue};
-use super::ranges::Ranges;
-use crate::connection::Options;
-use crate::session::cluster::{Cluster, Route};
-use crate::session::link::Link;
+use super::supervisor::{ConsumerSupervisor, ConsumerSpec};
+use super::session_consumer::{SessionConsumer, DeliveryQueue};
+use super::ranges::DeliveryRanges;
+use crate::connection::ClientOptions;
+use crate::session::cluster::{ClusterConnections, BrokerRoute};
+use crate::session::broker_session::BrokerSession;
 use bytes::{Bytes, BytesMut};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::{Credit, Joined, OpenConsumer, Settled};
@@ -17,17 +17,17 @@ use std::time::{Duration, Instant};
 
 /// A consumer with one delivery queue and a prepared batch of messages.
 #[derive(Debug)]
-pub(crate) struct Receiving {
-    crew: Arc<Crew>,
-    member: Arc<Member>,
-    queue: Arc<Queue>,
+pub(crate) struct ReceiveDriver {
+    supervisor: Arc<ConsumerSupervisor>,
+    consumer: Arc<SessionConsumer>,
+    queue: Arc<DeliveryQueue>,
     /// Encoded messages, as they would be in the connection's receive buffer.
     received: EncodedMessages,
     offset: u64,
 }
 
-impl Receiving {
-    pub(crate) fn new(batch: u32, payload: &Bytes) -> Receiving {
+impl ReceiveDriver {
+    pub(crate) fn new(batch: u32, payload: &Bytes) -> ReceiveDriver {
         let mut out = BytesMut::new();
         let publish_time = WallMs(1_700_000_000_000);
         let message = Message { payload, publish_time, ..Message::default() };
@@ -35,19 +35,19 @@ impl Receiving {
         let received = EncodedMessages::new(out.freeze(), batch);
 
         let url = "http://127.0.0.1:6650".to_owned();
-        let link = Link::new(Route::direct(&url));
-        let cluster = Arc::new(Cluster::new(url, Options::default()));
+        let session = BrokerSession::new(BrokerRoute::direct(&url));
+        let cluster = Arc::new(ClusterConnections::new(url, ClientOptions::default()));
         let credit = Credit { consumer: 0, messages: batch, bytes: u64::MAX };
         let (open, ack_linger) = (OpenConsumer::default(), Duration::ZERO);
-        let (crew, _) =
-            Crew::new(&cluster, Spec { leases: None, open, credit, ack_linger }, Vec::new());
-        let member = link.add_consumer(|number| Member::new(number, &link, &crew));
-        let member = member.expect("the session is open");
-        let queue = member
+        let (supervisor, _) =
+            ConsumerSupervisor::new(&cluster, ConsumerSpec { leases: None, open, credit, ack_linger }, Vec::new());
+        let consumer = session.add_consumer(|number| SessionConsumer::new(number, &session, &supervisor));
+        let consumer = consumer.expect("the session is open");
+        let queue = consumer
             .joined(Joined { queue: 1, ..Joined::default() })
             .expect("a nonzero queue number creates a queue");
-        member.collect(Instant::now(), &mut ClientFrame::default());
-        Receiving { crew, member, queue, received, offset: 0 }
+        consumer.collect(Instant::now(), &mut ClientFrame::default());
+        ReceiveDriver { supervisor, consumer, queue, received, offset: 0 }
     }
 
     pub(crate) fn round(&mut self) -> usize {
@@ -66,13 +66,13 @@ impl Receiving {
 
         let mut context = Context::from_waker(Waker::noop());
         let mut seen = 0;
-        while let Poll::Ready(Some(message)) = self.crew.inbox().poll_next(&mut context) {
+        while let Poll::Ready(Some(message)) = self.supervisor.prefetch().poll_next(&mut context) {
             let message = message.expect("received");
             seen += message.payload().len();
-            drop(message.queue.ack(Ranges::one(message.range())));
+            drop(message.queue.ack(DeliveryRanges::one(message.range())));
         }
         let mut frame = ClientFrame::default();
-        self.member.collect(Instant::now(), &mut frame);
+        self.consumer.collect(Instant::now(), &mut frame);
         let [settle] = &frame.rest.settles[..] else { panic!("expected exactly one settlement") };
         assert_eq!(settle.acks.len(), 1, "one range");
         self.queue.settled(Settled { queue: 1, id: settle.id, ..Settled::default() });

@@ -1,6 +1,6 @@
 //! The public type of a received message.
 
-use super::member::Queue;
+use super::session_consumer::DeliveryQueue;
 use super::ranges::Range;
 use crate::trace_context;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Message {
-    pub(crate) queue: Arc<Queue>,
+    pub(crate) queue: Arc<DeliveryQueue>,
     pub(crate) epoch: u32,
     pub(crate) is_leased: bool,
     pub(crate) offset: u64,

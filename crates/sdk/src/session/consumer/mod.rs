@@ -3,19 +3,19 @@
 //! The library extends the leases of prefetched messages and releases them on close, so a message
 //! that the application never received does not use up a delivery attempt.
 
-mod crew;
-mod inbox;
+mod supervisor;
+mod prefetch;
 mod leases;
 pub(crate) mod measured;
-mod member;
+mod session_consumer;
 mod message;
 mod ranges;
 mod settle;
 
-pub(crate) use crew::{Crew, Spec};
-pub(crate) use leases::{Lease, Leases, Word};
-pub(crate) use member::{Member, Queue};
+pub(crate) use supervisor::{ConsumerSupervisor, ConsumerSpec};
+pub(crate) use leases::{TaskLease, WorkerLeases, TaskCommand};
+pub(crate) use session_consumer::{SessionConsumer, DeliveryQueue};
 pub use message::Message;
-pub(crate) use ranges::Ranges;
+pub(crate) use ranges::DeliveryRanges;
 pub use settle::{Ack, Extension};
-pub(crate) use settle::{Answering, Ticket};
+pub(crate) use settle::{ReplySource, SettleTicket};

@@ -4,21 +4,21 @@ pub(crate) use danube_wire::proto::stream::Range;
 
 /// A list of delivery ranges. A single range needs no allocation.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Ranges {
+pub(crate) struct DeliveryRanges {
     last: Option<Range>,
     others: Vec<Range>,
 }
 
-impl Ranges {
-    pub(crate) fn one(range: Range) -> Ranges {
-        Ranges { last: Some(range), others: Vec::new() }
+impl DeliveryRanges {
+    pub(crate) fn one(range: Range) -> DeliveryRanges {
+        DeliveryRanges { last: Some(range), others: Vec::new() }
     }
 
     /// Appends a range, merging it into the last one if it is contiguous and has the same attempt
     /// and epoch.
     pub(crate) fn push(&mut self, range: Range) {
         match &mut self.last {
-            Some(last) if joins(last, &range) => last.count += range.count,
+            Some(last) if is_contiguous(last, &range) => last.count += range.count,
             Some(last) => self.others.push(std::mem::replace(last, range)),
             None => self.last = Some(range),
         }
@@ -36,14 +36,14 @@ impl Ranges {
             return ranges;
         }
         ranges.sort_unstable_by_key(|range| (range.epoch, range.attempt, range.first));
-        let mut joined = Ranges::default();
+        let mut joined = DeliveryRanges::default();
         ranges.into_iter().for_each(|range| joined.push(range));
         joined.others.extend(joined.last);
         joined.others
     }
 }
 
-fn joins(last: &Range, next: &Range) -> bool {
+fn is_contiguous(last: &Range, next: &Range) -> bool {
     last.first + u64::from(last.count) == next.first
         && last.attempt == next.attempt
         && last.epoch == next.epoch
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn deliveries_in_any_order_become_few_ranges() {
-        let mut ranges = Ranges::default();
+        let mut ranges = DeliveryRanges::default();
         for offset in [1, 2, 3, 9, 7, 8, 4] {
             ranges.push(range(offset, 1, 1));
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_attempt_is_the_same_delivery() {
+    fn ranges_overlap_only_within_one_attempt() {
         assert_eq!(first_common(&range(3, 4, 1), &range(5, 9, 1)), Some(5));
         assert_eq!(first_common(&range(3, 2, 1), &range(5, 9, 1)), None);
         assert_eq!(first_common(&range(3, 4, 1), &range(5, 9, 2)), None);

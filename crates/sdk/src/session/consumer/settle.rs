@@ -3,8 +3,8 @@
 //!
 //! Invariant: every future resolves, with an error if its delivery queue ends first.
 
-use super::member::Member;
-use super::ranges::{Ranges, first_common};
+use super::session_consumer::SessionConsumer;
+use super::ranges::{DeliveryRanges, first_common};
 use crate::error::Error;
 use danube_wire::proto::stream::Settled;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// The result of one settlement request.
 #[derive(Debug, Clone)]
-pub(crate) enum Outcome {
+pub(crate) enum SettleOutcome {
     /// The broker responded.
     Settled(Arc<Settled>),
     /// The delivery queue ended before the response arrived, which invalidated its deliveries.
@@ -26,49 +26,49 @@ pub(crate) enum Outcome {
 
 /// Holds the response to one settlement request, shared by all callers that contributed to it.
 #[derive(Debug)]
-pub(crate) struct Answer {
-    waiting: Mutex<Waiting>,
+pub(crate) struct SettleReply {
+    state: Mutex<SettleReplyState>,
     /// The session consumer that sends the settlement.
-    member: Weak<Member>,
+    consumer: Weak<SessionConsumer>,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
-    outcome: Option<Outcome>,
+struct SettleReplyState {
+    outcome: Option<SettleOutcome>,
     wakers: SmallVec<[Waker; 1]>,
     /// Whether a caller awaits the response and lingering has already been stopped.
     is_awaited: bool,
 }
 
-impl Answer {
-    pub(crate) fn new(member: Weak<Member>) -> Answer {
-        Answer { waiting: Mutex::default(), member }
+impl SettleReply {
+    pub(crate) fn new(consumer: Weak<SessionConsumer>) -> SettleReply {
+        SettleReply { state: Mutex::default(), consumer }
     }
 
-    pub(crate) fn tell(&self, outcome: Outcome) {
-        let mut waiting = self.waiting.lock();
-        waiting.outcome.get_or_insert(outcome);
-        let wakers = std::mem::take(&mut waiting.wakers);
-        drop(waiting);
+    pub(crate) fn resolve(&self, outcome: SettleOutcome) {
+        let mut state = self.state.lock();
+        state.outcome.get_or_insert(outcome);
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    fn poll(&self, slot: &mut usize, context: &Context<'_>) -> Poll<Outcome> {
-        let mut waiting = self.waiting.lock();
-        if let Some(outcome) = &waiting.outcome {
+    fn poll(&self, slot: &mut usize, context: &Context<'_>) -> Poll<SettleOutcome> {
+        let mut state = self.state.lock();
+        if let Some(outcome) = &state.outcome {
             return Poll::Ready(outcome.clone());
         }
-        match waiting.wakers.get(*slot) {
+        match state.wakers.get(*slot) {
             Some(own) if own.will_wake(context.waker()) => {}
             _ => {
-                *slot = waiting.wakers.len();
-                waiting.wakers.push(context.waker().clone());
+                *slot = state.wakers.len();
+                state.wakers.push(context.waker().clone());
             }
         }
-        let is_awaited = std::mem::replace(&mut waiting.is_awaited, true);
-        drop(waiting);
-        if !is_awaited && let Some(member) = self.member.upgrade() {
-            member.hurry();
+        let is_awaited = std::mem::replace(&mut state.is_awaited, true);
+        drop(state);
+        if !is_awaited && let Some(consumer) = self.consumer.upgrade() {
+            consumer.stop_lingering();
         }
         Poll::Pending
     }
@@ -76,25 +76,25 @@ impl Answer {
 
 /// One caller's share of a settlement: its deliveries on one topic and the source of the result.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct SettleTicket {
     pub(crate) topic: Arc<str>,
-    pub(crate) deliveries: Ranges,
-    pub(crate) answer: Answering,
+    pub(crate) deliveries: DeliveryRanges,
+    pub(crate) source: ReplySource,
     slot: usize,
 }
 
 /// The source of a settlement's result.
 #[derive(Debug)]
-pub(crate) enum Answering {
+pub(crate) enum ReplySource {
     /// The result comes from the broker's response.
-    Asked(Arc<Answer>),
+    Broker(Arc<SettleReply>),
     /// The result is known locally, and no request is sent.
-    Known(Result<(), &'static str>),
+    Local(Result<(), &'static str>),
 }
 
-impl Ticket {
-    pub(crate) fn new(topic: Arc<str>, deliveries: Ranges, answer: Answering) -> Ticket {
-        Ticket { topic, deliveries, answer, slot: usize::MAX }
+impl SettleTicket {
+    pub(crate) fn new(topic: Arc<str>, deliveries: DeliveryRanges, source: ReplySource) -> SettleTicket {
+        SettleTicket { topic, deliveries, source, slot: usize::MAX }
     }
 
     fn lost(&self, offset: Option<u64>, why: &'static str) -> Error {
@@ -106,21 +106,21 @@ impl Ticket {
     /// Polls for the broker's response. Fails if the settlement was not recorded or one of these
     /// deliveries is stale.
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
-        let outcome = match &self.answer {
-            Answering::Known(Ok(())) => return Poll::Ready(Ok(None)),
-            Answering::Known(Err(why)) => return Poll::Ready(Err(self.lost(None, why))),
-            Answering::Asked(answer) => match answer.poll(&mut self.slot, context) {
+        let outcome = match &self.source {
+            ReplySource::Local(Ok(())) => return Poll::Ready(Ok(None)),
+            ReplySource::Local(Err(why)) => return Poll::Ready(Err(self.lost(None, why))),
+            ReplySource::Broker(reply) => match reply.poll(&mut self.slot, context) {
                 Poll::Ready(outcome) => outcome,
                 Poll::Pending => return Poll::Pending,
             },
         };
         Poll::Ready(match outcome {
-            Outcome::Lost(why) => Err(self.lost(None, why)),
-            Outcome::Settled(settled) if !settled.failure.is_empty() => Err(Error::NotSettled {
+            SettleOutcome::Lost(why) => Err(self.lost(None, why)),
+            SettleOutcome::Settled(settled) if !settled.failure.is_empty() => Err(Error::NotSettled {
                 topic: self.topic.to_string(),
                 reason: settled.failure.clone(),
             }),
-            Outcome::Settled(settled) => {
+            SettleOutcome::Settled(settled) => {
                 let mut stale = settled.stale.iter().filter_map(|stale| {
                     self.deliveries.iter().find_map(|d| first_common(d, stale))
                 });
@@ -154,8 +154,8 @@ impl Ticket {
 /// ```
 #[derive(Debug)]
 pub struct Ack {
-    pub(crate) first: Option<Ticket>,
-    pub(crate) others: Vec<Ticket>,
+    pub(crate) first: Option<SettleTicket>,
+    pub(crate) others: Vec<SettleTicket>,
 }
 
 impl Future for Ack {
@@ -190,15 +190,15 @@ impl Future for Ack {
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct Extension(pub(crate) Ticket);
+pub struct Extension(pub(crate) SettleTicket);
 
 impl Future for Extension {
     type Output = Result<Option<Duration>, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let ticket = &mut self.get_mut().0;
-        ticket.poll(context).map(|answer| {
-            let settled = answer?;
+        ticket.poll(context).map(|reply| {
+            let settled = reply?;
             let granted = settled.iter().flat_map(|settled| &settled.extended).find(|extended| {
                 let range = extended.range.as_ref();
                 range

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each message is resolved once, even if the broker responds to it several times.
 
-use super::receipt::{BatchState, Outcome};
+use super::receipt::{BatchState, PublishOutcome};
 use crate::error::Error;
 use bytes::BytesMut;
 use danube_wire::stream::EncodedMessages;
@@ -43,12 +43,12 @@ pub(super) fn buffer(len: usize) -> BytesMut {
 
 /// The number of message bytes that still fit into the frame being assembled.
 #[derive(Debug)]
-pub(crate) struct Budget(usize);
+pub(crate) struct FrameBudget(usize);
 
-impl Budget {
+impl FrameBudget {
     /// Returns the budget of an empty frame.
-    pub(crate) fn of_frame() -> Budget {
-        Budget(FRAME_LEN_MAX)
+    pub(crate) fn full() -> FrameBudget {
+        FrameBudget(FRAME_LEN_MAX)
     }
 
     pub(crate) fn is_used_up(&self) -> bool {
@@ -65,7 +65,7 @@ impl Budget {
 pub(super) struct Resolution {
     pub(super) state: Arc<BatchState>,
     pub(super) messages: Range<u32>,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: PublishOutcome,
 }
 
 /// A list of publish outcomes, inline for the common case that a response covers one batch.
@@ -73,14 +73,14 @@ pub(super) type Resolutions = SmallVec<[Resolution; 1]>;
 
 impl Resolution {
     /// Delivers the outcome to the receipts and wakes their tasks.
-    pub(super) fn tell(self) {
-        self.state.tell(self.messages, self.outcome);
+    pub(super) fn deliver(self) {
+        self.state.resolve(self.messages, self.outcome);
     }
 }
 
 /// A batch that takes no more messages and still has unresolved ones.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct SealedBatch {
     pub(super) state: Arc<BatchState>,
     pub(super) messages: EncodedMessages,
     pub(super) deadline: Instant,
@@ -89,30 +89,30 @@ pub(super) struct Pending {
     /// Index of the first message within `state`. Nonzero after a split.
     base: u32,
     /// Indexes of the messages that have no response yet, in order.
-    unanswered: Unanswered,
+    unresolved: UnresolvedMessages,
 }
 
 /// The messages of a batch that have no response yet. `All` avoids an allocation in the common case
 /// of one response per batch.
 #[derive(Debug)]
-enum Unanswered {
+enum UnresolvedMessages {
     All,
     Some(Vec<Range<u32>>),
 }
 
-impl Pending {
+impl SealedBatch {
     pub(super) fn new(
         state: Arc<BatchState>,
         messages: EncodedMessages,
         deadline: Instant,
-    ) -> Pending {
-        Pending {
+    ) -> SealedBatch {
+        SealedBatch {
             state,
             messages,
             deadline,
             first_sequence: 0,
             base: 0,
-            unanswered: Unanswered::All,
+            unresolved: UnresolvedMessages::All,
         }
     }
 
@@ -126,30 +126,30 @@ impl Pending {
         self.first_sequence + u64::from(self.messages.count())
     }
 
-    pub(super) fn is_answered(&self) -> bool {
-        matches!(&self.unanswered, Unanswered::Some(ranges) if ranges.is_empty())
+    pub(super) fn is_resolved(&self) -> bool {
+        matches!(&self.unresolved, UnresolvedMessages::Some(ranges) if ranges.is_empty())
     }
 
     /// Resolves the messages in `sequences` that are still unresolved.
-    pub(super) fn answer(
+    pub(super) fn resolve(
         &mut self,
         sequences: Range<u64>,
-        outcome: &impl Fn(u64) -> Outcome,
+        outcome: &impl Fn(u64) -> PublishOutcome,
         resolved: &mut Resolutions,
     ) {
         let index = |sequence: u64| {
             let within = sequence.saturating_sub(self.first_sequence);
             u32::try_from(within).unwrap_or(u32::MAX).min(self.messages.count())
         };
-        let answered = index(sequences.start)..index(sequences.end);
+        let covered = index(sequences.start)..index(sequences.end);
         let mut rest = Vec::new();
         let all = 0..self.messages.count();
-        let before = match &self.unanswered {
-            Unanswered::All => std::slice::from_ref(&all),
-            Unanswered::Some(ranges) => ranges.as_slice(),
+        let before = match &self.unresolved {
+            UnresolvedMessages::All => std::slice::from_ref(&all),
+            UnresolvedMessages::Some(ranges) => ranges.as_slice(),
         };
         for range in before {
-            let both = range.start.max(answered.start)..range.end.min(answered.end);
+            let both = range.start.max(covered.start)..range.end.min(covered.end);
             if both.is_empty() {
                 rest.push(range.clone());
                 continue;
@@ -159,16 +159,16 @@ impl Pending {
             let outside = [range.start..both.start, both.end..range.end];
             rest.extend(outside.into_iter().filter(|part| !part.is_empty()));
         }
-        self.unanswered = Unanswered::Some(rest);
+        self.unresolved = UnresolvedMessages::Some(rest);
     }
 
     /// Fails all unresolved messages with `error`.
-    pub(super) fn give_up(&mut self, error: &Error, resolved: &mut Resolutions) {
+    pub(super) fn fail(&mut self, error: &Error, resolved: &mut Resolutions) {
         let all = self.first_sequence..self.end_sequence();
-        self.answer(all, &|_| Outcome::Failed(Box::new(error.clone())), resolved);
+        self.resolve(all, &|_| PublishOutcome::Failed(Box::new(error.clone())), resolved);
     }
 
-    fn resolution(&self, messages: &Range<u32>, outcome: Outcome) -> Resolution {
+    fn resolution(&self, messages: &Range<u32>, outcome: PublishOutcome) -> Resolution {
         Resolution {
             state: Arc::clone(&self.state),
             messages: self.base + messages.start..self.base + messages.end,
@@ -179,27 +179,27 @@ impl Pending {
     /// Splits off the messages from `sequence` on as a new batch, and leaves this one fully
     /// resolved. Returns `None` if `sequence` is not inside the batch or an earlier message is
     /// unresolved; the batch must then be resent whole.
-    pub(super) fn split_off_unanswered(&mut self, sequence: u64) -> Option<Pending> {
+    pub(super) fn split_off_unresolved(&mut self, sequence: u64) -> Option<SealedBatch> {
         let at = u32::try_from(sequence.checked_sub(self.first_sequence)?).ok()?;
         if at == 0 || at >= self.messages.count() {
             return None;
         }
-        let Unanswered::Some(ranges) = &self.unanswered else { return None };
+        let UnresolvedMessages::Some(ranges) = &self.unresolved else { return None };
         if ranges.iter().any(|range| range.start < at) {
             return None;
         }
-        let unanswered = ranges.iter().map(|range| range.start - at..range.end - at).collect();
+        let unresolved = ranges.iter().map(|range| range.start - at..range.end - at).collect();
         let (front, back) = split(&self.messages, at);
-        let rest = Pending {
+        let rest = SealedBatch {
             state: Arc::clone(&self.state),
             messages: back,
             deadline: self.deadline,
             first_sequence: sequence,
             base: self.base + at,
-            unanswered: Unanswered::Some(unanswered),
+            unresolved: UnresolvedMessages::Some(unresolved),
         };
         self.messages = front;
-        self.unanswered = Unanswered::Some(Vec::new());
+        self.unresolved = UnresolvedMessages::Some(Vec::new());
         Some(rest)
     }
 }
@@ -207,7 +207,7 @@ impl Pending {
 /// Splits encoded messages after the first `at`, without copying.
 fn split(messages: &EncodedMessages, at: u32) -> (EncodedMessages, EncodedMessages) {
     let bytes = messages.bytes();
-    let cut = messages.ranges().take(at as usize).last().map_or(0, |range| range.end);
+    let boundary = messages.ranges().take(at as usize).last().map_or(0, |range| range.end);
     let rest = messages.count() - at;
-    (EncodedMessages::new(bytes.slice(..cut), at), EncodedMessages::new(bytes.slice(cut..), rest))
+    (EncodedMessages::new(bytes.slice(..boundary), at), EncodedMessages::new(bytes.slice(boundary..), rest))
 }

@@ -3,12 +3,12 @@
 //! Invariant: a resent message keeps its sequence number, so the broker stores it only once.
 
 mod batch;
-mod lane;
+mod partition;
 pub(crate) mod measured;
 mod queue;
 mod receipt;
 
-pub(crate) use batch::Budget;
-pub(crate) use lane::{Lane, Spec};
-pub(crate) use queue::Limits;
+pub(crate) use batch::FrameBudget;
+pub(crate) use partition::{PartitionProducer, ProducerSpec};
+pub(crate) use queue::BatchLimits;
 pub use receipt::{Receipt, Receipts};

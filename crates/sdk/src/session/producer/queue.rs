@@ -18,14 +18,14 @@
 //!                               └──── sent again ◀───┘
 //! ```
 
-mod answers;
+mod responses;
 
-use super::batch::{Budget, Pending, Resolutions, buffer};
+use super::batch::{FrameBudget, SealedBatch, Resolutions, buffer};
 use super::receipt::{BatchState, Receipt};
-use crate::error::{Error, Trouble};
-use crate::message::Place;
+use crate::error::{Error, SessionFailure};
+use crate::message::PublishOrigin;
 use bytes::BytesMut;
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_wire::proto::stream::ProducerOpened;
 use danube_wire::stream::{Batch, EncodedMessages, Message};
 use std::collections::VecDeque;
@@ -35,15 +35,15 @@ use std::time::{Duration, Instant};
 
 /// Number of in-flight batches at which a partial batch is held back until a response arrives, so
 /// that many small publishes merge into a few large batches.
-const SMALL_BATCHES_UNDER_WAY_MAX: usize = 4;
+const SMALL_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// Maximum size in bytes of the protobuf tag and length that precede a message.
 const DELIMITER_LEN_MAX: usize = 6;
 /// Minimum backoff before resending after a retryable refusal.
-const RESEND_PAUSE_MIN: Duration = Duration::from_millis(5);
+const RESEND_BACKOFF_MIN: Duration = Duration::from_millis(5);
 
 /// The batching limits and the publish timeout of a producer.
 #[derive(Debug, Clone)]
-pub(crate) struct Limits {
+pub(crate) struct BatchLimits {
     pub(crate) batch_messages_max: u32,
     pub(crate) batch_bytes_max: usize,
     pub(crate) linger: Duration,
@@ -53,7 +53,7 @@ pub(crate) struct Limits {
 
 /// The flow-control window that the broker grants to a producer.
 #[derive(Debug, Clone, Copy)]
-struct Window {
+struct SendWindow {
     batches: usize,
     bytes: u64,
     message_bytes_max: u64,
@@ -61,7 +61,7 @@ struct Window {
 
 /// The batch that is currently being filled.
 #[derive(Debug)]
-struct Open {
+struct OpenBatch {
     buffer: BytesMut,
     count: u32,
     state: Arc<BatchState>,
@@ -73,13 +73,13 @@ struct Open {
 /// and must be resolved first, so that responses to earlier sends cannot be mistaken for responses
 /// to the resend.
 #[derive(Debug, Clone)]
-struct Hold {
+struct ResendBackoff {
     until: Instant,
     /// Sequence numbers of the probe batch, once it is sent.
     probe: Option<Range<u64>>,
 }
 
-impl Hold {
+impl ResendBackoff {
     /// Returns whether `sequence` belongs to the probe batch.
     fn is_probe(&self, sequence: u64) -> bool {
         self.probe.as_ref().is_some_and(|probe| probe.contains(&sequence))
@@ -88,67 +88,67 @@ impl Hold {
 
 /// The action that the send queue's owner must take after a response or a timeout.
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum QueueAction {
     /// No action is needed.
-    Go,
+    Continue,
     /// Reopen the producer, to learn from the broker which messages are stored.
-    Reopen(Trouble),
+    Reopen(SessionFailure),
     /// The producer has failed permanently.
-    Over(Error),
+    Fail(Error),
 }
 
 /// Batches a partition's outgoing messages and tracks them until they are acknowledged.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct SendQueue {
     /// Description of the producer, for error messages.
-    who: String,
-    limits: Limits,
-    window: Window,
-    place: Arc<Place>,
+    description: String,
+    limits: BatchLimits,
+    window: SendWindow,
+    origin: Arc<PublishOrigin>,
     schema: Option<(u64, u32)>,
     warning: Option<String>,
     /// The batch being filled. It is allocated on the first message, so an idle producer holds no
     /// buffer.
-    open: Option<Open>,
+    open: Option<OpenBatch>,
     /// Size in bytes of the previous batch, used to size the next buffer.
     last_len: usize,
-    batches: VecDeque<Pending>,
+    batches: VecDeque<SealedBatch>,
     /// Number of batches at the front of `batches` that are in flight.
-    under_way: usize,
-    under_way_bytes: u64,
+    in_flight: usize,
+    in_flight_bytes: u64,
     next_sequence: u64,
     /// Encoded size of all unresolved messages.
     bytes: u64,
     /// Whether the producer is open on a broker.
     is_attached: bool,
-    hold: Option<Hold>,
+    backoff: Option<ResendBackoff>,
     /// Reason for the last retryable refusal. Cleared by the next ack.
     refusal: Option<String>,
-    over: Option<Error>,
+    fatal_error: Option<Error>,
     resolved: Resolutions,
 }
 
-impl Queue {
-    pub(super) fn new(who: String, topic: Arc<str>, limits: Limits) -> Queue {
-        let place = Place { topic, producer_id: 0, broker_url: String::new() };
-        Queue {
-            who,
+impl SendQueue {
+    pub(super) fn new(description: String, topic: Arc<str>, limits: BatchLimits) -> SendQueue {
+        let origin = PublishOrigin { topic, producer_id: 0, broker_url: String::new() };
+        SendQueue {
+            description,
             limits,
-            window: Window { batches: 1, bytes: 0, message_bytes_max: u64::MAX },
-            place: Arc::new(place),
+            window: SendWindow { batches: 1, bytes: 0, message_bytes_max: u64::MAX },
+            origin: Arc::new(origin),
             schema: None,
             warning: None,
             open: None,
             last_len: 0,
             batches: VecDeque::new(),
-            under_way: 0,
-            under_way_bytes: 0,
+            in_flight: 0,
+            in_flight_bytes: 0,
             next_sequence: 1,
             bytes: 0,
             is_attached: false,
-            hold: None,
+            backoff: None,
             refusal: None,
-            over: None,
+            fatal_error: None,
             resolved: Resolutions::new(),
         }
     }
@@ -160,8 +160,8 @@ impl Queue {
     }
 
     /// Returns the cache lines that an ack of the oldest batch will touch.
-    pub(super) fn lines(&self) -> [Lines; 2] {
-        [Lines::counts(&self.place), self.batches.front().map(Lines::of).unwrap_or_default()]
+    pub(super) fn cache_lines(&self) -> [CacheLines; 2] {
+        [CacheLines::counts(&self.origin), self.batches.front().map(CacheLines::of).unwrap_or_default()]
     }
 
     /// Returns the broker's warning from the last attach, if any.
@@ -181,7 +181,7 @@ impl Queue {
 
     /// Returns whether [`may_send`](Self::may_send) depends on the current time.
     pub(super) fn waits_for_time(&self) -> bool {
-        self.lingers() || self.hold.is_some()
+        self.lingers() || self.backoff.is_some()
     }
 
     /// Returns whether no message is queued or in flight.
@@ -190,13 +190,13 @@ impl Queue {
     }
 
     /// Returns whether any batch is in flight.
-    pub(super) fn is_under_way(&self) -> bool {
-        self.under_way > 0
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.in_flight > 0
     }
 
     /// Returns whether a sealed batch is waiting to be sent.
     pub(super) fn has_sealed(&self) -> bool {
-        self.under_way < self.batches.len()
+        self.in_flight < self.batches.len()
     }
 
     /// Adds `message` to the open batch. Returns `None` if the flow-control window is full.
@@ -208,7 +208,7 @@ impl Queue {
         message: &Message<'_>,
         now: impl FnOnce() -> Instant,
     ) -> Result<Option<Receipt>, Error> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.fatal_error {
             return Err(error.clone());
         }
         let message = Message { schema: message.schema.or(self.schema), ..*message };
@@ -219,14 +219,14 @@ impl Queue {
                  split it, or publish a reference to it",
                 self.window.message_bytes_max
             );
-            return Err(Error::refused(danube_core::FaultKind::Invalid, &self.who, reason));
+            return Err(Error::refused(danube_core::FaultKind::Invalid, &self.description, reason));
         }
         if self.bytes > 0 && self.bytes + len > self.window.bytes {
             return Ok(None);
         }
         let open = self.open.get_or_insert_with(|| {
             let buffer = buffer(self.last_len.max(len as usize + DELIMITER_LEN_MAX));
-            Open { buffer, count: 0, state: Arc::default(), since: now() }
+            OpenBatch { buffer, count: 0, state: Arc::default(), since: now() }
         });
         let before = open.buffer.len();
         EncodedMessages::put(&mut open.buffer, &message);
@@ -249,11 +249,11 @@ impl Queue {
     }
 
     fn seal(&mut self) {
-        let Some(Open { buffer, count, state, since }) = self.open.take() else { return };
+        let Some(OpenBatch { buffer, count, state, since }) = self.open.take() else { return };
         state.sealed(count);
         self.last_len = buffer.len().min(self.limits.batch_bytes_max);
         let messages = EncodedMessages::new(buffer.freeze(), count);
-        self.batches.push_back(Pending::new(state, messages, since + self.limits.timeout));
+        self.batches.push_back(SealedBatch::new(state, messages, since + self.limits.timeout));
     }
 
     /// Appends the batches that may be sent now to `out`, until `budget` is used up. Returns
@@ -262,54 +262,54 @@ impl Queue {
         &mut self,
         producer: u32,
         now: Instant,
-        budget: &mut Budget,
+        budget: &mut FrameBudget,
         out: &mut Vec<Batch>,
     ) -> bool {
         while self.may_send(now) {
             if budget.is_used_up() {
                 return true;
             }
-            if self.under_way == self.batches.len() {
+            if self.in_flight == self.batches.len() {
                 self.seal();
             }
-            let batch = &mut self.batches[self.under_way];
+            let batch = &mut self.batches[self.in_flight];
             if batch.first_sequence == 0 {
                 batch.first_sequence = self.next_sequence;
             }
             self.next_sequence = self.next_sequence.max(batch.end_sequence());
             budget.spend(batch.messages.bytes().len());
-            if let Some(hold) = &mut self.hold {
-                hold.probe = Some(batch.first_sequence..batch.end_sequence());
+            if let Some(backoff) = &mut self.backoff {
+                backoff.probe = Some(batch.first_sequence..batch.end_sequence());
             }
             out.push(Batch {
                 producer,
                 first_sequence: batch.first_sequence,
                 messages: batch.messages.clone(),
             });
-            self.under_way += 1;
-            self.under_way_bytes += batch.messages.bytes().len() as u64;
+            self.in_flight += 1;
+            self.in_flight_bytes += batch.messages.bytes().len() as u64;
         }
         false
     }
 
     /// Returns whether [`take`](Self::take) would yield a batch.
     pub(super) fn may_send(&self, now: Instant) -> bool {
-        let held = self.hold.as_ref().is_some_and(|hold| hold.probe.is_some() || now < hold.until);
+        let held = self.backoff.as_ref().is_some_and(|backoff| backoff.probe.is_some() || now < backoff.until);
         if !self.is_attached || held {
             return false;
         }
-        let len = match (self.batches.get(self.under_way), &self.open) {
+        let len = match (self.batches.get(self.in_flight), &self.open) {
             (Some(batch), _) => batch.len(),
             (None, Some(open)) if self.is_ready(open, now) => open.buffer.len() as u64,
             (None, _) => return false,
         };
-        let fits = self.under_way_bytes + len <= self.window.bytes;
-        self.under_way == 0 || (self.under_way < self.window.batches && fits)
+        let fits = self.in_flight_bytes + len <= self.window.bytes;
+        self.in_flight == 0 || (self.in_flight < self.window.batches && fits)
     }
 
-    fn is_ready(&self, open: &Open, now: Instant) -> bool {
+    fn is_ready(&self, open: &OpenBatch, now: Instant) -> bool {
         let lingered = self.limits.linger.is_zero() || now >= open.since + self.limits.linger;
-        lingered && self.under_way < SMALL_BATCHES_UNDER_WAY_MAX
+        lingered && self.in_flight < SMALL_BATCHES_IN_FLIGHT_MAX
     }
 
     /// Returns the next time after `now` at which a linger, a resend backoff or a publish timeout
@@ -318,14 +318,14 @@ impl Queue {
         let oldest = self.batches.front().map(|batch| batch.deadline);
         let open = self.open.as_ref().map(|open| open.since + self.limits.timeout);
         let linger = self.open.as_ref().map(|open| open.since + self.limits.linger);
-        let hold = self.hold.as_ref().filter(|hold| hold.probe.is_none()).map(|hold| hold.until);
-        [oldest, open, linger, hold].into_iter().flatten().filter(|at| *at > now).min()
+        let backoff = self.backoff.as_ref().filter(|backoff| backoff.probe.is_none()).map(|backoff| backoff.until);
+        [oldest, open, linger, backoff].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// Handles a successful attach: applies the broker's window and prepares all unresolved batches
     /// to be resent.
     pub(super) fn attached(&mut self, opened: &ProducerOpened, broker_url: &str) {
-        self.window = Window {
+        self.window = SendWindow {
             batches: (opened.window_batches as usize).max(1),
             bytes: opened.window_bytes,
             message_bytes_max: match opened.message_bytes_max {
@@ -335,17 +335,17 @@ impl Queue {
         };
         self.schema = opened.schema_id.zip(opened.schema_version);
         self.warning.clone_from(&opened.warning);
-        self.place = Arc::new(Place {
-            topic: Arc::clone(&self.place.topic),
+        self.origin = Arc::new(PublishOrigin {
+            topic: Arc::clone(&self.origin.topic),
             producer_id: opened.producer_id,
             broker_url: broker_url.to_owned(),
         });
-        (self.under_way, self.under_way_bytes, self.hold) = (0, 0, None);
+        (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
         self.is_attached = true;
         let stored = opened.last_sequence;
         let seen = self.batches.iter().position(|b| !(1..=stored).contains(&b.first_sequence));
         let fresh = seen.unwrap_or(self.batches.len());
-        let kept_end = self.batches.iter().take(fresh).map(Pending::end_sequence).max();
+        let kept_end = self.batches.iter().take(fresh).map(SealedBatch::end_sequence).max();
         self.next_sequence = kept_end.unwrap_or(0).max(stored + 1);
         self.renumber(fresh, self.next_sequence);
     }
@@ -353,7 +353,7 @@ impl Queue {
     /// Stops sending after the session is lost. Unresolved batches are kept for the next attach.
     pub(super) fn detached(&mut self) {
         self.is_attached = false;
-        (self.under_way, self.under_way_bytes, self.hold) = (0, 0, None);
+        (self.in_flight, self.in_flight_bytes, self.backoff) = (0, 0, None);
     }
 
     /// Renumbers the previously sent batches from index `from` on, consecutively from `sequence`.
@@ -364,25 +364,25 @@ impl Queue {
         }
     }
 
-    fn remove(&mut self, at: usize) -> Pending {
+    fn remove(&mut self, at: usize) -> SealedBatch {
         let batch = self.batches.remove(at).expect("the batch index is in range");
         self.bytes -= batch.len();
-        if self.hold.as_ref().is_some_and(|hold| hold.is_probe(batch.first_sequence)) {
-            self.hold = None;
+        if self.backoff.as_ref().is_some_and(|backoff| backoff.is_probe(batch.first_sequence)) {
+            self.backoff = None;
         }
-        if at < self.under_way {
-            self.under_way -= 1;
-            self.under_way_bytes -= batch.len();
+        if at < self.in_flight {
+            self.in_flight -= 1;
+            self.in_flight_bytes -= batch.len();
         }
         batch
     }
 
     /// Fails the messages whose publish timeout has expired.
-    pub(super) fn expire(&mut self, now: Instant) -> Next {
+    pub(super) fn expire(&mut self, now: Instant) -> QueueAction {
         // Include the last refusal, so that the caller learns the cause of the timeout.
         let why = self.refusal.as_ref().map(|why| format!(" (last refused: {why})"));
         let why = why.unwrap_or_default();
-        let doing = format!("publish by {} (the message may or may not be stored){why}", self.who);
+        let doing = format!("publish by {} (the message may or may not be stored){why}", self.description);
         let error = Error::Timeout { doing, after: self.limits.timeout };
         if self.open.as_ref().is_some_and(|open| now >= open.since + self.limits.timeout) {
             self.seal();
@@ -394,14 +394,14 @@ impl Queue {
                 at += 1;
                 continue;
             }
-            let is_refused = at >= self.under_way || self.hold.is_some();
+            let is_refused = at >= self.in_flight || self.backoff.is_some();
             let mut batch = self.remove(at);
-            batch.give_up(&error, &mut self.resolved);
+            batch.fail(&error, &mut self.resolved);
             leaves_a_gap |= is_refused && batch.first_sequence > 0;
         }
         match leaves_a_gap && self.is_attached {
-            true => Next::Reopen(self.gave_up()),
-            false => Next::Go,
+            true => QueueAction::Reopen(self.sequence_gap_failure()),
+            false => QueueAction::Continue,
         }
     }
 
@@ -411,9 +411,9 @@ impl Queue {
         self.is_attached = false;
         while !self.batches.is_empty() {
             let mut batch = self.remove(0);
-            batch.give_up(&error, &mut self.resolved);
+            batch.fail(&error, &mut self.resolved);
         }
-        self.over.get_or_insert(error);
+        self.fatal_error.get_or_insert(error);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Receipts: futures for the ids of published messages. All receipts of a batch share one state.
 
 use crate::error::Error;
-use crate::message::{MessageId, Place};
+use crate::message::{MessageId, PublishOrigin};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -13,39 +13,39 @@ use std::task::{Context, Poll, Waker};
 
 /// The result of publishing a run of consecutive messages.
 #[derive(Debug, Clone)]
-pub(super) enum Outcome {
+pub(super) enum PublishOutcome {
     /// The messages are stored, starting at this offset.
-    Stored(Arc<Place>, u64),
+    Stored(Arc<PublishOrigin>, u64),
     /// The publish failed. After a timeout the messages may still have been stored.
     Failed(Box<Error>),
 }
 
 /// The publish results of one batch, shared by its receipts.
 #[derive(Debug, Default)]
-pub(crate) struct BatchState(Mutex<Known>);
+pub(crate) struct BatchState(Mutex<BatchOutcomes>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct BatchOutcomes {
     /// The first outcome, stored inline because it usually covers the whole batch.
-    first: Option<(Range<u32>, Outcome)>,
-    others: Vec<(Range<u32>, Outcome)>,
-    known: u32,
+    first: Option<(Range<u32>, PublishOutcome)>,
+    others: Vec<(Range<u32>, PublishOutcome)>,
+    resolved_count: u32,
     /// Number of messages in the batch, once it is sealed.
     count: Option<u32>,
     wakers: SmallVec<[Waker; 1]>,
 }
 
-impl Known {
-    fn outcomes(&self) -> impl Iterator<Item = &(Range<u32>, Outcome)> {
+impl BatchOutcomes {
+    fn outcomes(&self) -> impl Iterator<Item = &(Range<u32>, PublishOutcome)> {
         self.first.iter().chain(&self.others)
     }
 
-    fn of(&self, index: u32) -> Option<Result<MessageId, Error>> {
+    fn result_at(&self, index: u32) -> Option<Result<MessageId, Error>> {
         let (range, outcome) = self.outcomes().find(|(range, _)| range.contains(&index))?;
         Some(match outcome {
-            Outcome::Failed(error) => Err(Error::clone(error)),
-            Outcome::Stored(place, first) => Ok(MessageId {
-                place: Arc::clone(place),
+            PublishOutcome::Failed(error) => Err(Error::clone(error)),
+            PublishOutcome::Stored(origin, first) => Ok(MessageId {
+                origin: Arc::clone(origin),
                 offset: first + u64::from(index - range.start),
             }),
         })
@@ -70,15 +70,15 @@ impl BatchState {
     }
 
     /// Records the outcome of previously unresolved messages and wakes the waiting tasks.
-    pub(super) fn tell(&self, messages: Range<u32>, outcome: Outcome) {
-        let mut known = self.0.lock();
-        known.known += messages.end - messages.start;
-        match known.first {
-            None => known.first = Some((messages, outcome)),
-            Some(_) => known.others.push((messages, outcome)),
+    pub(super) fn resolve(&self, messages: Range<u32>, outcome: PublishOutcome) {
+        let mut state = self.0.lock();
+        state.resolved_count += messages.end - messages.start;
+        match state.first {
+            None => state.first = Some((messages, outcome)),
+            Some(_) => state.others.push((messages, outcome)),
         }
-        let wakers = std::mem::take(&mut known.wakers);
-        drop(known);
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -86,17 +86,17 @@ impl BatchState {
     ///
     /// # Errors
     /// Returns the error of a message that failed.
-    pub(crate) async fn all(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_all(&self) -> Result<(), Error> {
         let mut slot = usize::MAX;
         std::future::poll_fn(|context| {
-            let mut known = self.0.lock();
-            if known.count != Some(known.known) {
-                known.wait(&mut slot, context.waker());
+            let mut state = self.0.lock();
+            if state.count != Some(state.resolved_count) {
+                state.wait(&mut slot, context.waker());
                 return Poll::Pending;
             }
-            let failed = known.outcomes().find_map(|(_, outcome)| match outcome {
-                Outcome::Failed(error) => Some(Error::clone(error)),
-                Outcome::Stored(..) => None,
+            let failed = state.outcomes().find_map(|(_, outcome)| match outcome {
+                PublishOutcome::Failed(error) => Some(Error::clone(error)),
+                PublishOutcome::Stored(..) => None,
             });
             Poll::Ready(failed.map_or(Ok(()), Err))
         })
@@ -196,19 +196,19 @@ impl Future for Receipts {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let Receipts { runs, ids, slot, .. } = self.get_mut();
         while let Some((batch, run)) = runs.front_mut() {
-            let mut known = batch.0.lock();
+            let mut state = batch.0.lock();
             while run.start < run.end {
-                match known.of(run.start) {
+                match state.result_at(run.start) {
                     Some(Ok(id)) => ids.push(id),
                     Some(Err(error)) => return Poll::Ready(Err(error)),
                     None => {
-                        known.wait(slot, context.waker());
+                        state.wait(slot, context.waker());
                         return Poll::Pending;
                     }
                 }
                 run.start += 1;
             }
-            drop(known);
+            drop(state);
             (*slot, _) = (usize::MAX, runs.pop_front());
         }
         Poll::Ready(Ok(std::mem::take(ids)))
@@ -220,11 +220,11 @@ impl Future for Receipt {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let receipt = self.get_mut();
-        let mut known = receipt.batch.0.lock();
-        match known.of(receipt.index) {
+        let mut state = receipt.batch.0.lock();
+        match state.result_at(receipt.index) {
             Some(outcome) => Poll::Ready(outcome),
             None => {
-                known.wait(&mut receipt.slot, context.waker());
+                state.wait(&mut receipt.slot, context.waker());
                 Poll::Pending
             }
         }

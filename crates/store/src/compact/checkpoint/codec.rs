@@ -4,7 +4,7 @@
 
 use super::{CHECKPOINT_VERSION, Checkpoint};
 use crate::format::directory;
-use crate::format::input::Input;
+use crate::format::input::ByteReader;
 use std::collections::BTreeMap;
 
 const HEADER_LEN: usize = 64;
@@ -36,7 +36,7 @@ pub(crate) fn encode(checkpoint: &Checkpoint) -> Vec<u8> {
 /// is corrupt or the version is unsupported. Returns `None` if the header is corrupt.
 pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Option<Checkpoint>)> {
     let (header, body) = bytes.split_at_checked(HEADER_LEN)?;
-    let mut input = Input(header);
+    let mut input = ByteReader(header);
     let magic = input.take::<8>()?;
     let crc = input.u32()?;
     if magic != *MAGIC || crc != crc32c::crc32c(&header[12..]) {
@@ -47,14 +47,14 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<(u32, Option<Checkpoint>)> {
     Some((version, content.flatten()))
 }
 
-fn decode_content(mut header: Input<'_>, body: &[u8]) -> Option<Checkpoint> {
+fn decode_content(mut header: ByteReader<'_>, body: &[u8]) -> Option<Checkpoint> {
     let (id, journal_from, journal_lsn) = (header.u64()?, header.u64()?, header.u64()?);
     let (incarnation, count) = (header.u32()?, header.u32()?);
     let (body_len, body_crc) = (header.u64()?, header.u32()?);
     if body_len != body.len() as u64 || body_crc != crc32c::crc32c(body) {
         return None;
     }
-    let mut input = Input(body);
+    let mut input = ByteReader(body);
     let mut files = BTreeMap::new();
     for _ in 0..input.u32()? {
         files.insert(input.u64()?, input.u64()?);

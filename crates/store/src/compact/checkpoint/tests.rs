@@ -1,12 +1,12 @@
 //! Tests of the checkpoint encoding: golden bytes, corruption detection and arbitrary input.
 
 use super::*;
-use crate::format::directory::{TopicPoint, Tracked};
+use crate::format::directory::{TopicSnapshot, RecordedProgress};
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
-use crate::format::lineage::{Lineage, Whose};
-use danube_core::delivery::progress::{Progress, Step};
-use danube_core::sequence::{Origin, Sequences};
+use crate::format::lineage::{Lineage, TopicAncestry};
+use danube_core::delivery::progress::{Progress, ProgressStep};
+use danube_core::sequence::{BatchOrigin, ProducerSequences};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use expect_test::expect_file;
 use proptest::prelude::*;
@@ -14,9 +14,9 @@ use std::fmt::Write as _;
 
 fn sample() -> Checkpoint {
     let mut progress = Progress::at(Offset(4));
-    progress.apply(&Step::Finished { first: Offset(6), end: Offset(9) });
+    progress.apply(&ProgressStep::Finished { first: Offset(6), end: Offset(9) });
     let (offset, reason) = (Offset(5), "no".to_owned());
-    progress.apply(&Step::Failed { offset, attempt: 2, blocked: true, reason });
+    progress.apply(&ProgressStep::Failed { offset, attempt: 2, blocked: true, reason });
     let extent = Extent {
         file: compacted_number(1, 9),
         base: 3,
@@ -31,12 +31,12 @@ fn sample() -> Checkpoint {
         frames: 4,
     };
     let large = Extent { file: 5, base: 8, end: 20, index: 9000, entries: 2, ..extent };
-    let mut sequences = Sequences::default();
-    let mut origin = Origin { producer: ProducerId(77), epoch: 2, after: 0, first_sequence: 500 };
-    sequences.stored(&origin, 2, Offset(3));
+    let mut sequences = ProducerSequences::default();
+    let mut origin = BatchOrigin { producer: ProducerId(77), epoch: 2, after: 0, first_sequence: 500 };
+    sequences.mark_stored(&origin, 2, Offset(3));
     origin.first_sequence = 502;
-    sequences.stored(&origin, 2, Offset(6));
-    let busy = TopicPoint {
+    sequences.mark_stored(&origin, 2, Offset(6));
+    let busy = TopicSnapshot {
         epoch: 2,
         sealed: 20,
         offset_min: 7,
@@ -47,13 +47,13 @@ fn sample() -> Checkpoint {
         gaps: vec![(4, 5)],
         lineage: Lineage::default(),
         sequences,
-        progress: vec![(SubscriptionId(3), Tracked { progress, anchored: true })],
+        progress: vec![(SubscriptionId(3), RecordedProgress { progress, anchored: true })],
         damage: None,
     };
     let damage = Some((format!("journal-{:020}.log", 7), 64, "gone".to_owned()));
-    let stopped = TopicPoint { epoch: 1, synced_mode: true, damage, ..TopicPoint::default() };
-    let lineage = Whose::from(TopicId(5)).branch(20);
-    let branch = TopicPoint { sealed: 20, lineage, ..TopicPoint::default() };
+    let stopped = TopicSnapshot { epoch: 1, synced_mode: true, damage, ..TopicSnapshot::default() };
+    let lineage = TopicAncestry::from(TopicId(5)).branch(20);
+    let branch = TopicSnapshot { sealed: 20, lineage, ..TopicSnapshot::default() };
     let topics = BTreeMap::from([(TopicId(5), busy), (TopicId(6), stopped), (TopicId(7), branch)]);
     let files = BTreeMap::from([(5, 64_000), (extent.file, 500)]);
     Checkpoint { id: 11, incarnation: 7, journal_from: 12, journal_lsn: 345, files, topics }
@@ -69,12 +69,12 @@ fn a_checkpoints_bytes_are_pinned_and_decode_to_the_same() {
     }
     expect_file!["testdata/checkpoint.hex"].assert_eq(&text);
     assert_eq!(decode(&bytes), Some((CHECKPOINT_VERSION, Some(sample()))));
-    let needed: Vec<u64> = sample().needed().into_iter().collect();
+    let needed: Vec<u64> = sample().referenced_files().into_iter().collect();
     assert_eq!(needed, [5, 7, compacted_number(1, 9)], "and what stopped a topic");
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_noticed() {
+fn every_bit_flip_and_truncation_is_detected() {
     let bytes = encode(&sample());
     let content = |bytes: &[u8]| decode(bytes).and_then(|(_, content)| content);
     for bit in 0..bytes.len() * 8 {
@@ -90,7 +90,7 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 proptest! {
     /// Decodes arbitrary bodies with a valid checksum, such as an encoder bug would produce.
     #[test]
-    fn no_bytes_make_it_panic(body in prop::collection::vec(any::<u8>(), 0..200), count in 0_u32..4) {
+    fn decoding_arbitrary_bytes_never_panics(body in prop::collection::vec(any::<u8>(), 0..200), count in 0_u32..4) {
         let mut bytes = encode(&sample());
         bytes.truncate(64);
         bytes[44..48].copy_from_slice(&count.to_le_bytes());

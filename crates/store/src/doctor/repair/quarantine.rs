@@ -4,7 +4,7 @@
 //! its own original, and deleted only if the repair that created it fails.
 
 use super::super::explain::QUARANTINE_DIR;
-use super::Surgery;
+use super::Repairer;
 use crate::compact::checkpoint;
 use crate::disk::{Disk, read_available};
 use crate::error::OpenError;
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 /// Bytes copied at once.
 const CHUNK: usize = 1 << 20;
 
-impl Surgery<'_> {
+impl Repairer<'_> {
     /// Returns an unused path in the quarantine directory for `path`, adding a numeric suffix if
     /// necessary.
-    fn place(&self, path: &Path) -> Result<PathBuf, OpenError> {
+    fn quarantine_path(&self, path: &Path) -> Result<PathBuf, OpenError> {
         let quarantine = self.dir.join(QUARANTINE_DIR);
         self.disk
             .make_dir(&quarantine)
@@ -25,28 +25,28 @@ impl Surgery<'_> {
             .map_err(|error| self.fail("make", &quarantine, &error))?;
         let taken = self.disk.list(&quarantine);
         let taken = taken.map_err(|error| self.fail("list", &quarantine, &error))?;
-        let place = quarantine.join(path.file_name().unwrap_or_default());
-        let numbered = (1..).map(|number: u32| place.with_added_extension(number.to_string()));
-        let mut places = std::iter::once(place.clone()).chain(numbered);
-        Ok(places.find(|place| !taken.contains(place)).expect("there is always another number"))
+        let target = quarantine.join(path.file_name().unwrap_or_default());
+        let numbered = (1..).map(|number: u32| target.with_added_extension(number.to_string()));
+        let mut places = std::iter::once(target.clone()).chain(numbered);
+        Ok(places.find(|target| !taken.contains(target)).expect("there is always another number"))
     }
 
     /// Copies a file into quarantine, unless this repair already has. Returns the path of the copy.
-    pub(super) fn keep(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
-        if let Some(place) = self.kept.get(path) {
-            return Ok(place.clone());
+    pub(super) fn copy_to_quarantine(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
+        if let Some(target) = self.quarantined.get(path) {
+            return Ok(target.clone());
         }
-        let place = self.place(path)?;
+        let target = self.quarantine_path(path)?;
         // A partial copy must not be mistaken for the original.
-        let temporary = place.with_added_extension("new");
+        let temporary = target.with_added_extension("new");
         let _ = self.disk.remove(&temporary);
         let copied = copy(self.disk, path, &temporary)
-            .and_then(|()| self.disk.rename(&temporary, &place))
+            .and_then(|()| self.disk.rename(&temporary, &target))
             .inspect_err(|_| drop(self.disk.remove(&temporary)))
             .and_then(|()| self.disk.sync_dir(&self.dir.join(QUARANTINE_DIR)));
         copied.map_err(|error| self.fail("copy into quarantine", path, &error))?;
-        self.kept.insert(path.to_path_buf(), place.clone());
-        Ok(place)
+        self.quarantined.insert(path.to_path_buf(), target.clone());
+        Ok(target)
     }
 
     /// Cleans up after a failed repair: deletes the quarantine copies whose originals are
@@ -58,25 +58,25 @@ impl Surgery<'_> {
             // copies.
             return;
         }
-        for (path, place) in std::mem::take(&mut self.kept) {
-            if is_same(self.disk, &path, &place).unwrap_or(false) {
-                let _ = self.disk.remove(&place);
+        for (path, target) in std::mem::take(&mut self.quarantined) {
+            if is_same(self.disk, &path, &target).unwrap_or(false) {
+                let _ = self.disk.remove(&target);
             }
         }
     }
 
     /// Moves a file into quarantine, replacing its copy if there is one.
-    pub(super) fn take_out(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
-        let place = match self.kept.get(path) {
-            Some(place) => place.clone(),
-            None => self.place(path)?,
+    pub(super) fn move_to_quarantine(&mut self, path: &Path) -> Result<PathBuf, OpenError> {
+        let target = match self.quarantined.get(path) {
+            Some(target) => target.clone(),
+            None => self.quarantine_path(path)?,
         };
-        let moved = self.disk.rename(path, &place).and_then(|()| {
+        let moved = self.disk.rename(path, &target).and_then(|()| {
             self.disk.sync_dir(&self.dir.join(QUARANTINE_DIR))?;
             self.disk.sync_dir(path.parent().unwrap_or(self.dir))
         });
         moved.map_err(|error| self.fail("move into quarantine", path, &error))?;
-        Ok(place)
+        Ok(target)
     }
 }
 

@@ -4,27 +4,27 @@
 //! Files that the new checkpoint does not list are moved to quarantine, because the next start
 //! would delete them.
 
-use super::super::Report;
-use super::Surgery;
-use crate::compact::checkpoint::{self, Checkpoint, Copies};
+use super::super::DoctorReport;
+use super::Repairer;
+use crate::compact::checkpoint::{self, Checkpoint, CheckpointCopies};
 use crate::disk::DiskFile;
 use crate::error::OpenError;
-use crate::format::directory::{Directory, TopicPoint};
-use crate::format::extent::{Batch, Extent, Part};
+use crate::format::directory::{TopicDirectory, TopicSnapshot};
+use crate::format::extent::{BatchLocation, Extent, ExtentBuilder};
 use crate::format::frame::{FrameHeader, FrameKind};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, file_path, is_journal};
-use crate::recover::listing::find;
+use crate::recover::listing::list_log_files;
 use crate::segment::read_directory;
-use crate::segment::scan::Scan;
+use crate::segment::scan::FrameScanner;
 use danube_core::TopicId;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-impl Surgery<'_> {
+impl Repairer<'_> {
     /// Restores both checkpoint copies if either is corrupt. Returns whether anything was changed.
-    pub(super) fn checkpoints(&mut self, before: &Report) -> Result<bool, OpenError> {
+    pub(super) fn repair_checkpoints(&mut self, before: &DoctorReport) -> Result<bool, OpenError> {
         let copies = (0..checkpoint::COPIES).map(|copy| checkpoint::path(self.dir, copy));
         let copies: Vec<PathBuf> = copies.collect();
         let problems = before.problems.iter().map(|problem| &problem.path);
@@ -40,8 +40,8 @@ impl Surgery<'_> {
         };
         for path in copies.iter().filter(|path| before.problems.iter().any(|it| it.path == **path))
         {
-            if self.is_there(path)? {
-                self.keep(path)?;
+            if self.exists(path)? {
+                self.copy_to_quarantine(path)?;
             }
         }
         match &loaded.newest {
@@ -51,16 +51,16 @@ impl Surgery<'_> {
         Ok(true)
     }
 
-    fn rebuild(&mut self, loaded: &Copies) -> Result<(), OpenError> {
-        let listing = find(self.disk, self.dir, 0, FORMAT_VERSION)?;
+    fn rebuild(&mut self, loaded: &CheckpointCopies) -> Result<(), OpenError> {
+        let listing = list_log_files(self.disk, self.dir, 0, FORMAT_VERSION)?;
         let needed = match listing.check(self.dir, loaded) {
             Err(OpenError::Checkpoint { needed, .. }) => needed,
             Err(error) => return Err(error),
             Ok(()) => {
                 // The journal is complete, so no checkpoint is needed.
-                for path in self.kept.keys().cloned().collect::<Vec<_>>() {
-                    let place = self.take_out(&path)?;
-                    self.done.push(format!("moved {} to {}", path.display(), place.display()));
+                for path in self.quarantined.keys().cloned().collect::<Vec<_>>() {
+                    let target = self.move_to_quarantine(&path)?;
+                    self.done.push(format!("moved {} to {}", path.display(), target.display()));
                 }
                 return Ok(());
             }
@@ -68,14 +68,14 @@ impl Surgery<'_> {
         let journal = listing.journal.iter().map(|file| file.sequence);
         let numbers: Vec<u64> = journal.chain(listing.others).collect();
         // Read each file's topic directory and the log sequence number at which it was written.
-        let (mut sealed, mut bare) = (Vec::new(), Vec::new());
+        let (mut sealed, mut unsealed) = (Vec::new(), Vec::new());
         for number in &numbers {
             let path = file_path(self.dir, *number);
-            let said =
+            let read =
                 self.disk.open(&path).and_then(|file| Ok((read_directory(&*file, *number)?, file)));
-            match said.map_err(|error| self.fail("read", &path, &error))? {
+            match read.map_err(|error| self.fail("read", &path, &error))? {
                 (Some((footer, topics)), _) => sealed.push((footer.lsn, *number, topics)),
-                (None, file) => bare.push((*number, file)),
+                (None, file) => unsealed.push((*number, file)),
             }
         }
         let last = sealed.iter().filter(|(_, number, _)| is_journal(*number)).max_by_key(|it| it.1);
@@ -88,10 +88,10 @@ impl Surgery<'_> {
             Some(None) => 0,
             None => sealed.iter().map(|(lsn, ..)| *lsn).max().unwrap_or(0),
         };
-        for (number, file) in bare {
+        for (number, file) in unsealed {
             if !is_journal(number) || number < from {
                 let path = file_path(self.dir, number);
-                let found = survey(file, number);
+                let found = scan_directory(file, number);
                 sealed.push((0, number, found.map_err(|error| self.fail("read", &path, &error))?));
             }
         }
@@ -115,12 +115,12 @@ impl Surgery<'_> {
             checkpoint.files.len(),
             checkpoint.topics.len()
         ));
-        let needed = checkpoint.needed();
+        let needed = checkpoint.referenced_files();
         let is_stray = |it: &&u64| (!is_journal(**it) || **it < from) && !needed.contains(it);
         for number in numbers.iter().filter(is_stray) {
             let path = file_path(self.dir, *number);
-            let place = self.take_out(&path)?;
-            self.done.push(format!("moved {} to {}", path.display(), place.display()));
+            let target = self.move_to_quarantine(&path)?;
+            self.done.push(format!("moved {} to {}", path.display(), target.display()));
         }
         Ok(())
     }
@@ -128,26 +128,26 @@ impl Surgery<'_> {
 
 /// Merges the topic directories of several files, given as (log sequence number, file number,
 /// directory). The newest one wins.
-fn merge(mut said: Vec<(u64, u64, Directory)>) -> Directory {
-    said.sort_by_key(|(lsn, number, _)| std::cmp::Reverse((*lsn, *number)));
-    let mut topics = Directory::new();
-    for (id, point) in said.into_iter().flat_map(|(.., topics)| topics) {
-        let known = topics.entry(id).or_insert_with(|| {
+fn merge(mut directories: Vec<(u64, u64, TopicDirectory)>) -> TopicDirectory {
+    directories.sort_by_key(|(lsn, number, _)| std::cmp::Reverse((*lsn, *number)));
+    let mut topics = TopicDirectory::new();
+    for (id, point) in directories.into_iter().flat_map(|(.., topics)| topics) {
+        let merged = topics.entry(id).or_insert_with(|| {
             let mut first = point.clone();
             first.extents.clear();
             first.damage = None;
             first
         });
         for extent in point.extents {
-            let apart = |other: &Extent| other.end <= extent.base || extent.end <= other.base;
-            if known.extents.iter().all(apart) {
-                known.sealed = known.sealed.max(extent.end);
-                known.extents.push(extent);
+            let disjoint = |other: &Extent| other.end <= extent.base || extent.end <= other.base;
+            if merged.extents.iter().all(disjoint) {
+                merged.sealed = merged.sealed.max(extent.end);
+                merged.extents.push(extent);
             }
         }
-        known.extents.sort_by_key(|extent| extent.base);
+        merged.extents.sort_by_key(|extent| extent.base);
     }
-    let shared: Vec<(TopicId, Extent)> = topics.iter().flat_map(shared(&topics)).collect();
+    let shared: Vec<(TopicId, Extent)> = topics.iter().flat_map(shared_extents(&topics)).collect();
     for (id, extent) in shared {
         let point = topics.entry(id).or_default();
         point.extents.push(extent);
@@ -158,23 +158,23 @@ fn merge(mut said: Vec<(u64, u64, Directory)>) -> Directory {
 
 /// Returns a function that finds the extents that a branch shares with its source topics, in files
 /// whose directories list only the source.
-fn shared(topics: &Directory) -> impl Fn((&TopicId, &TopicPoint)) -> Vec<(TopicId, Extent)> + '_ {
+fn shared_extents(topics: &TopicDirectory) -> impl Fn((&TopicId, &TopicSnapshot)) -> Vec<(TopicId, Extent)> + '_ {
     |(id, point)| {
         let own = &point.extents;
-        let apart = |it: &Extent| own.iter().all(|own| own.end <= it.base || it.end <= own.base);
-        let each = point.lineage.shares().flat_map(|(source, begin, end)| {
+        let disjoint = |it: &Extent| own.iter().all(|own| own.end <= it.base || it.end <= own.base);
+        let each = point.lineage.shared_ranges().flat_map(|(source, begin, end)| {
             let source = topics.get(&source).into_iter().flat_map(|source| &source.extents);
             let within = source.filter(move |it| begin <= it.base && it.base < end);
             within.map(move |extent| extent.below(end))
         });
-        each.filter(apart).map(|extent| (*id, extent)).collect()
+        each.filter(disjoint).map(|extent| (*id, extent)).collect()
     }
 }
 
 /// Builds a topic directory by scanning the frames of file `number`, which has no valid directory.
-fn survey(file: Arc<dyn DiskFile>, number: u64) -> io::Result<Directory> {
-    let mut scan = Scan::new(file, number)?;
-    let mut parts: BTreeMap<TopicId, Part> = BTreeMap::new();
+fn scan_directory(file: Arc<dyn DiskFile>, number: u64) -> io::Result<TopicDirectory> {
+    let mut scan = FrameScanner::new(file, number)?;
+    let mut parts: BTreeMap<TopicId, ExtentBuilder> = BTreeMap::new();
     let mut position = FILE_HEADER_LEN as u64;
     while let Some(at) = scan.next_frame(position)? {
         let Some(header) = scan.header(at)? else { break };
@@ -185,16 +185,16 @@ fn survey(file: Arc<dyn DiskFile>, number: u64) -> io::Result<Directory> {
         if header.kind != FrameKind::Messages || count == 0 {
             continue;
         }
-        let batch = Batch { first, file: number, position: at, time, count, payload_len };
+        let batch = BatchLocation { first, file: number, position: at, time, count, payload_len };
         match parts.get_mut(&TopicId(header.topic)) {
             Some(part) if part.extent.end <= first => part.add(&batch),
             Some(_) => {}
-            None => drop(parts.insert(TopicId(header.topic), Part::begin(&batch))),
+            None => drop(parts.insert(TopicId(header.topic), ExtentBuilder::begin(&batch))),
         }
     }
-    let mut topics = Directory::new();
+    let mut topics = TopicDirectory::new();
     for (id, part) in parts {
-        topics.entry(id).or_default().extents.push(part.bare());
+        topics.entry(id).or_default().extents.push(part.without_index());
     }
     Ok(topics)
 }

@@ -5,7 +5,7 @@ use super::*;
 use crate::ReadLimit;
 use crate::format::frame::FrameKind;
 use crate::format::header::{FILE_HEADER_LEN, file_number};
-use crate::segment::scan::Scan;
+use crate::segment::scan::FrameScanner;
 use proptest::prelude::*;
 use std::ops::Range;
 use std::sync::OnceLock;
@@ -17,27 +17,27 @@ fn text(id: u32, at: u64) -> String {
 }
 
 /// A closed log with topics 1 and 2, and the path of the first file that has messages of topic 1.
-struct Ward {
+struct SegmentFixture {
     dir: tempfile::TempDir,
     path: PathBuf,
     /// The byte range and offset range of each frame of topic 1 in that file.
     places: Vec<(Range<usize>, Range<u64>)>,
 }
 
-fn sample(place: In) -> &'static Ward {
-    static SAMPLES: [OnceLock<Ward>; 2] = [OnceLock::new(), OnceLock::new()];
-    SAMPLES[usize::from(place == In::Sealed)].get_or_init(|| Ward::make(place))
+fn sample(place: StoredIn) -> &'static SegmentFixture {
+    static SAMPLES: [OnceLock<SegmentFixture>; 2] = [OnceLock::new(), OnceLock::new()];
+    SAMPLES[usize::from(place == StoredIn::Sealed)].get_or_init(|| SegmentFixture::make(place))
 }
 
-impl Ward {
-    fn make(place: In) -> Ward {
+impl SegmentFixture {
+    fn make(place: StoredIn) -> SegmentFixture {
         let dir = tempfile::tempdir().expect("directory");
         let options = StoreOptions {
             background: false,
             journal_files_keep: 0,
             spare_files_max: 0,
             file_bytes_max: 1 << 20,
-            large_frame_bytes_min: if place == In::Sealed { 0 } else { 32 << 10 },
+            large_frame_bytes_min: if place == StoredIn::Sealed { 0 } else { 32 << 10 },
             ..StoreOptions::new(dir.path(), Incarnation(1))
         };
         let store = Store::open(options, &mut |_| {}).expect("opens");
@@ -47,19 +47,19 @@ impl Ward {
                 assert_eq!(appended, Ok(at));
             }
         }
-        store.tend().expect("tends");
-        store.tend().expect("tends");
-        assert_eq!(store.stats().files_compacted > 0, place == In::Compacted);
+        store.run_maintenance().expect("tends");
+        store.run_maintenance().expect("tends");
+        assert_eq!(store.stats().files_compacted > 0, place == StoredIn::Compacted);
         drop(store);
-        Ward::of(dir)
+        SegmentFixture::of(dir)
     }
 
-    fn of(dir: tempfile::TempDir) -> Ward {
+    fn of(dir: tempfile::TempDir) -> SegmentFixture {
         let listed = fs::read_dir(dir.path()).expect("lists").map(|it| it.expect("entry").path());
         // Compacted files have the older messages, and names that come first.
         let path = listed.filter(|path| file_number(path).is_some()).min().expect("has files");
         let file = OsDisk.open(&path).expect("opens");
-        let mut scan = Scan::new(file, file_number(&path).expect("is one")).expect("reads");
+        let mut scan = FrameScanner::new(file, file_number(&path).expect("is one")).expect("reads");
         let (mut places, mut position) = (Vec::new(), FILE_HEADER_LEN as u64);
         while let Some(header) = scan.header(position).expect("reads") {
             let (begin, first) = (position as usize, header.first);
@@ -69,14 +69,14 @@ impl Ward {
             }
         }
         assert!(places.len() > 5, "{places:?}");
-        Ward { dir, path, places }
+        SegmentFixture { dir, path, places }
     }
 
-    fn copy(&self) -> Ward {
+    fn copy(&self) -> SegmentFixture {
         let dir = tempfile::tempdir().expect("directory");
         copy_dir(self.dir.path(), dir.path());
         let path = dir.path().join(self.path.file_name().expect("name"));
-        Ward { dir, path, places: self.places.clone() }
+        SegmentFixture { dir, path, places: self.places.clone() }
     }
 
     /// Returns the offsets in frame `at`.
@@ -95,15 +95,15 @@ impl Ward {
         let dir = self.dir.path();
         let before = examine(&disk(), dir).expect("can be looked at");
         assert!(!before.is_healthy(), "{what}");
-        let said: Vec<Lost> = before.problems.iter().flat_map(|it| it.lost.clone()).collect();
+        let said: Vec<LostRange> = before.problems.iter().flat_map(|it| it.lost.clone()).collect();
         let topic = TopicId(1);
-        let expected = lost.iter().map(|it| Lost { topic, first: it.start, end: it.end });
+        let expected = lost.iter().map(|it| LostRange { topic, first: it.start, end: it.end });
         assert_eq!(said, expected.collect::<Vec<_>>(), "{what}: {:?}", before.problems);
         let original = fs::read(&self.path).expect("reads");
 
         let repaired = repair(&disk(), dir).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{what}: {:?}", repaired.after.problems);
-        assert!(repaired.left.is_empty(), "{what}: {:?}", repaired.left);
+        assert!(repaired.unrepaired.is_empty(), "{what}: {:?}", repaired.unrepaired);
         let kept = dir.join("quarantine").join(self.path.file_name().expect("name"));
         assert!(fs::read(kept).expect("is kept") == original, "{what}");
         let again = repair(&disk(), dir).expect("repairs");
@@ -129,7 +129,7 @@ impl Ward {
             }
             let next = MESSAGES + u64::from(start - 2);
             assert_eq!(put(&one, "goes on"), Ok(next), "{what}");
-            store.tend().expect("tends");
+            store.run_maintenance().expect("tends");
         }
     }
 }
@@ -137,10 +137,10 @@ impl Ward {
 /// Returns the offset of the first record that a read from `from` returns.
 fn first_from(log: &TopicLog, mut from: u64) -> u64 {
     loop {
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         let limit = ReadLimit { records_max: 1, bytes_max: 1 };
-        log.read(Offset(from), limit, move |it| tell.send(it).expect("the receiver is alive"));
-        let batch = answer.recv().expect("answers").expect("reads");
+        log.read(Offset(from), limit, move |it| tx.send(it).expect("the receiver is alive"));
+        let batch = rx.recv().expect("answers").expect("reads");
         if let Some((offset, _)) = batch.records.first() {
             assert_eq!(batch.start, *offset, "`start` reports the skipped offsets");
             return offset.0;
@@ -157,11 +157,11 @@ fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 /// Damages a copy of the log and returns the offsets that this loses.
-type Harm = fn(&Ward) -> Vec<Range<u64>>;
+type Corrupter = fn(&SegmentFixture) -> Vec<Range<u64>>;
 
 #[test]
-fn what_holds_of_a_file_outlives_damage_of_the_rest() {
-    let table: [(&str, Harm); 9] = [
+fn intact_frames_survive_damage_elsewhere_in_the_file() {
+    let table: [(&str, Corrupter); 9] = [
         ("a payload in the middle", |it| {
             it.flip(3, 90);
             vec![it.offsets(3)]
@@ -203,73 +203,73 @@ fn what_holds_of_a_file_outlives_damage_of_the_rest() {
             vec![it.offsets(2)]
         }),
     ];
-    for place in [In::Compacted, In::Sealed] {
+    for place in [StoredIn::Compacted, StoredIn::Sealed] {
         for (what, harm) in table {
-            let ward = sample(place).copy();
-            let lost = harm(&ward);
-            ward.check(&format!("{place:?}: {what}"), &lost);
+            let fixture = sample(place).copy();
+            let lost = harm(&fixture);
+            fixture.check(&format!("{place:?}: {what}"), &lost);
         }
     }
 }
 
 #[test]
-fn a_file_that_is_gone_takes_what_it_had_and_no_more() {
-    for place in [In::Compacted, In::Sealed] {
-        let ward = sample(place).copy();
-        fs::remove_file(&ward.path).expect("removes");
-        let end = ward.places.last().expect("has some").1.end;
-        let repaired = repair(&disk(), ward.dir.path()).expect("repairs");
+fn a_missing_file_loses_only_its_own_messages() {
+    for place in [StoredIn::Compacted, StoredIn::Sealed] {
+        let fixture = sample(place).copy();
+        fs::remove_file(&fixture.path).expect("removes");
+        let end = fixture.places.last().expect("has some").1.end;
+        let repaired = repair(&disk(), fixture.dir.path()).expect("repairs");
         let lost = repaired.before.problems.iter().flat_map(|it| it.lost.clone());
-        let lost: Vec<Lost> = lost.filter(|it| it.topic == TopicId(1)).collect();
-        assert_eq!(lost, [Lost { topic: TopicId(1), first: 0, end }]);
+        let lost: Vec<LostRange> = lost.filter(|it| it.topic == TopicId(1)).collect();
+        assert_eq!(lost, [LostRange { topic: TopicId(1), first: 0, end }]);
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-        let store = open(ward.dir.path(), 2);
+        let store = open(fixture.dir.path(), 2);
         let found = texts(&store.topic(TopicId(1), Epoch(1))).expect("reads");
         assert!(found == (end..MESSAGES).map(|at| (at, text(1, at))).collect::<Vec<_>>());
     }
 }
 
 #[test]
-fn damage_that_the_checkpoint_remembers_goes_with_the_damage() {
-    for place in [In::Compacted, In::Sealed] {
-        let ward = sample(place).copy();
-        let whole = fs::read(&ward.path).expect("reads");
-        ward.flip(2, 90);
-        let store = open(ward.dir.path(), 2);
+fn repair_clears_recorded_damage_once_the_file_is_restored() {
+    for place in [StoredIn::Compacted, StoredIn::Sealed] {
+        let fixture = sample(place).copy();
+        let whole = fs::read(&fixture.path).expect("reads");
+        fixture.flip(2, 90);
+        let store = open(fixture.dir.path(), 2);
         texts(&store.topic(TopicId(1), Epoch(1))).expect_err("is damaged");
         put(&store.topic(TopicId(2), Epoch(1)), "another topic's").expect("goes on");
-        store.forget_topic(TopicId(3));
-        store.tend().expect("tends");
+        store.delete_topic(TopicId(3));
+        store.run_maintenance().expect("tends");
         drop(store);
         // Restore the intact file, as an operator would from a backup.
-        fs::write(&ward.path, whole).expect("writes");
-        let repaired = repair(&disk(), ward.dir.path()).expect("repairs");
+        fs::write(&fixture.path, whole).expect("writes");
+        let repaired = repair(&disk(), fixture.dir.path()).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-        let store = open(ward.dir.path(), 3);
+        let store = open(fixture.dir.path(), 3);
         let found = texts(&store.topic(TopicId(1), Epoch(1))).expect("reads");
         assert_eq!(found.len() as u64, MESSAGES, "nothing is lost");
     }
 }
 
 #[test]
-fn without_a_checkpoint_files_say_themselves_what_they_have() {
+fn a_missing_checkpoint_is_rebuilt_from_the_segments() {
     for without_footer in [false, true] {
-        let ward = sample(In::Compacted).copy();
-        ward.flip(2, 90);
+        let fixture = sample(StoredIn::Compacted).copy();
+        fixture.flip(2, 90);
         if without_footer {
-            change(&ward.path, |bytes| *bytes.last_mut().expect("has some") ^= 1);
+            change(&fixture.path, |bytes| *bytes.last_mut().expect("has some") ^= 1);
         }
         for copy in [1, 2] {
-            fs::remove_file(ward.dir.path().join(format!("checkpoint.{copy}"))).expect("removes");
+            fs::remove_file(fixture.dir.path().join(format!("checkpoint.{copy}"))).expect("removes");
         }
-        let repaired = repair(&disk(), ward.dir.path()).expect("repairs");
+        let repaired = repair(&disk(), fixture.dir.path()).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-        let Range { start: first, end } = ward.offsets(2);
+        let Range { start: first, end } = fixture.offsets(2);
         let told: Vec<_> = repaired.before.problems.iter().flat_map(|it| &it.lost).collect();
-        assert_eq!(told, [&Lost { topic: TopicId(1), first, end }]);
-        let store = open(ward.dir.path(), 2);
+        assert_eq!(told, [&LostRange { topic: TopicId(1), first, end }]);
+        let store = open(fixture.dir.path(), 2);
         let found = texts(&store.topic(TopicId(1), Epoch(1))).expect("reads");
-        let kept = (0..MESSAGES).filter(|at| !ward.offsets(2).contains(at));
+        let kept = (0..MESSAGES).filter(|at| !fixture.offsets(2).contains(at));
         assert!(found == kept.map(|at| (at, text(1, at))).collect::<Vec<_>>());
     }
 }
@@ -284,28 +284,28 @@ proptest! {
         stays in any::<bool>(),
         hits in prop::collection::vec((0.0..1.0_f64, 1_usize..30_000, any::<u8>()), 1..6),
     ) {
-        let ward = sample(if stays { In::Sealed } else { In::Compacted }).copy();
-        let original = fs::read(&ward.path).expect("reads");
+        let fixture = sample(if stays { StoredIn::Sealed } else { StoredIn::Compacted }).copy();
+        let original = fs::read(&fixture.path).expect("reads");
         let mut bytes = original.clone();
         for (at, len, seed) in hits {
             let at = (at * bytes.len() as f64) as usize;
             let hit = bytes.iter_mut().skip(at).take(len);
             hit.for_each(|byte| *byte = byte.wrapping_mul(31) ^ seed);
         }
-        fs::write(&ward.path, &bytes).expect("writes");
-        let before = examine(&disk(), ward.dir.path()).expect("can be looked at");
-        let repaired = repair(&disk(), ward.dir.path()).expect("repairs");
+        fs::write(&fixture.path, &bytes).expect("writes");
+        let before = examine(&disk(), fixture.dir.path()).expect("can be looked at");
+        let repaired = repair(&disk(), fixture.dir.path()).expect("repairs");
         prop_assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);
-        let store = open(ward.dir.path(), 2);
+        let store = open(fixture.dir.path(), 2);
         let found = texts(&store.topic(TopicId(1), Epoch(1))).expect("reads");
         prop_assert!(found.iter().all(|(at, it)| *it == text(1, *at)));
         let lost = before.problems.iter().flat_map(|it| it.lost.clone());
-        let lost: Vec<Lost> = lost.filter(|it| it.topic == TopicId(1)).collect();
+        let lost: Vec<LostRange> = lost.filter(|it| it.topic == TopicId(1)).collect();
         for at in 0..MESSAGES {
             let said = lost.iter().any(|lost| lost.first <= at && at < lost.end);
             let there = found.iter().any(|(offset, _)| *offset == at);
             prop_assert!(said != there, "offset {at}: {lost:?}");
-            let place = ward.places.iter().find(|(_, offsets)| offsets.contains(&at));
+            let place = fixture.places.iter().find(|(_, offsets)| offsets.contains(&at));
             let whole = place.is_none_or(|(at, _)| bytes[at.clone()] == original[at.clone()]);
             prop_assert_eq!(there, whole, "offset {}", at);
         }

@@ -2,45 +2,45 @@
 //!
 //! Invariant: an offset that was acknowledged to a client is never reused, even after a rollback.
 
-use super::numbered::origin_of;
+use super::idempotence::origin_of;
 use super::{Writer, frame_len};
 use crate::error::AppendError;
-use crate::format::extent::Batch;
-use crate::format::frame::Tip;
+use crate::format::extent::BatchLocation;
+use crate::format::frame::JournalTip;
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind};
-use crate::journal::{Content, UnsyncedFrame};
+use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::Appended;
-use crate::shared::{Also, Work, Write, answer};
+use crate::shared::{AttachedProgressWrite, WritePayload, WriteRequest, complete};
 use crate::topic::Topic;
-use danube_core::prefetch::{Footprint, Lines};
+use danube_core::prefetch::{Footprint, CacheLines};
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use std::sync::Arc;
 
 /// A write that has been assigned its offsets and its position in the journal.
-pub(super) struct Framed {
+pub(super) struct FramedWrite {
     pub topic: Arc<Topic>,
-    pub work: Work,
-    pub batch: Batch,
+    pub work: WritePayload,
+    pub batch: BatchLocation,
     pub header: FrameHeader,
     /// The memory that the write's completion callback touches, for prefetching.
     pub footprint: Footprint,
 }
 
-impl Framed {
+impl FramedWrite {
     /// Prefetches the memory needed to publish and acknowledge this write.
     pub(super) fn prefetch(&self) {
-        Lines::shared(&self.topic).prefetch();
+        CacheLines::shared(&self.topic).prefetch();
         self.footprint.prefetch();
         let lines = match &self.work {
-            Work::Append { batch, done, .. } => {
-                [Some(batch.lines()), done.as_deref().map(Lines::of)]
+            WritePayload::Append { batch, done, .. } => {
+                [Some(batch.lines()), done.as_deref().map(CacheLines::of)]
             }
-            Work::Record { records, done, .. } => {
-                [Some(Lines::list(records)), done.as_deref().map(Lines::of)]
+            WritePayload::Record { records, done, .. } => {
+                [Some(CacheLines::list(records)), done.as_deref().map(CacheLines::of)]
             }
-            Work::Branch { .. } | Work::State { .. } => return,
+            WritePayload::Branch { .. } | WritePayload::State { .. } => return,
         };
-        lines.into_iter().flatten().for_each(Lines::prefetch);
+        lines.into_iter().flatten().for_each(CacheLines::prefetch);
     }
 }
 
@@ -65,31 +65,31 @@ impl Writer {
             unsynced: u32::try_from(self.tip.lsn - self.journal.durable_lsn()).unwrap_or(u32::MAX),
             time: self.now,
         };
-        self.tip = Tip { lsn: self.tip.lsn.saturating_add(1), topic: topic.0, extras: false };
+        self.tip = JournalTip { lsn: self.tip.lsn.saturating_add(1), topic: topic.0, extras: false };
         header
     }
 
     /// Adds a tombstone frame for the deleted `topic` to the current group.
-    pub(super) fn frame_forgotten(&mut self, topic: &Topic, file: u64) -> UnsyncedFrame {
+    pub(super) fn frame_tombstone(&mut self, topic: &Topic, file: u64) -> UnsyncedFrame {
         let epoch = topic.state.lock().epoch;
         let header = self.header(topic.id, Epoch(epoch), FrameKind::Tombstone);
-        let header = self.group.payload(header, &[], file);
-        UnsyncedFrame { header, content: Content::Payload(Vec::new()), batch: None }
+        let header = self.group.push_payload(header, &[], file);
+        UnsyncedFrame { header, content: FramePayload::Payload(Vec::new()), batch: None }
     }
 
     /// Assigns offsets and a file position to `write` and adds its frame to the current group.
     /// Writes in `async` mode are acknowledged here.
-    pub(super) fn frame(&mut self, write: Write, file: u64, start: u64) -> Framed {
-        let Write { topic, epoch, sync, mut work, answer: footprint } = write;
+    pub(super) fn frame(&mut self, write: WriteRequest, file: u64, start: u64) -> FramedWrite {
+        let WriteRequest { topic, epoch, sync, mut work, callback_footprint: footprint } = write;
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
-        let mut batch = Batch { first: 0, file, position, time: self.now, count: 0, payload_len };
+        let mut batch = BatchLocation { first: 0, file, position, time: self.now, count: 0, payload_len };
         let header = match &mut work {
-            Work::Append { batch: laid, place, done, .. } => {
+            WritePayload::Append { batch: encoded, imported: place, done, .. } => {
                 let mut header = self.header(topic.id, epoch, FrameKind::Messages);
                 // The queue's limits keep the count far below 2^32.
-                header.count = laid.len() as u32;
+                header.count = encoded.len() as u32;
                 let mut state = topic.state.lock();
                 let free = || state.next_free(synced_mode);
                 header.first = place.map_or_else(free, |place| place.first.max(state.written_end));
@@ -98,7 +98,7 @@ impl Writer {
                     (state.offset_min, state.tail_lost) = (header.first, false);
                 }
                 header.synced_mode = synced_mode;
-                header.extras = laid.has_extras();
+                header.extras = encoded.has_extras();
                 self.tip.extras = header.extras;
                 header.time = place.map_or(self.now, |place| place.time).max(state.time);
                 batch.time = header.time;
@@ -106,33 +106,33 @@ impl Writer {
                 state.written_end = batch.end();
                 drop(state);
                 if sync == WalSyncMode::Async {
-                    answer(done.take(), Ok(appended(&batch)));
+                    complete(done.take(), Ok(appended(&batch)));
                 }
-                self.group.messages(header, laid, file)
+                self.group.push_messages(header, encoded, file)
             }
-            Work::Record { records, payload, done } => {
+            WritePayload::Record { records, payload, done } => {
                 let mut header = self.header(topic.id, epoch, FrameKind::Progress);
                 header.count = records.len() as u32;
                 if sync == WalSyncMode::Async {
-                    answer(done.take(), Ok(()));
+                    complete(done.take(), Ok(()));
                 }
-                self.group.payload(header, payload, file)
+                self.group.push_payload(header, payload, file)
             }
-            Work::Branch { payload, .. } => {
+            WritePayload::Branch { payload, .. } => {
                 let header = self.header(topic.id, epoch, FrameKind::Branch);
-                self.group.payload(header, payload, file)
+                self.group.push_payload(header, payload, file)
             }
-            Work::State { payload, .. } => {
+            WritePayload::State { payload, .. } => {
                 let header = self.header(topic.id, epoch, FrameKind::State);
-                self.group.payload(header, payload, file)
+                self.group.push_payload(header, payload, file)
             }
         };
-        Framed { topic, work, batch, header, footprint }
+        FramedWrite { topic, work, batch, header, footprint }
     }
 }
 
 /// Applies the subscription progress that was committed atomically with a batch of messages.
-pub(super) fn record_also(also: Vec<Also>) {
+pub(super) fn apply_attached_progress(also: Vec<AttachedProgressWrite>) {
     for (topic, _, records) in also {
         let mut state = topic.state.lock();
         if !state.deleted {
@@ -144,27 +144,27 @@ pub(super) fn record_also(also: Vec<Also>) {
 
 /// Rolls back the offsets and sequence numbers of failed writes, and reports `error` to their
 /// callers.
-pub(super) fn take_back(framed: Vec<Framed>, error: &AppendError) {
-    for Framed { topic, .. } in &framed {
+pub(super) fn roll_back(framed: Vec<FramedWrite>, error: &AppendError) {
+    for FramedWrite { topic, .. } in &framed {
         let mut state = topic.state.lock();
         state.written_end = state.committed_end;
-        state.sequences.take_back();
+        state.sequences.roll_back();
     }
-    for Framed { topic, work, batch, .. } in framed {
-        if let Work::Append { done: None, .. } = &work {
+    for FramedWrite { topic, work, batch, .. } in framed {
+        if let WritePayload::Append { done: None, .. } = &work {
             // This `async` append was already acknowledged. Its messages are lost, but its offsets
             // must not be reused.
             let mut state = topic.state.lock();
             state.offset_min = state.offset_min.max(batch.end());
             if let Some(origin) = origin_of(&work) {
-                state.sequences.stored(&origin, batch.count, Offset(batch.first));
+                state.sequences.mark_stored(&origin, batch.count, Offset(batch.first));
             }
         }
-        work.refuse(error.clone());
+        work.fail(error.clone());
     }
 }
 
 /// Returns the append result for `batch`.
-pub(super) fn appended(batch: &Batch) -> Appended {
+pub(super) fn appended(batch: &BatchLocation) -> Appended {
     Appended { first: Offset(batch.first), count: batch.count }
 }

@@ -2,13 +2,13 @@
 
 use super::Writer;
 use crate::error::{AppendError, CloseError};
-use crate::shared::{Command, Shared, answer};
+use crate::shared::{WriterCommand, SharedLog, complete};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Guard that closes the command queue and fails the queued requests when the writer thread exits
 /// or panics.
-struct CloseOnExit(Arc<Shared>);
+struct CloseOnExit(Arc<SharedLog>);
 
 impl Drop for CloseOnExit {
     fn drop(&mut self) {
@@ -16,11 +16,11 @@ impl Drop for CloseOnExit {
         while let Some(commands) = self.0.commands.drain(usize::MAX) {
             for command in commands {
                 match command {
-                    Command::Write(write) => write.work.refuse(AppendError::Closed),
-                    Command::Open(open) => answer(Some(open.done), Err(AppendError::Closed)),
-                    Command::Sync(done) => answer(Some(done), Err(AppendError::Closed)),
-                    Command::Call(done) => answer(Some(done), Ok(())),
-                    Command::Forget(_) | Command::Roll | Command::SyncSoon => {}
+                    WriterCommand::Write(write) => write.work.fail(AppendError::Closed),
+                    WriterCommand::Open(open) => complete(Some(open.done), Err(AppendError::Closed)),
+                    WriterCommand::Sync(done) => complete(Some(done), Err(AppendError::Closed)),
+                    WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
+                    WriterCommand::DeleteTopic(_) | WriterCommand::Roll | WriterCommand::SyncSoon => {}
                 }
             }
         }
@@ -36,9 +36,9 @@ impl Writer {
         let shared = Arc::clone(&self.shared);
         let _guard = CloseOnExit(Arc::clone(&shared));
         let bytes_max = shared.options.flush_max_batch_bytes;
-        let patience = Duration::from_millis(shared.options.flush_interval_ms);
-        while let Some(commands) = shared.commands.drain_with(bytes_max, patience) {
-            self.work_off(commands);
+        let linger = Duration::from_millis(shared.options.flush_interval_ms);
+        while let Some(commands) = shared.commands.drain_with(bytes_max, linger) {
+            self.process_commands(commands);
         }
         self.journal.close(self.tip)
     }

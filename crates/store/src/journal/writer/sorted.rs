@@ -3,10 +3,10 @@
 
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
-use crate::journal::room::Priority;
-use crate::shared::{Command, Done, Open, Work, Write, answer};
+use crate::journal::space::WritePriority;
+use crate::shared::{WriterCommand, LogCallback, OpenProducerRequest, WritePayload, WriteRequest, complete};
 use crate::topic::Topic;
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,27 +17,27 @@ const OFFSET_MAX: u64 = u64::MAX - (1 << 40);
 
 /// The commands of one group commit, partitioned by how they are processed.
 #[derive(Default)]
-pub(super) struct Sorted {
+pub(super) struct CommitPlan {
     /// Deleted topics that need a tombstone frame.
     pub deleted: Vec<Arc<Topic>>,
     /// Writes that are acknowledged without waiting for an fsync.
-    pub early: Vec<Write>,
+    pub before_sync: Vec<WriteRequest>,
     /// Writes that are acknowledged after the fsync.
-    pub late: Vec<Write>,
+    pub after_sync: Vec<WriteRequest>,
     /// Whether to start a new journal file after this group.
     pub roll: bool,
     /// Idempotent producers to open after this group's writes.
-    pub opens: Vec<Open>,
+    pub opens: Vec<OpenProducerRequest>,
     /// Whether to start a background sync.
     pub sync_soon: bool,
     /// Callbacks of explicit sync requests.
-    pub syncs: Vec<Done<u64, AppendError>>,
+    pub syncs: Vec<LogCallback<u64, AppendError>>,
 }
 
-impl Sorted {
+impl CommitPlan {
     /// Iterates over the writes in journal order.
-    pub fn writes(&self) -> impl Iterator<Item = &Write> {
-        self.early.iter().chain(&self.late)
+    pub fn writes(&self) -> impl Iterator<Item = &WriteRequest> {
+        self.before_sync.iter().chain(&self.after_sync)
     }
 
     /// Returns the total size of the group's frames in bytes.
@@ -47,42 +47,42 @@ impl Sorted {
     }
 
     /// Returns the total size in bytes of the frames that have `priority`.
-    pub fn bytes_of(&self, priority: Priority) -> u64 {
-        let such = self.writes().filter(|write| Priority::of(&write.work) == priority);
+    pub fn bytes_of(&self, priority: WritePriority) -> u64 {
+        let such = self.writes().filter(|write| WritePriority::of(&write.work) == priority);
         such.map(|write| frame_len(&write.work) as u64).sum()
     }
 
     /// Removes the writes that the predicate selects and fails them with `error`.
-    pub fn refuse_if(&mut self, error: &AppendError, mut refused: impl FnMut(&Write) -> bool) {
-        for writes in [&mut self.early, &mut self.late] {
+    pub fn reject_if(&mut self, error: &AppendError, mut refused: impl FnMut(&WriteRequest) -> bool) {
+        for writes in [&mut self.before_sync, &mut self.after_sync] {
             for write in writes.extract_if(.., |write| refused(write)) {
-                write.work.refuse(error.clone());
+                write.work.fail(error.clone());
             }
         }
     }
 }
 
 /// Partitions `commands` for a group commit and rejects invalid writes.
-pub(super) fn sort(commands: Vec<Command>) -> Sorted {
+pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
     commands.iter().for_each(prefetch);
-    let mut sorted = Sorted { early: Vec::with_capacity(commands.len()), ..Sorted::default() };
+    let mut sorted = CommitPlan { before_sync: Vec::with_capacity(commands.len()), ..CommitPlan::default() };
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
-            Command::Forget(topic) => sorted.deleted.push(topic),
-            Command::Roll => sorted.roll = true,
-            Command::SyncSoon => sorted.sync_soon = true,
-            Command::Call(done) => answer(Some(done), Ok(())),
-            Command::Open(open) => sorted.opens.push(open),
-            Command::Sync(done) => sorted.syncs.push(done),
-            Command::Write(write) => {
+            WriterCommand::DeleteTopic(topic) => sorted.deleted.push(topic),
+            WriterCommand::Roll => sorted.roll = true,
+            WriterCommand::SyncSoon => sorted.sync_soon = true,
+            WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
+            WriterCommand::Open(open) => sorted.opens.push(open),
+            WriterCommand::Sync(done) => sorted.syncs.push(done),
+            WriterCommand::Write(write) => {
                 let Some(write) = check_write(write) else { continue };
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
-                let late = write.sync == WalSyncMode::FsyncBatch || concerned(&write).any(waits);
+                let late = write.sync == WalSyncMode::FsyncBatch || affected_topics(&write).any(waits);
                 if late {
-                    waits_for_sync.extend(concerned(&write).map(|(topic, _)| topic.id));
+                    waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
                 }
-                if late { sorted.late.push(write) } else { sorted.early.push(write) }
+                if late { sorted.after_sync.push(write) } else { sorted.before_sync.push(write) }
             }
         }
     }
@@ -90,32 +90,32 @@ pub(super) fn sort(commands: Vec<Command>) -> Sorted {
 }
 
 /// Prefetches the memory needed to encode the command's frame.
-fn prefetch(command: &Command) {
-    let Command::Write(Write { topic, work, .. }) = command else { return };
-    Lines::shared(topic).prefetch();
+fn prefetch(command: &WriterCommand) {
+    let WriterCommand::Write(WriteRequest { topic, work, .. }) = command else { return };
+    CacheLines::shared(topic).prefetch();
     match work {
-        Work::Append { batch, .. } => batch.lines().prefetch(),
-        Work::Record { payload, .. } => Lines::list(payload).prefetch(),
-        Work::Branch { .. } | Work::State { .. } => {}
+        WritePayload::Append { batch, .. } => batch.lines().prefetch(),
+        WritePayload::Record { payload, .. } => CacheLines::list(payload).prefetch(),
+        WritePayload::Branch { .. } | WritePayload::State { .. } => {}
     }
 }
 
 /// Returns the number of messages in `work`.
-pub(super) fn records(work: &Work) -> u64 {
+pub(super) fn records(work: &WritePayload) -> u64 {
     match work {
-        Work::Append { batch, .. } => batch.len() as u64,
-        Work::Record { .. } | Work::Branch { .. } | Work::State { .. } => 0,
+        WritePayload::Append { batch, .. } => batch.len() as u64,
+        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => 0,
     }
 }
 
 /// Returns `write` if all its topics accept writes at its epoch. Otherwise fails it and returns
 /// `None`.
-fn check_write(write: Write) -> Option<Write> {
-    let checked = concerned(&write).try_for_each(|(topic, epoch)| check_epoch(topic, epoch));
+fn check_write(write: WriteRequest) -> Option<WriteRequest> {
+    let checked = affected_topics(&write).try_for_each(|(topic, epoch)| check_epoch(topic, epoch));
     match checked {
         Ok(()) => Some(write),
         Err(error) => {
-            write.work.refuse(error);
+            write.work.fail(error);
             None
         }
     }
@@ -124,7 +124,7 @@ fn check_write(write: Write) -> Option<Write> {
 fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
     let (id, mut state) = (topic.id, topic.state.lock());
     if state.deleted {
-        Err(AppendError::Forgotten(id))
+        Err(AppendError::TopicDeleted(id))
     } else if let Some(damage) = &state.damage {
         Err(AppendError::Damaged(damage.clone()))
     } else if epoch.0 < state.epoch {
@@ -133,29 +133,29 @@ fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
         Err(AppendError::Exhausted(id))
     } else {
         state.epoch = epoch.0;
-        Lines::end(&state.index).prefetch();
-        Lines::end(&state.cached).prefetch();
+        CacheLines::end(&state.index).prefetch();
+        CacheLines::end(&state.cached).prefetch();
         Ok(())
     }
 }
 
 /// Iterates over the topics that `write` modifies, with their epochs; its own topic comes first.
-fn concerned(write: &Write) -> impl Iterator<Item = (&Topic, Epoch)> {
+fn affected_topics(write: &WriteRequest) -> impl Iterator<Item = (&Topic, Epoch)> {
     let also = match &write.work {
-        Work::Append { also, .. } => also.as_slice(),
-        Work::Record { .. } | Work::Branch { .. } | Work::State { .. } => &[],
+        WritePayload::Append { attached: also, .. } => also.as_slice(),
+        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => &[],
     };
     let others = also.iter().map(|(topic, epoch, _)| (&**topic, *epoch));
     std::iter::once((&*write.topic, write.epoch)).chain(others)
 }
 
 /// Returns the size in bytes of the frame for `work`, including the header.
-pub(crate) fn frame_len(work: &Work) -> usize {
+pub(crate) fn frame_len(work: &WritePayload) -> usize {
     FRAME_HEADER_LEN
         + match work {
-            Work::Append { batch, .. } => batch.byte_len(),
-            Work::Record { payload, .. }
-            | Work::Branch { payload, .. }
-            | Work::State { payload, .. } => payload.len(),
+            WritePayload::Append { batch, .. } => batch.byte_len(),
+            WritePayload::Record { payload, .. }
+            | WritePayload::Branch { payload, .. }
+            | WritePayload::State { payload, .. } => payload.len(),
         }
 }

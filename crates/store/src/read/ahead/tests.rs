@@ -76,15 +76,15 @@ impl Disk for CountingDisk {
 }
 
 /// Test files of [`FILE_BYTES`] on a disk with read-ahead.
-struct Setting {
+struct Fixture {
     counting: Arc<Counting>,
-    disk: AheadDisk,
+    disk: ReadAheadDisk,
     dir: tempfile::TempDir,
     bytes: Vec<u8>,
 }
 
-impl Setting {
-    fn new(files: usize, background: bool) -> Setting {
+impl Fixture {
+    fn new(files: usize, background: bool) -> Fixture {
         let dir = tempfile::tempdir().expect("directory");
         let number = |at: usize| (at as u32).wrapping_mul(0x9E37_79B1).to_le_bytes();
         let bytes: Vec<u8> =
@@ -93,8 +93,8 @@ impl Setting {
             std::fs::write(dir.path().join(file.to_string()), &bytes).expect("writes");
         }
         let counting = Arc::new(Counting::default());
-        let disk = AheadDisk::new(Arc::new(CountingDisk(Arc::clone(&counting))), background);
-        Setting { counting, disk, dir, bytes }
+        let disk = ReadAheadDisk::new(Arc::new(CountingDisk(Arc::clone(&counting))), background);
+        Fixture { counting, disk, dir, bytes }
     }
 
     fn open(&self, file: usize) -> Arc<dyn DiskFile> {
@@ -130,10 +130,10 @@ impl Setting {
 fn one_file_after_the_other_is_read_ahead_and_reads_the_same() {
     for background in [false, true] {
         for len in [100_000, 128 << 10, MIB - 1, MIB + 12_345] {
-            let setting = Setting::new(3, background);
-            (0..3).for_each(|file| setting.check_all(file, len));
+            let fixture = Fixture::new(3, background);
+            (0..3).for_each(|file| fixture.check_all(file, len));
             // Only the start of the first file is read without read-ahead.
-            let windows = setting.windows();
+            let windows = fixture.windows();
             assert!((12..=21).contains(&windows), "{windows} of {len} bytes");
         }
     }
@@ -141,35 +141,35 @@ fn one_file_after_the_other_is_read_ahead_and_reads_the_same() {
 
 #[test]
 fn what_the_cache_has_is_read_from_there() {
-    let setting = Setting::new(1, true);
-    setting.counting.has_all_in_cache.store(true, Relaxed);
-    setting.check_all(0, MIB);
-    assert_eq!(setting.windows(), 0);
-    assert!(setting.disk.ahead.lock().worker.is_none(), "it takes no memory");
+    let fixture = Fixture::new(1, true);
+    fixture.counting.has_all_in_cache.store(true, Relaxed);
+    fixture.check_all(0, MIB);
+    assert_eq!(fixture.windows(), 0);
+    assert!(fixture.disk.ahead.lock().worker.is_none(), "it takes no memory");
 }
 
 #[test]
 fn what_cannot_be_read_ahead_is_read_all_the_same() {
     for background in [false, true] {
-        let setting = Setting::new(2, background);
-        setting.counting.refuses.store(true, Relaxed);
-        setting.check_all(0, MIB / 2);
-        assert_eq!(setting.windows(), 0);
-        setting.counting.refuses.store(false, Relaxed);
-        setting.check_all(1, MIB / 4);
-        assert!(setting.windows() > 0, "it is tried again later");
+        let fixture = Fixture::new(2, background);
+        fixture.counting.refuses.store(true, Relaxed);
+        fixture.check_all(0, MIB / 2);
+        assert_eq!(fixture.windows(), 0);
+        fixture.counting.refuses.store(false, Relaxed);
+        fixture.check_all(1, MIB / 4);
+        assert!(fixture.windows() > 0, "it is tried again later");
     }
 }
 
 #[test]
 fn two_at_once_read_the_same_and_only_one_is_read_ahead() {
-    let setting = Setting::new(2, true);
-    let (one, two) = (setting.open(0), setting.open(1));
+    let fixture = Fixture::new(2, true);
+    let (one, two) = (fixture.open(0), fixture.open(1));
     for at in (0..FILE_BYTES).step_by(MIB) {
-        setting.check(&*one, at, MIB);
-        setting.check(&*two, at, MIB);
+        fixture.check(&*one, at, MIB);
+        fixture.check(&*two, at, MIB);
     }
-    assert!(setting.windows() <= 7, "{} windows", setting.windows());
+    assert!(fixture.windows() <= 7, "{} windows", fixture.windows());
 }
 
 proptest! {
@@ -179,11 +179,11 @@ proptest! {
         reads in prop::collection::vec((0..2_usize, 0..FILE_BYTES + MIB, 1..6_usize, 1..2 * MIB, 0..MIB / 4), 1..12),
         background in any::<bool>(),
     ) {
-        let setting = Setting::new(2, background);
-        let files = [setting.open(0), setting.open(1)];
+        let fixture = Fixture::new(2, background);
+        let files = [fixture.open(0), fixture.open(1)];
         for (file, mut at, count, len, back) in reads {
             for _ in 0..count {
-                setting.check(&*files[file], at, len);
+                fixture.check(&*files[file], at, len);
                 at += len - back.min(len);
             }
         }

@@ -1,7 +1,7 @@
 //! The read-ahead thread and its fixed pool of buffers.
 
 use crate::disk::UncachedFile;
-use crate::disk::large::{LARGE_BYTES, Large};
+use crate::disk::huge_page::{HUGE_PAGE_BYTES, HugePageBuffer};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use std::thread::{Builder, JoinHandle};
 const BUFFERS: usize = 4;
 
 /// A request for one direct read.
-pub(super) struct Wanted {
+pub(super) struct DirectRead {
     /// Id of the read-ahead stream that submitted the request.
     pub stream: u64,
     pub file: Arc<dyn UncachedFile>,
@@ -22,21 +22,21 @@ pub(super) struct Wanted {
 }
 
 /// A buffer with the result of one direct read.
-pub(super) struct Window {
+pub(super) struct ReadAheadWindow {
     /// Id of the read-ahead stream that submitted the read.
     pub stream: u64,
     /// File offset of the first byte.
     pub at: u64,
     len: usize,
-    buffer: Large,
+    buffer: HugePageBuffer,
     /// The number of bytes read, or the I/O error.
     outcome: io::Result<usize>,
 }
 
-impl Window {
-    fn read(Wanted { stream, file, at, len }: Wanted, mut buffer: Large) -> Window {
+impl ReadAheadWindow {
+    fn read(DirectRead { stream, file, at, len }: DirectRead, mut buffer: HugePageBuffer) -> ReadAheadWindow {
         let outcome = file.read_at(at, buffer.bytes_mut(len));
-        Window { stream, at, len, buffer, outcome }
+        ReadAheadWindow { stream, at, len, buffer, outcome }
     }
 
     /// Returns the file offset of the end of the window.
@@ -45,7 +45,7 @@ impl Window {
     }
 
     /// Returns whether the read succeeded in full.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.outcome.as_ref().is_ok_and(|filled| *filled == self.len)
     }
 
@@ -55,90 +55,90 @@ impl Window {
 }
 
 /// Maximum size of one direct read in bytes.
-pub(super) const WINDOW_MAX: u64 = LARGE_BYTES as u64;
+pub(super) const WINDOW_MAX: u64 = HUGE_PAGE_BYTES as u64;
 
 /// Performs direct reads in the order in which they are submitted.
-pub(super) struct Worker {
-    free: Vec<Large>,
-    on_their_way: usize,
-    by: By,
+pub(super) struct ReadAheadWorker {
+    free: Vec<HugePageBuffer>,
+    in_flight: usize,
+    executor: Executor,
 }
 
-enum By {
+enum Executor {
     Thread {
-        wanted: Option<SyncSender<(Wanted, Large)>>,
-        read: Receiver<Window>,
+        requests: Option<SyncSender<(DirectRead, HugePageBuffer)>>,
+        read: Receiver<ReadAheadWindow>,
         thread: Option<JoinHandle<()>>,
     },
     /// Reads run on the submitting thread; used when background threads are disabled.
-    Caller(VecDeque<Window>),
+    Caller(VecDeque<ReadAheadWindow>),
 }
 
-impl Worker {
+impl ReadAheadWorker {
     /// Allocates the buffers and, if `background` is set, spawns the thread.
     ///
     /// # Errors
     /// Fails if allocation or spawning fails.
-    pub fn begin(background: bool) -> io::Result<Worker> {
-        let free = (0..BUFFERS).map(|_| Large::new()).collect::<io::Result<_>>()?;
+    pub fn begin(background: bool) -> io::Result<ReadAheadWorker> {
+        let free = (0..BUFFERS).map(|_| HugePageBuffer::new()).collect::<io::Result<_>>()?;
         let by = if background {
-            let (wanted, todo) = sync_channel::<(Wanted, Large)>(BUFFERS);
+            let (wanted, todo) = sync_channel::<(DirectRead, HugePageBuffer)>(BUFFERS);
             let (done, read) = sync_channel(BUFFERS);
             let work = move || {
-                for (wanted, buffer) in todo {
-                    if done.send(Window::read(wanted, buffer)).is_err() {
+                for (request, buffer) in todo {
+                    if done.send(ReadAheadWindow::read(request, buffer)).is_err() {
                         break;
                     }
                 }
             };
             let thread = Builder::new().name("journal-ahead".into()).spawn(work)?;
-            By::Thread { wanted: Some(wanted), read, thread: Some(thread) }
+            Executor::Thread { requests: Some(wanted), read, thread: Some(thread) }
         } else {
-            By::Caller(VecDeque::new())
+            Executor::Caller(VecDeque::new())
         };
-        Ok(Worker { free, on_their_way: 0, by })
+        Ok(ReadAheadWorker { free, in_flight: 0, executor: by })
     }
 
     /// Returns whether a buffer is free for another read.
-    pub fn has_room(&self) -> bool {
+    pub fn has_free_buffer(&self) -> bool {
         !self.free.is_empty()
     }
 
     /// Submits a read. Does nothing if no buffer is free.
-    pub fn ask(&mut self, wanted: Wanted) {
+    pub fn submit(&mut self, request: DirectRead) {
         let Some(buffer) = self.free.pop() else { return };
-        match &mut self.by {
-            By::Caller(read) => read.push_back(Window::read(wanted, buffer)),
-            By::Thread { wanted: to, .. } => {
+        match &mut self.executor {
+            Executor::Caller(read) => read.push_back(ReadAheadWindow::read(request, buffer)),
+            Executor::Thread { requests: to, .. } => {
                 // The channel has a slot per buffer, so this never blocks. `next` detects a dead
                 // thread.
                 if let Some(to) = to {
-                    let _ = to.send((wanted, buffer));
+                    let _ = to.send((request, buffer));
                 }
             }
         }
-        self.on_their_way += 1;
+        self.in_flight += 1;
     }
 
     /// Waits for the oldest submitted read. Returns `None` if none is in flight or the thread has
     /// exited.
-    pub fn next(&mut self) -> Option<Window> {
-        self.on_their_way = self.on_their_way.checked_sub(1)?;
-        match &mut self.by {
-            By::Caller(read) => read.pop_front(),
-            By::Thread { read, .. } => read.recv().ok(),
+    pub fn next(&mut self) -> Option<ReadAheadWindow> {
+        self.in_flight = self.in_flight.checked_sub(1)?;
+        match &mut self.executor {
+            Executor::Caller(read) => read.pop_front(),
+            Executor::Thread { read, .. } => read.recv().ok(),
         }
     }
 
     /// Returns a window's buffer to the pool.
-    pub fn give_back(&mut self, window: Window) {
+    pub fn release(&mut self, window: ReadAheadWindow) {
         self.free.push(window.buffer);
     }
 }
 
-impl Drop for Worker {
+impl Drop for ReadAheadWorker {
     fn drop(&mut self) {
-        if let By::Thread { wanted, thread, .. } = &mut self.by {
+        if let Executor::Thread { requests: wanted, thread, .. } = &mut self.executor {
             drop(wanted.take());
             // The thread exits after its in-flight reads, whose results are discarded.
             let _ = thread.take().map(JoinHandle::join);

@@ -4,17 +4,17 @@
 use super::TopicLog;
 use crate::error::AppendError;
 use crate::format::batch::{RecordBatch, RecordBatchBuilder};
-use crate::format::extras::{Also, Extras};
+use crate::format::extras::{AttachedProgress, FrameExtras};
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_PAYLOAD_MAX, RECORD_LEN_BYTES};
 use crate::format::step;
 use crate::journal::writer::frame_len;
 use crate::shared::Appended;
 use crate::shared::queue::Refused;
-use crate::shared::{Command, Open, Shared, Work, Write, answer};
+use crate::shared::{WriterCommand, OpenProducerRequest, SharedLog, WritePayload, WriteRequest, complete};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::prefetch::Footprint;
-use danube_core::sequence::Opened;
+use danube_core::sequence::OpenedProducer;
 use danube_core::{ProducerId, WalSyncMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,8 +33,8 @@ impl TopicLog {
         sync: WalSyncMode,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
-        match self.lay_out(&Extras::default(), &records) {
-            Ok(batch) => self.append_batch(batch, sync, &mut Appends::default(), done),
+        match self.encode_batch(&FrameExtras::default(), &records) {
+            Ok(batch) => self.append_batch(batch, sync, &mut PendingAppends::default(), done),
             Err(error) => done(Err(error)),
         }
     }
@@ -48,11 +48,11 @@ impl TopicLog {
         &self,
         batch: RecordBatch,
         sync: WalSyncMode,
-        appends: &mut Appends,
+        appends: &mut PendingAppends,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
         let also = Vec::new();
-        let work = Work::Append { batch, place: None, also, done: Some(Box::new(done)) };
+        let work = WritePayload::Append { batch, imported: None, attached: also, done: Some(Box::new(done)) };
         let Some(write) = self.command(work, sync) else { return };
         match &appends.shared {
             Some(shared) if Arc::ptr_eq(shared, &self.shared) => {}
@@ -68,8 +68,8 @@ impl TopicLog {
     /// failed.
     pub fn once_written(&self, then: impl FnOnce() + Send + 'static) {
         // Bypassing the queue limit is safe: there is at most one of these per append of a group.
-        let pushed = self.shared.commands.push_always(Command::Call(Box::new(|_| then())));
-        if let Err(Command::Call(then)) = pushed {
+        let pushed = self.shared.commands.push_always(WriterCommand::Barrier(Box::new(|_| then())));
+        if let Err(WriterCommand::Barrier(then)) = pushed {
             then(Ok(()));
         }
     }
@@ -81,13 +81,13 @@ impl TopicLog {
     pub fn open_producer(
         &self,
         producer: ProducerId,
-        done: impl FnOnce(Result<Opened, AppendError>) + Send + 'static,
+        done: impl FnOnce(Result<OpenedProducer, AppendError>) + Send + 'static,
     ) {
-        let open = Open { topic: Arc::clone(&self.topic), producer, done: Box::new(done) };
-        if let Err((refused, Command::Open(open))) =
-            self.shared.commands.push(Command::Open(open), 0)
+        let open = OpenProducerRequest { topic: Arc::clone(&self.topic), producer, done: Box::new(done) };
+        if let Err((refused, WriterCommand::Open(open))) =
+            self.shared.commands.push(WriterCommand::Open(open), 0)
         {
-            answer(Some(open.done), Err(refused.into()));
+            complete(Some(open.done), Err(refused.into()));
         }
     }
 
@@ -97,28 +97,28 @@ impl TopicLog {
     pub fn append_with(
         &self,
         records: Vec<Bytes>,
-        also: Vec<(TopicLog, Vec<ProgressRecord>)>,
+        attached: Vec<(TopicLog, Vec<ProgressRecord>)>,
         sync: WalSyncMode,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
-        if let Some((other, _)) = also.iter().find(|(it, _)| !Arc::ptr_eq(&it.shared, &self.shared))
+        if let Some((other, _)) = attached.iter().find(|(it, _)| !Arc::ptr_eq(&it.shared, &self.shared))
         {
-            return done(Err(AppendError::Elsewhere(other.id())));
+            return done(Err(AppendError::DifferentLog(other.id())));
         }
-        let also: Vec<_> = also.into_iter().filter(|(_, records)| !records.is_empty()).collect();
-        let each = also.iter().map(|(log, records)| Also {
+        let attached: Vec<_> = attached.into_iter().filter(|(_, records)| !records.is_empty()).collect();
+        let each = attached.iter().map(|(log, records)| AttachedProgress {
             topic: log.id(),
             epoch: log.epoch.0,
             records: records.clone(),
         });
-        let extras = Extras { origin: None, also: each.collect() };
-        let batch = match self.lay_out(&extras, &records) {
+        let extras = FrameExtras { origin: None, attached: each.collect() };
+        let batch = match self.encode_batch(&extras, &records) {
             Ok(batch) => batch,
             Err(error) => return done(Err(error)),
         };
-        let also = also.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
+        let attached = attached.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
         let done = Some(Box::new(done) as _);
-        self.write(Work::Append { batch, place: None, also, done }, sync);
+        self.write(WritePayload::Append { batch, imported: None, attached, done }, sync);
     }
 
     /// Records subscription progress (acks, failed deliveries, seeks) for this topic. An empty list
@@ -142,74 +142,74 @@ impl TopicLog {
         progress: Vec<ProgressRecord>,
         sync: WalSyncMode,
         done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
-    ) -> Option<Wakeup> {
+    ) -> Option<WriterWakeup> {
         if progress.is_empty() {
             done(Ok(()));
             return None;
         }
         let payload = step::encode(&progress);
-        let work = Work::Record { records: progress, payload, done: Some(Box::new(done)) };
+        let work = WritePayload::Record { records: progress, payload, done: Some(Box::new(done)) };
         let (write, bytes) = self.command(work, sync)?;
         let pushed = self.shared.commands.push_quietly(write, bytes);
-        let is_first = pushed.map_err(|refused| refuse(&self.shared, refused)).ok()?;
-        is_first.then(|| Wakeup(Arc::clone(&self.shared)))
+        let is_first = pushed.map_err(|refused| reject_write(&self.shared, refused)).ok()?;
+        is_first.then(|| WriterWakeup(Arc::clone(&self.shared)))
     }
 
     /// Encodes `extras` and `records` as a batch.
-    fn lay_out(&self, extras: &Extras, records: &[Bytes]) -> Result<RecordBatch, AppendError> {
+    fn encode_batch(&self, extras: &FrameExtras, records: &[Bytes]) -> Result<RecordBatch, AppendError> {
         let bytes: usize = records.iter().map(Bytes::len).sum();
-        let laid = bytes.saturating_add(records.len() * RECORD_LEN_BYTES);
+        let encoded_len = bytes.saturating_add(records.len() * RECORD_LEN_BYTES);
         // Check the size before copying. It is checked again later, including the extras.
-        self.fits(FRAME_HEADER_LEN + laid)?;
+        self.check_size(FRAME_HEADER_LEN + encoded_len)?;
         let mut builder = RecordBatchBuilder::begin(extras, records.len(), bytes);
         records.iter().for_each(|record| builder.push(|out| out.put_slice(record)));
         builder.build().ok_or(AppendError::Empty)
     }
 
-    fn fits(&self, bytes: usize) -> Result<(), AppendError> {
+    fn check_size(&self, bytes: usize) -> Result<(), AppendError> {
         let frame_max = FRAME_HEADER_LEN + FRAME_PAYLOAD_MAX;
         let max = frame_max.min(self.shared.options.queue_bytes_max);
         if bytes > max { Err(AppendError::TooLarge { bytes, max }) } else { Ok(()) }
     }
 
-    fn write(&self, work: Work, sync: WalSyncMode) {
+    fn write(&self, work: WritePayload, sync: WalSyncMode) {
         if let Some((write, bytes)) = self.command(work, sync)
             && let Err(refused) = self.shared.commands.push(write, bytes)
         {
-            refuse(&self.shared, refused);
+            reject_write(&self.shared, refused);
         }
     }
 
     /// Builds the writer command for `work` and returns it with its size. Fails an oversized write
     /// and returns `None`.
-    fn command(&self, work: Work, sync: WalSyncMode) -> Option<(Command, usize)> {
+    fn command(&self, work: WritePayload, sync: WalSyncMode) -> Option<(WriterCommand, usize)> {
         let bytes = frame_len(&work);
-        if let Err(error) = self.fits(bytes) {
-            work.refuse(error);
+        if let Err(error) = self.check_size(bytes) {
+            work.fail(error);
             return None;
         }
-        let write = Write {
+        let write = WriteRequest {
             topic: Arc::clone(&self.topic),
             epoch: self.epoch,
             sync,
             work,
-            answer: Footprint::default(),
+            callback_footprint: Footprint::default(),
         };
-        Some((Command::Write(write), bytes))
+        Some((WriterCommand::Write(write), bytes))
     }
 }
 
-fn refuse(shared: &Shared, (refused, command): (Refused, Command)) {
-    if let Command::Write(write) = command {
+fn reject_write(shared: &SharedLog, (refused, command): (Refused, WriterCommand)) {
+    if let WriterCommand::Write(write) = command {
         shared.counters.refused.fetch_add(1, Relaxed);
-        write.work.refuse(refused.into());
+        write.work.fail(refused.into());
     }
 }
 
 /// Wakes the log's writer thread when dropped.
-pub struct Wakeup(Arc<Shared>);
+pub struct WriterWakeup(Arc<SharedLog>);
 
-impl Drop for Wakeup {
+impl Drop for WriterWakeup {
     fn drop(&mut self) {
         self.0.commands.wake();
     }
@@ -218,18 +218,18 @@ impl Drop for Wakeup {
 /// Collects appends to any topics of one log and submits them together, so that the writer wakes
 /// once and can commit them as one group. Dropping it submits any remaining appends.
 #[derive(Default)]
-pub struct Appends {
+pub struct PendingAppends {
     /// The log that the collected appends belong to.
-    shared: Option<Arc<Shared>>,
-    writes: Vec<(Command, usize)>,
+    shared: Option<Arc<SharedLog>>,
+    writes: Vec<(WriterCommand, usize)>,
 }
 
-impl Appends {
+impl PendingAppends {
     /// Declares the memory that the last append's callback touches, so that the writer can prefetch
     /// it.
-    pub fn answered_at(&mut self, footprint: Footprint) {
-        if let Some((Command::Write(last), _)) = self.writes.last_mut() {
-            last.answer = footprint;
+    pub fn set_callback_footprint(&mut self, footprint: Footprint) {
+        if let Some((WriterCommand::Write(last), _)) = self.writes.last_mut() {
+            last.callback_footprint = footprint;
         }
     }
 
@@ -239,12 +239,12 @@ impl Appends {
             && !self.writes.is_empty()
         {
             let refused = shared.commands.push_all(self.writes.drain(..));
-            refused.into_iter().for_each(|refused| refuse(shared, refused));
+            refused.into_iter().for_each(|refused| reject_write(shared, refused));
         }
     }
 }
 
-impl Drop for Appends {
+impl Drop for PendingAppends {
     fn drop(&mut self) {
         self.send();
     }

@@ -5,8 +5,8 @@
 
 use super::TopicLog;
 use crate::error::{AppendError, ReadError};
-use crate::shared::{Command, Place, Read, Wanted, Work, Write};
-use crate::topic::copied::{self, Copied, Taken};
+use crate::shared::{WriterCommand, ImportPosition, ReadRequest, ReadKind, WritePayload, WriteRequest};
+use crate::topic::export::{self, ExportedFrames, ImportedFrame};
 use crate::topic::read_batch::ReadLimit;
 use bytes::Bytes;
 use danube_core::{Offset, WalSyncMode};
@@ -14,7 +14,7 @@ use std::sync::{Arc, mpsc};
 
 /// An error from importing a topic's data from another broker's log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TakeError {
+pub enum ImportError {
     /// The data is corrupt or belongs to another topic.
     #[error(
         "the topic data received from another broker's log is damaged or from another version of \
@@ -31,35 +31,35 @@ impl TopicLog {
     /// another log.
     ///
     /// `done` is called in the same way as for [`read`](Self::read).
-    pub fn copy(
+    pub fn export_messages(
         &self,
         from: Offset,
         bytes_max: usize,
-        done: impl FnOnce(Result<Copied, ReadError>) + Send + 'static,
+        done: impl FnOnce(Result<ExportedFrames, ReadError>) + Send + 'static,
     ) {
         let limit = ReadLimit { records_max: usize::MAX, bytes_max };
-        let wanted = Wanted::Copy { from: from.0, limit, done: Box::new(done) };
-        self.ask(Read { topic: Arc::clone(&self.topic), wanted });
+        let kind = ReadKind::Copy { from: from.0, limit, done: Box::new(done) };
+        self.submit_read(ReadRequest { topic: Arc::clone(&self.topic), kind });
     }
 
     /// Returns the bytes in sealed segments that another log can
     /// [adopt](crate::Store::adopt_segments) instead of importing them.
-    pub fn heritable_bytes(&self) -> u64 {
-        self.topic.state.lock().heritable_bytes()
+    pub fn adoptable_bytes(&self) -> u64 {
+        self.topic.state.lock().adoptable_bytes()
     }
 
     /// Returns the bytes of messages from offset `from` on that are not yet in a sealed segment.
     pub fn unsealed_bytes(&self, from: Offset) -> u64 {
         let state = self.topic.state.lock();
-        let wanted = state.index.iter().filter(|batch| batch.end() > from.0);
-        wanted.map(|batch| u64::from(batch.payload_len)).sum()
+        let batches = state.index.iter().filter(|batch| batch.end() > from.0);
+        batches.map(|batch| u64::from(batch.payload_len)).sum()
     }
 
     /// Encodes the topic's subscription progress and producer state as a frame for another log.
     /// Call it after writes have stopped, and import it last.
-    pub fn copy_state(&self) -> Vec<u8> {
-        let point = self.topic.state.lock().to_go_on_from();
-        copied::state(self.topic.id, point)
+    pub fn export_state(&self) -> Vec<u8> {
+        let point = self.topic.state.lock().export_snapshot();
+        export::encode_state(self.topic.id, point)
     }
 
     /// Imports frames that [`export_messages`](Self::export_messages) and then
@@ -69,31 +69,31 @@ impl TopicLog {
     /// # Errors
     /// Returns [`ImportError`]. The topic may then be partly imported; the caller must delete it
     /// and start over.
-    pub fn take(&self, frames: &Bytes) -> Result<(), TakeError> {
-        let taken = copied::read(self.topic.id, frames).ok_or(TakeError::Damaged)?;
+    pub fn import_frames(&self, frames: &Bytes) -> Result<(), ImportError> {
+        let decoded = export::decode_frames(self.topic.id, frames).ok_or(ImportError::Damaged)?;
         // One slot per frame, so that the callbacks never block.
-        let (tell, answers) = mpsc::sync_channel(taken.len());
-        for taken in taken {
-            let tell = tell.clone();
+        let (tx, rx) = mpsc::sync_channel(decoded.len());
+        for taken in decoded {
+            let tx = tx.clone();
             let work = match taken {
-                Taken::Messages(first, time, batch) => {
-                    let done = move |outcome: Result<_, _>| drop(tell.send(outcome.map(drop)));
-                    let (place, done) = (Some(Place { first, time }), Some(Box::new(done) as _));
-                    Work::Append { batch, place, also: Vec::new(), done }
+                ImportedFrame::Messages(first, time, batch) => {
+                    let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
+                    let (place, done) = (Some(ImportPosition { first, time }), Some(Box::new(done) as _));
+                    WritePayload::Append { batch, imported: place, attached: Vec::new(), done }
                 }
-                Taken::State(point, payload) => {
-                    let done = Box::new(move |outcome| drop(tell.send(outcome)));
-                    Work::State { point, payload, done: Some(done) }
+                ImportedFrame::State(point, payload) => {
+                    let done = Box::new(move |outcome| drop(tx.send(outcome)));
+                    WritePayload::State { point, payload, done: Some(done) }
                 }
             };
             let sync = WalSyncMode::FsyncBatch;
             let topic = Arc::clone(&self.topic);
-            let write = Command::Write(Write {
+            let write = WriterCommand::Write(WriteRequest {
                 topic,
                 epoch: self.epoch,
                 sync,
                 work,
-                answer: Default::default(),
+                callback_footprint: Default::default(),
             });
             // Bypass the queue limit: few imports are in flight, and a rejected frame would leave a
             // gap.
@@ -101,8 +101,8 @@ impl TopicLog {
                 return Err(AppendError::Closed.into());
             }
         }
-        drop(tell);
-        answers.iter().collect::<Result<(), AppendError>>()?;
+        drop(tx);
+        rx.iter().collect::<Result<(), AppendError>>()?;
         Ok(())
     }
 }

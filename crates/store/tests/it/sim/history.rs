@@ -7,7 +7,7 @@ use super::life::{self, Request, Work};
 use super::oracle::{TopicOracle, Violation};
 use super::random::Random;
 use bytes::Bytes;
-use danube_core::delivery::progress::{Progress, Step};
+use danube_core::delivery::progress::{Progress, ProgressStep};
 use danube_core::{
     Epoch, Incarnation, Offset, Retention, SubscriptionId, Tick, TopicId, WalSyncMode, WallMs,
 };
@@ -263,7 +263,7 @@ impl History {
             }
         };
         let lives: Vec<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
-        store.adopt(lives.iter().copied());
+        store.register_topics(lives.iter().copied());
         store.retain(&|id| lives.contains(&id));
         self.forgotten.clear();
         let worked = self.look_after(&store).and_then(|()| self.work(&store, last));
@@ -441,7 +441,7 @@ impl History {
     fn tend(&mut self, store: &Store) -> Result<(), Violation> {
         self.clock.advance(self.random.below(2000));
         let before = store.stats();
-        let tended = store.tend();
+        let tended = store.run_maintenance();
         let after = store.stats();
         self.counts.sealed += after.files_sealed - before.files_sealed;
         self.counts.compacted += after.files_compacted - before.files_compacted;
@@ -505,9 +505,9 @@ impl History {
             work.push(self.draw_work(store, topic));
         }
         let forgotten = std::mem::take(&mut self.forgotten);
-        let held = || forgotten.iter().for_each(|id| store.forget_topic(*id));
+        let held = || forgotten.iter().for_each(|id| store.delete_topic(*id));
         let answers = life::burst(&self.disk, self.lie, &mark, &work, held);
-        store.settle();
+        store.wait_idle();
         for (work, answer) in work.into_iter().zip(answers) {
             self.hear(work, answer)?;
         }
@@ -525,9 +525,9 @@ impl History {
         for _ in 0..self.random.within(5, most) {
             let topic = self.random.pick(&synced);
             let work = Work { mode: WalSyncMode::FsyncBatch, ..self.draw_work(store, topic) };
-            store.settle();
+            store.wait_idle();
             let answer = life::alone(self.lie, &work);
-            store.settle();
+            store.wait_idle();
             self.hear(work, answer)?;
         }
         // After many of them there is time to have files ready.
@@ -617,22 +617,22 @@ impl History {
         records
     }
 
-    fn draw_step(&mut self, next: u64) -> (u32, Step) {
+    fn draw_step(&mut self, next: u64) -> (u32, ProgressStep) {
         let random = &mut self.random;
         let subscription = random.pick(&SUBSCRIPTIONS);
         let low = next.saturating_sub(12);
         let at = |random: &mut Random| if next == 0 { 0 } else { random.within(low, next) };
         let first = at(random);
         let step = match random.below(20) {
-            0 => Step::Moved { cursor: Offset(first) },
-            1..4 => Step::Failed {
+            0 => ProgressStep::Moved { cursor: Offset(first) },
+            1..4 => ProgressStep::Failed {
                 offset: Offset(first),
                 attempt: random.within(1, 5) as u32,
                 blocked: random.chance(20),
                 reason: "no".repeat(random.below(9) as usize),
             },
-            4..9 => Step::Finished { first: Offset(0), end: Offset(first) },
-            _ => Step::Finished { first: Offset(first), end: Offset((first + 2).min(next)) },
+            4..9 => ProgressStep::Finished { first: Offset(0), end: Offset(first) },
+            _ => ProgressStep::Finished { first: Offset(first), end: Offset((first + 2).min(next)) },
         };
         (subscription, step)
     }
@@ -699,7 +699,7 @@ fn start_of(log: &TopicLog, messages: &[(u64, Bytes)]) -> u64 {
 
 /// Whether it is the topic that refuses, and not the disk.
 fn sick(error: &AppendError) -> bool {
-    matches!(error, AppendError::Damaged(_) | AppendError::Forgotten(_))
+    matches!(error, AppendError::Damaged(_) | AppendError::TopicDeleted(_))
 }
 
 fn progress(log: &TopicLog, subscription: u32) -> Progress {

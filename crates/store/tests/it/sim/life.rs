@@ -7,10 +7,10 @@
 use super::disk::SimDisk;
 use super::lies::Lie;
 use bytes::Bytes;
-use danube_core::delivery::progress::{ProgressRecord, Step};
-use danube_core::sequence::Origin;
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
+use danube_core::sequence::BatchOrigin;
 use danube_core::{SubscriptionId, WalSyncMode};
-use danube_store::{AppendError, Appends, ReadError, ReadLimit, RecordBatchBuilder, TopicLog};
+use danube_store::{AppendError, PendingAppends, ReadError, ReadLimit, RecordBatchBuilder, TopicLog};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
@@ -24,11 +24,11 @@ pub enum Request {
     /// An append.
     Append(Vec<Bytes>),
     /// An append of a producer.
-    From(Vec<Bytes>, Origin),
+    From(Vec<Bytes>, BatchOrigin),
     /// An append, and a step of another topic's subscription in the same write.
-    Both(Vec<Bytes>, TopicLog, Step),
+    Both(Vec<Bytes>, TopicLog, ProgressStep),
     /// A step of a subscription.
-    Record(u32, Step),
+    Record(u32, ProgressStep),
 }
 
 /// A request, and of which topic.
@@ -101,10 +101,10 @@ fn send(work: &Work, lie: Option<Lie>, gate: Option<SimDisk>) -> Receiver<Answer
         }
         Request::From(records, origin) => {
             let mode = Lie::mode(lie, work.mode, false);
-            let mut batch = RecordBatchBuilder::numbered(*origin, 0, 0);
+            let mut batch = RecordBatchBuilder::with_origin(*origin, 0, 0);
             records.iter().for_each(|record| batch.push(|out| out.extend_from_slice(record)));
             let batch = batch.build().expect("a request has records");
-            work.log.append_batch(batch, mode, &mut Appends::default(), move |outcome| {
+            work.log.append_batch(batch, mode, &mut PendingAppends::default(), move |outcome| {
                 tell(outcome.map(|appended| appended.first.0));
             });
         }

@@ -11,7 +11,7 @@
 
 use super::faults::Crash;
 use bytes::Bytes;
-use danube_core::delivery::progress::{Progress, Step};
+use danube_core::delivery::progress::{Progress, ProgressStep};
 use danube_core::{Offset, WalSyncMode};
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ struct Tracked {
 
 #[derive(Debug, Clone)]
 struct Recorded {
-    step: Step,
+    step: ProgressStep,
     /// `None` when it was answered with an error.
     survives: Option<Crash>,
 }
@@ -147,13 +147,13 @@ impl TopicOracle {
     }
 
     /// A step of `subscription` was acknowledged in `mode`, or refused.
-    pub fn recorded(&mut self, subscription: u32, step: &Step, mode: Option<WalSyncMode>) {
-        if let Step::Finished { end: Offset(end), .. } | Step::Moved { cursor: Offset(end) } = step
+    pub fn recorded(&mut self, subscription: u32, step: &ProgressStep, mode: Option<WalSyncMode>) {
+        if let ProgressStep::Finished { end: Offset(end), .. } | ProgressStep::Moved { cursor: Offset(end) } = step
         {
             self.finished = self.finished.max(*end);
-            let first = if let Step::Finished { first, .. } = step { *first } else { Offset(0) };
+            let first = if let ProgressStep::Finished { first, .. } = step { *first } else { Offset(0) };
             let most = self.most.entry(subscription).or_default();
-            most.apply(&Step::Finished { first, end: Offset(*end) });
+            most.apply(&ProgressStep::Finished { first, end: Offset(*end) });
         }
         if let Some(mode) = mode {
             self.settle(mode);

@@ -10,20 +10,20 @@ pub(crate) use offsets::VolatileOffsets;
 pub(crate) use replies::ephemeral;
 
 use super::TopicIdentity;
-use super::claim::{Claim, Outcome, Settling};
+use super::claim::{ClientSettlement, SettlementOutcome, SettleCallback};
 use super::describe::SubscriptionDescription;
-use super::dispatch::{Dispatch, Range, Refusal};
+use super::dispatch::{Dispatch, ReadableRange, AttachRefusal};
 use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
-use super::stream::{Ended, Signals, Wire};
-use super::tasks::{Seen, TaskCall};
-use super::vitals::Sums;
+use super::stream::{StreamEndReason, ActorSignals, ConsumerProtocol};
+use super::tasks::{TaskInspection, TaskCall};
+use super::vitals::SubscriptionTotals;
 use crate::topic::TopicDeps;
 use bytes::Bytes;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::Tombstones;
 use danube_catalog::settings::Limit;
-use danube_core::sequence::Opened;
+use danube_core::sequence::OpenedProducer;
 use danube_core::task::attribute::ROOT;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
@@ -42,7 +42,7 @@ pub(super) struct FanoutTopic {
     topic: Arc<TopicIdentity>,
     offsets: VolatileOffsets,
     metrics: Arc<TopicMetrics>,
-    signals: Arc<Signals>,
+    signals: Arc<ActorSignals>,
     subscriptions: BTreeMap<SubscriptionName, FanoutSubscription>,
     /// Maximum messages dispatched per second per subscription; 0 means unlimited.
     dispatch_rate: u32,
@@ -55,12 +55,12 @@ impl FanoutTopic {
         topic: &Arc<TopicIdentity>,
         record: &catalog::Topic,
         metrics: &Arc<TopicMetrics>,
-        signals: &Arc<Signals>,
+        signals: &Arc<ActorSignals>,
     ) -> FanoutTopic {
         let now = deps.clock.now();
         let dispatch_rate = topic.limit(Limit::MaxSubscriptionDispatchRate);
-        let load = |(name, known): (&SubscriptionName, &catalog::Subscription)| {
-            let mut loaded = FanoutSubscription::load(now, deps, topic, name, known);
+        let load = |(name, stored): (&SubscriptionName, &catalog::Subscription)| {
+            let mut loaded = FanoutSubscription::load(now, deps, topic, name, stored);
             loaded.set_rate(dispatch_rate);
             (name.clone(), loaded)
         };
@@ -78,7 +78,7 @@ impl FanoutTopic {
 
     /// Assigns offsets to `count` records and dispatches them to every subscription. Returns the
     /// first offset.
-    fn hand_out(
+    fn fan_out(
         &mut self,
         count: usize,
         records: impl Iterator<Item = Bytes>,
@@ -112,14 +112,14 @@ impl Dispatch for FanoutTopic {
     /// Opens a producer with its sequence numbers reset: a non-reliable topic stores nothing to
     /// deduplicate against.
     fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
-        let opened = Opened { epoch: 1, last_sequence: 0 };
+        let opened = OpenedProducer { epoch: 1, last_sequence: 0 };
         // The client may have disconnected.
         let _ = reply.send(Ok(OpenedProducer { id, opened }));
     }
 
     fn publish(&mut self, batch: PublishBatch) {
         let PublishBatch { batch, arrived, done, .. } = batch;
-        let first = match self.hand_out(batch.len(), batch.records()) {
+        let first = match self.fan_out(batch.len(), batch.records()) {
             Ok(first) => first,
             Err(fault) => return done(Err(BatchFault::Fault(fault))),
         };
@@ -129,8 +129,8 @@ impl Dispatch for FanoutTopic {
         done(Ok(Appended { first, count: batch.len() as u32 }));
     }
 
-    fn range(&self) -> Range {
-        Range { start: self.offsets.next(), next: self.offsets.next() }
+    fn range(&self) -> ReadableRange {
+        ReadableRange { start: self.offsets.next(), next: self.offsets.next() }
     }
 
     fn admit(
@@ -139,44 +139,44 @@ impl Dispatch for FanoutTopic {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         kind: Option<SubscriptionType>,
-    ) -> Result<(), Refusal> {
-        let known = self.subscriptions.get(subscription);
-        known.map_or(Ok(()), |known| known.admit(now, consumer, kind.unwrap_or(known.kind)))
+    ) -> Result<(), AttachRefusal> {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or(Ok(()), |sub| sub.admit(now, consumer, kind.unwrap_or(sub.kind)))
     }
 
-    fn has(&self, subscription: &SubscriptionName) -> bool {
+    fn has_subscription(&self, subscription: &SubscriptionName) -> bool {
         self.subscriptions.contains_key(subscription)
     }
 
     fn settings_changed(&mut self, _: Tick) {
         self.dispatch_rate = self.topic.limit(Limit::MaxSubscriptionDispatchRate);
-        for known in self.subscriptions.values_mut() {
-            known.set_rate(self.dispatch_rate);
+        for sub in self.subscriptions.values_mut() {
+            sub.set_rate(self.dispatch_rate);
         }
     }
 
     /// Does nothing: non-reliable subscriptions have no catalog settings and are not created before
     /// a consumer attaches.
-    fn follow(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
+    fn sync_subscription(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
         let listed =
-            self.subscriptions.iter().filter(|(_, known)| !replies::is_ephemeral(known.id));
-        listed.map(|(name, known)| (name.clone(), known.id)).collect()
+            self.subscriptions.iter().filter(|(_, sub)| !replies::is_ephemeral(sub.id));
+        listed.map(|(name, sub)| (name.clone(), sub.id)).collect()
     }
 
     fn attach(
         &mut self,
         now: Tick,
         consumer: ConsumerId,
-        wish: &Subscribe,
+        request: &Subscribe,
         record: &catalog::Subscription,
     ) {
-        let known = self.subscriptions.entry(wish.subscription.clone()).or_insert_with(|| {
-            FanoutSubscription::load(now, &self.deps, &self.topic, &wish.subscription, record)
+        let sub = self.subscriptions.entry(request.subscription.clone()).or_insert_with(|| {
+            FanoutSubscription::load(now, &self.deps, &self.topic, &request.subscription, record)
         });
-        known.set_rate(self.dispatch_rate);
-        known.attach(now, &self.signals, consumer, wish.kind, wish.key_filters.clone());
+        sub.set_rate(self.dispatch_rate);
+        sub.attach(now, &self.signals, consumer, request.kind, request.key_filters.clone());
     }
 
     fn open(
@@ -185,22 +185,22 @@ impl Dispatch for FanoutTopic {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         key_filters: &[String],
-        _: Wire,
+        _: ConsumerProtocol,
     ) -> Result<OpenedStream, Fault> {
         let cursor = self.offsets.next();
-        let Some(known) = self.subscriptions.get_mut(subscription) else {
+        let Some(sub) = self.subscriptions.get_mut(subscription) else {
             return Err(self.topic.no_subscription(subscription));
         };
-        known.attach(now, &self.signals, consumer, known.kind, key_filters.to_vec());
-        let reader = known.open(now, &self.signals, consumer);
-        let (subscription, envelope) = (subscription.clone(), Arc::clone(&known.envelope));
+        sub.attach(now, &self.signals, consumer, sub.kind, key_filters.to_vec());
+        let reader = sub.open(now, &self.signals, consumer);
+        let (subscription, envelope) = (subscription.clone(), Arc::clone(&sub.envelope));
         Ok(OpenedStream { reader, subscription, envelope, cursor })
     }
 
     /// Accepts acks and nacks without effect, because a non-reliable topic does not track
     /// deliveries.
-    fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<Claim>, done: Settling) {
-        done(Ok(claims.iter().map(|_| Outcome::default()).collect()));
+    fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<ClientSettlement>, done: SettleCallback) {
+        done(Ok(claims.iter().map(|_| SettlementOutcome::default()).collect()));
     }
 
     /// Rejects the seek, because a non-reliable topic stores no messages.
@@ -234,15 +234,15 @@ impl Dispatch for FanoutTopic {
         match call {
             TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
             TaskCall::Change { reply, .. } => drop(reply.send(Ok(Vec::new()))),
-            TaskCall::Look { reply, .. } => {
-                drop(reply.send(Ok(Seen { consumers: self.connected(), ..Seen::default() })))
+            TaskCall::Inspect { reply, .. } => {
+                drop(reply.send(Ok(TaskInspection { consumers: self.connected(), ..TaskInspection::default() })))
             }
         }
     }
 
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
-        if let Some(mut known) = self.subscriptions.remove(subscription) {
-            known.end_streams(&Ended::Stopped(fault.clone()));
+        if let Some(mut sub) = self.subscriptions.remove(subscription) {
+            sub.end_streams(&StreamEndReason::Stopped(fault.clone()));
         }
     }
 
@@ -251,14 +251,14 @@ impl Dispatch for FanoutTopic {
         self.signals.take_drained();
         for key in self.signals.take_closed() {
             let mut each = self.subscriptions.values_mut();
-            if let Some(known) = each.find(|known| known.id == key.subscription) {
-                known.closed(now, key);
+            if let Some(sub) = each.find(|known| known.id == key.subscription) {
+                sub.closed(now, key);
             }
         }
         self.subscriptions
             .values()
-            .filter(|known| known.expires_at().is_some_and(|tick| tick <= now))
-            .map(|known| known.name.clone())
+            .filter(|sub| sub.expires_at().is_some_and(|tick| tick <= now))
+            .map(|sub| sub.name.clone())
             .collect()
     }
 
@@ -277,26 +277,26 @@ impl Dispatch for FanoutTopic {
         self.subscriptions.values().map(FanoutSubscription::connected).sum()
     }
 
-    fn measure(&mut self, _: Tick) -> Sums {
+    fn measure(&mut self, _: Tick) -> SubscriptionTotals {
         self.subscriptions.values().for_each(FanoutSubscription::measure);
         let subscriptions = self.subscriptions.len() as u64;
         let lost = self.subscriptions.values().map(FanoutSubscription::lost).sum();
         let offered = self.offsets.next().0.saturating_mul(subscriptions);
         let (consumers, finished) = (self.connected(), offered.saturating_sub(lost));
-        Sums { subscriptions, consumers, finished, ..Sums::default() }
+        SubscriptionTotals { subscriptions, consumers, finished, ..SubscriptionTotals::default() }
     }
 
     fn describe(&mut self, _: Tick) -> Vec<SubscriptionDescription> {
         let next = self.offsets.next();
-        self.subscriptions.values().map(|known| known.describe(next)).collect()
+        self.subscriptions.values().map(|sub| sub.describe(next)).collect()
     }
 
     fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
-        let known = self.subscriptions.get(subscription);
-        (known.is_some_and(|known| known.is_connected(consumer)), 0)
+        let sub = self.subscriptions.get(subscription);
+        (sub.is_some_and(|sub| sub.is_connected(consumer)), 0)
     }
 
-    fn stop(&mut self, end: &Ended) {
-        self.subscriptions.values_mut().for_each(|known| known.end_streams(end));
+    fn stop(&mut self, end: &StreamEndReason) {
+        self.subscriptions.values_mut().for_each(|sub| sub.end_streams(end));
     }
 }

@@ -15,16 +15,16 @@ const EPHEMERAL: u32 = 1 << 31;
 
 /// Returns an in-memory substitute for the catalog entry if the request is for a reply subscription
 /// on a non-reliable topic.
-pub(crate) fn ephemeral(topic: &TopicIdentity, wish: &Subscribe) -> Option<Subscription> {
+pub(crate) fn ephemeral(topic: &TopicIdentity, request: &Subscribe) -> Option<Subscription> {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let is_for_replies = wish.subscription.as_str().starts_with(REPLY_SUBSCRIPTION);
+    let is_for_replies = request.subscription.as_str().starts_with(REPLY_SUBSCRIPTION);
     (is_for_replies && topic.delivery == Delivery::NonReliable).then(|| Subscription {
         id: SubscriptionId(EPHEMERAL | NEXT.fetch_add(1, Ordering::Relaxed)),
-        kind: wish.kind,
+        kind: request.kind,
         start: Offset(0),
         created_at: Clock::wall(),
         failure_policy: None,
-        policy_by_hand: false,
+        policy_set_manually: false,
         max_unacked_messages: None,
         consumers: Default::default(),
     })

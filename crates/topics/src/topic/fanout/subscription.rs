@@ -6,13 +6,13 @@
 
 use super::super::TopicIdentity;
 use super::super::describe::SubscriptionDescription;
-use super::super::dispatch::Refusal;
-use super::super::stream::{ConsumerQueue, Ended, QueueReader, Signals, StreamKey, queued_len};
+use super::super::dispatch::AttachRefusal;
+use super::super::stream::{ConsumerQueue, StreamEndReason, QueueReader, ActorSignals, StreamKey, queued_len};
 use super::replies::is_ephemeral;
 use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
-use danube_core::delivery::{Members, Pick};
+use danube_core::delivery::{ConsumerSet, ConsumerPick};
 use danube_core::rate::RateLimit;
 use danube_core::{
     ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
@@ -44,7 +44,7 @@ pub(super) struct FanoutSubscription {
     pub(super) id: SubscriptionId,
     pub(super) name: SubscriptionName,
     pub(super) kind: SubscriptionType,
-    members: Members,
+    members: ConsumerSet,
     consumers: HashMap<ConsumerId, Consumer>,
     idle_since: Tick,
     pub(super) envelope: Arc<Envelope>,
@@ -65,7 +65,7 @@ impl FanoutSubscription {
             id: record.id,
             name: name.clone(),
             kind: record.kind,
-            members: Members::default(),
+            members: ConsumerSet::default(),
             consumers: HashMap::new(),
             idle_since: now,
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),
@@ -81,11 +81,11 @@ impl FanoutSubscription {
         now: Tick,
         consumer: ConsumerId,
         kind: SubscriptionType,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AttachRefusal> {
         let mut others = self.consumers.iter().filter(|(id, _)| **id != consumer);
         match others.find(|(_, other)| other.is_live(now)) {
-            Some(_) if kind != self.kind => Err(Refusal::InUse(self.kind)),
-            Some((holder, _)) if kind == SubscriptionType::Exclusive => Err(Refusal::Held(*holder)),
+            Some(_) if kind != self.kind => Err(AttachRefusal::InUse(self.kind)),
+            Some((holder, _)) if kind == SubscriptionType::Exclusive => Err(AttachRefusal::Held(*holder)),
             _ => Ok(()),
         }
     }
@@ -94,7 +94,7 @@ impl FanoutSubscription {
     pub(super) fn attach(
         &mut self,
         now: Tick,
-        signals: &Arc<Signals>,
+        signals: &Arc<ActorSignals>,
         consumer: ConsumerId,
         kind: SubscriptionType,
         key_filters: Vec<String>,
@@ -116,7 +116,7 @@ impl FanoutSubscription {
         }
     }
 
-    fn insert(&mut self, now: Tick, signals: &Arc<Signals>, consumer: ConsumerId) {
+    fn insert(&mut self, now: Tick, signals: &Arc<ActorSignals>, consumer: ConsumerId) {
         self.generation += 1;
         let key = StreamKey { subscription: self.id, consumer, generation: self.generation };
         // A non-reliable topic ignores drain counts, so use the highest wake-up threshold.
@@ -128,26 +128,26 @@ impl FanoutSubscription {
     pub(super) fn open(
         &mut self,
         now: Tick,
-        signals: &Arc<Signals>,
+        signals: &Arc<ActorSignals>,
         consumer: ConsumerId,
     ) -> QueueReader {
-        if self.consumers.get(&consumer).is_none_or(|known| known.opened) {
+        if self.consumers.get(&consumer).is_none_or(|attached| attached.opened) {
             if let Some(replaced) = self.consumers.remove(&consumer) {
-                replaced.queue.end(Ended::Replaced(Fault::retry(format!(
+                replaced.queue.end(StreamEndReason::Replaced(Fault::retry(format!(
                     "subscription `{}`: the consumer opened another stream, which replaces this one",
                     self.name
                 ))));
             }
             self.insert(now, signals, consumer);
         }
-        let known = self.consumers.get_mut(&consumer).expect("inserted above");
-        known.opened = true;
-        known.queue.reader()
+        let attached = self.consumers.get_mut(&consumer).expect("inserted above");
+        attached.opened = true;
+        attached.queue.reader()
     }
 
     pub(super) fn closed(&mut self, now: Tick, key: StreamKey) {
         let current = self.consumers.get(&key.consumer);
-        if current.is_some_and(|known| known.queue.generation() == key.generation) {
+        if current.is_some_and(|attached| attached.queue.generation() == key.generation) {
             self.remove(now, key.consumer);
         }
     }
@@ -161,7 +161,7 @@ impl FanoutSubscription {
     }
 
     /// Ends all consumer streams of this subscription with the reason `end`.
-    pub(super) fn end_streams(&mut self, end: &Ended) {
+    pub(super) fn end_streams(&mut self, end: &StreamEndReason) {
         for (_, consumer) in self.consumers.drain() {
             consumer.queue.end(end.clone());
         }
@@ -177,8 +177,8 @@ impl FanoutSubscription {
         if self.rate.is_limited() {
             return batch.iter().for_each(|delivery| self.publish_within_rate(now, delivery));
         }
-        match self.sole_taker() {
-            Some(taker) => self.push(taker, batch),
+        match self.sole_recipient() {
+            Some(recipient) => self.push(recipient, batch),
             None => batch.iter().for_each(|delivery| self.publish_one(delivery)),
         }
     }
@@ -194,11 +194,11 @@ impl FanoutSubscription {
 
     /// Returns the consumer that receives all of the subscription's messages, if there is exactly
     /// one.
-    fn sole_taker(&mut self) -> Option<ConsumerId> {
+    fn sole_recipient(&mut self) -> Option<ConsumerId> {
         match self.kind {
             SubscriptionType::Exclusive | SubscriptionType::Failover => {
                 match self.members.pick(self.kind, "", |_| true) {
-                    Pick::To(consumer) => Some(consumer),
+                    ConsumerPick::To(consumer) => Some(consumer),
                     _ => None,
                 }
             }
@@ -212,28 +212,28 @@ impl FanoutSubscription {
     fn publish_one(&mut self, delivery: &Delivered) {
         let len = queued_len(delivery);
         let consumers = &self.consumers;
-        let has_room = |consumer: ConsumerId| {
-            consumers.get(&consumer).is_some_and(|known| known.queue.has_fanout_room(len))
+        let has_capacity = |consumer: ConsumerId| {
+            consumers.get(&consumer).is_some_and(|attached| attached.queue.has_fanout_capacity(len))
         };
-        match self.members.pick(self.kind, delivery.record.key(), has_room) {
-            Pick::To(consumer) | Pick::Full(consumer) => {
+        match self.members.pick(self.kind, delivery.record.key(), has_capacity) {
+            ConsumerPick::To(consumer) | ConsumerPick::Full(consumer) => {
                 self.push(consumer, std::slice::from_ref(delivery));
             }
-            Pick::NoMatch => self.metrics.unmatched(),
-            Pick::NoConsumer => self.metrics.dropped(1),
+            ConsumerPick::NoMatch => self.metrics.unmatched(),
+            ConsumerPick::NoConsumer => self.metrics.dropped(1),
         }
     }
 
     fn push(&self, consumer: ConsumerId, batch: &[Delivered]) {
-        if let Some(known) = self.consumers.get(&consumer) {
-            let dropped = known.queue.push_newest(batch);
+        if let Some(attached) = self.consumers.get(&consumer) {
+            let dropped = attached.queue.push_newest(batch);
             if dropped > 0 {
                 self.metrics.dropped(dropped);
             }
             let bytes = batch.iter().map(queued_len).sum();
             self.metrics.delivered(batch.len(), bytes);
             if let Some(first) = batch.first() {
-                self.metrics.took(first.record.publish_time(), Clock::wall(), batch.len());
+                self.metrics.delivery_latency(first.record.publish_time(), Clock::wall(), batch.len());
             }
         }
     }
@@ -265,7 +265,7 @@ impl FanoutSubscription {
     }
 
     pub(super) fn is_connected(&self, consumer: ConsumerId) -> bool {
-        self.consumers.get(&consumer).is_some_and(|known| known.opened)
+        self.consumers.get(&consumer).is_some_and(|attached| attached.opened)
     }
 
     pub(super) fn describe(&self, next: Offset) -> SubscriptionDescription {

@@ -11,17 +11,17 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 /// Number of entries for which the map keeps capacity when it becomes empty.
-const KEEP: usize = 256;
+const IDLE_CAPACITY: usize = 256;
 
 /// Message bodies, keyed by offset.
 #[derive(Default)]
-pub(super) struct Bodies {
+pub(super) struct MessageBodies {
     /// Inline slot for a single body, so that a low-traffic queue does not allocate the map.
     one: Option<(Offset, Record)>,
     others: HashMap<Offset, Record, BuildHasherDefault<OffsetHasher>>,
 }
 
-impl Bodies {
+impl MessageBodies {
     pub(super) fn get(&self, offset: Offset) -> Option<&Record> {
         let one = self.one.as_ref().filter(|(one, _)| *one == offset);
         one.map(|(_, body)| body).or_else(|| self.others.get(&offset))
@@ -40,13 +40,13 @@ impl Bodies {
             return;
         }
         self.others.remove(&offset);
-        if self.others.is_empty() && self.others.capacity() > 2 * KEEP {
-            self.others.shrink_to(KEEP);
+        if self.others.is_empty() && self.others.capacity() > 2 * IDLE_CAPACITY {
+            self.others.shrink_to(IDLE_CAPACITY);
         }
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Bodies::default();
+        *self = MessageBodies::default();
     }
 }
 

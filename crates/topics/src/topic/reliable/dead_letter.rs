@@ -14,7 +14,7 @@ use crate::topic::TopicDeps;
 use crate::topic::{TopicHandle, TopicIdentity};
 use danube_catalog::change::{Change, CreateTopic};
 use danube_catalog::is_audit_topic;
-use danube_core::delivery::{ProgressRecord, Step};
+use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{
     Delivery, Fault, FaultKind, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicName,
     WalSyncMode,
@@ -30,7 +30,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 const PRODUCER: &str = "danube-dead-letters";
 
 /// A failed message that is waiting to be copied to the dead-letter topic.
-pub(super) struct Letter {
+pub(super) struct PendingDeadLetter {
     pub(super) subscription: SubscriptionId,
     pub(super) name: SubscriptionName,
     pub(super) offset: Offset,
@@ -42,7 +42,7 @@ pub(super) struct Letter {
     pub(super) body: Record,
 }
 
-impl Letter {
+impl PendingDeadLetter {
     /// Writes the dead-letter copy and marks the original as finished. The result arrives as a
     /// [`Completion::DeadLettered`]. Call this only after submitting the preceding progress
     /// records, so that a later seek is journaled after the copy.
@@ -55,40 +55,40 @@ impl Letter {
     ) {
         let (subscription, offset) = (self.subscription, self.offset);
         let completions = completions.clone();
-        let tell = move |result| {
+        let complete = move |result| {
             completions.send(Completion::DeadLettered { subscription, offset, result });
         };
         if let Some(Err(fault)) = self.target.as_ref().map(check_target) {
-            return tell(Err(fault));
+            return complete(Err(fault));
         }
-        if let Some(copies) = self.for_another_broker(deps, topic) {
+        if let Some(copies) = self.remote_copy(deps, topic) {
             let route = deps.route();
-            tokio::spawn(async move { tell(async { route?.publish(copies).await }.await) });
+            tokio::spawn(async move { complete(async { route?.publish(copies).await }.await) });
             return;
         }
-        let letters = self.letters(deps, topic);
-        match (letters.and_then(|letters| Ok((letters.hold()?, letters))), &self.target) {
-            (Ok(held), _) => self.append(deps, topic, log, held, tell),
+        let target_handle = self.target_handle(deps, topic);
+        match (target_handle.and_then(|letters| Ok((letters.write_token()?, letters))), &self.target) {
+            (Ok(held), _) => self.append(deps, topic, log, held, complete),
             (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
                 let (deps, target) = (Arc::clone(deps), target.clone());
-                tokio::spawn(async move { tell(Err(create(&deps, &target).await)) });
+                tokio::spawn(async move { complete(Err(create(&deps, &target).await)) });
             }
-            (Err(fault), _) => tell(Err(fault)),
+            (Err(fault), _) => complete(Err(fault)),
         }
     }
 
     /// Returns the encoded copy if another broker owns the dead-letter topic.
-    fn for_another_broker(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
+    fn remote_copy(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
         let view = deps.catalog.view();
         let target =
-            view.topic(self.target.as_ref()?).filter(|it| it.owner != deps.catalog.node())?;
+            view.topic(self.target.as_ref()?).filter(|record| record.owner != deps.catalog.node())?;
         let producer = ProducerId::derive(target.id, PRODUCER);
         let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
         Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
     }
 
     /// Returns the handle of the dead-letter topic. Fails if none is set or it is not reliable.
-    fn letters(&self, deps: &Arc<TopicDeps>, topic: &TopicIdentity) -> Result<TopicHandle, Fault> {
+    fn target_handle(&self, deps: &Arc<TopicDeps>, topic: &TopicIdentity) -> Result<TopicHandle, Fault> {
         let Some(target) = &self.target else {
             return Err(Fault::precondition(format!(
                 "subscription `{}` of `{}` has no dead-letter topic; set one with \
@@ -96,9 +96,9 @@ impl Letter {
                 self.name, topic.name
             )));
         };
-        let letters = deps.route()?.neighbour(target)?;
-        match letters.identity().delivery {
-            Delivery::Reliable => Ok(letters),
+        let target_handle = deps.route()?.local_topic(target)?;
+        match target_handle.identity().delivery {
+            Delivery::Reliable => Ok(target_handle),
             Delivery::NonReliable => Err(Fault::precondition(format!(
                 "dead-letter topic `{target}` is NonReliable and keeps nothing; set another with \
                  set-failure-policy"
@@ -111,13 +111,13 @@ impl Letter {
         deps: &Arc<TopicDeps>,
         topic: &Arc<TopicIdentity>,
         log: &TopicLog,
-        (held, letters): (TaskTrackerToken, TopicHandle),
-        tell: impl FnOnce(Result<(), Fault>) + Send + 'static,
+        (held, target_handle): (TaskTrackerToken, TopicHandle),
+        complete: impl FnOnce(Result<(), Fault>) + Send + 'static,
     ) {
-        let target = letters.identity();
+        let target = target_handle.identity();
         let producer = ProducerId::derive(target.id, PRODUCER);
         let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
-        let step = Step::Finished { first: self.offset, end: self.offset.next() };
+        let step = ProgressStep::Finished { first: self.offset, end: self.offset.next() };
         let end = ProgressRecord { subscription: self.subscription, step };
         // Wait at least for the write: the callback wakes the dead-letter topic, which must find
         // the record.
@@ -127,9 +127,9 @@ impl Letter {
         let (began, topic) = (deps.clock.elapsed(), Arc::clone(topic));
         let write = topic.writes.token();
         target.append_with(vec![copy], vec![(log.clone(), vec![end])], sync, move |result| {
-            let taken = letters.copied(result, 1, len, began);
+            let taken = target_handle.on_copies_appended(result, 1, len, began);
             tracing::debug!(topic = %topic.name, offset = %self.offset, taken = taken.is_ok(), "dead-letter copy");
-            tell(taken);
+            complete(taken);
             drop((held, write));
         });
     }

@@ -14,31 +14,31 @@ mod tasks;
 mod tests;
 mod watch;
 
-use super::claim::{Claim, Settling, Waiting};
+use super::claim::{ClientSettlement, SettleCallback, JournalWaiter};
 use super::describe::SubscriptionDescription;
-use super::dispatch::{Dispatch, Range, Refusal};
+use super::dispatch::{Dispatch, ReadableRange, AttachRefusal};
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::publish::append_fault;
-use super::stream::{Ended, Signals, Wire};
+use super::stream::{StreamEndReason, ActorSignals, ConsumerProtocol};
 use super::tasks::TaskCall;
-use super::vitals::Sums;
-use super::{Mark, TopicIdentity};
+use super::vitals::SubscriptionTotals;
+use super::{FeatureMark, TopicIdentity};
 use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::settings::Limit;
-use danube_core::delivery::{Event, ProgressRecord, Step};
-use danube_core::prefetch::Lines;
+use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::prefetch::CacheLines;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
 };
 use danube_store::{ReadBatch, ReadError, TopicLog};
-use dead_letter::Letter;
+use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
-use roster::Roster;
+use roster::SubscriptionSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn};
@@ -69,7 +69,7 @@ enum Completion {
         result: Result<(), Fault>,
     },
     /// A progress record could not be journaled.
-    ProgressLost,
+    ProgressWriteFailed,
     /// The rewrite of all the topic's subscription progress reached the journal.
     ProgressRestated,
 }
@@ -78,11 +78,11 @@ enum Completion {
 #[derive(Clone)]
 struct Completions {
     done: Arc<Mutex<Vec<Completion>>>,
-    signals: Arc<Signals>,
+    signals: Arc<ActorSignals>,
 }
 
 impl Completions {
-    fn new(signals: &Arc<Signals>) -> Completions {
+    fn new(signals: &Arc<ActorSignals>) -> Completions {
         Completions { done: Arc::default(), signals: Arc::clone(signals) }
     }
 
@@ -105,8 +105,8 @@ pub(super) struct ReliableTopic {
     topic: Arc<TopicIdentity>,
     log: TopicLog,
     metrics: Arc<TopicMetrics>,
-    signals: Arc<Signals>,
-    subscriptions: Roster,
+    signals: Arc<ActorSignals>,
+    subscriptions: SubscriptionSet,
     completions: Completions,
     /// The log end offset that was last reported to the subscriptions.
     tail: Offset,
@@ -114,14 +114,14 @@ pub(super) struct ReliableTopic {
     /// Maximum messages per second that each subscription delivers; 0 means no limit.
     dispatch_rate: u32,
     /// Dead letters to write at the end of the current actor iteration.
-    letters: Vec<Letter>,
+    dead_letters: Vec<PendingDeadLetter>,
     /// The task cancellations that have been applied to the subscriptions.
     cancelled: catalog::Tombstones,
     /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
     /// cancelling call collects it.
     interrupted: VecDeque<(Arc<str>, u32)>,
     /// For each task feature flag ([`Mark`]), whether it has been written to the log.
-    marks: [bool; Mark::ALL.len()],
+    marks: [bool; FeatureMark::ALL.len()],
 }
 
 impl ReliableTopic {
@@ -130,36 +130,36 @@ impl ReliableTopic {
         topic: &Arc<TopicIdentity>,
         record: &catalog::Topic,
         metrics: &Arc<TopicMetrics>,
-        signals: &Arc<Signals>,
+        signals: &Arc<ActorSignals>,
     ) -> ReliableTopic {
         let log = deps.store.topic(topic.id, topic.epoch);
         let mut loaded = ReliableTopic {
             deps: Arc::clone(deps),
             topic: Arc::clone(topic),
             tail: log.bounds().next,
-            marks: Mark::ALL.map(|mark| mark.is_in(&log)),
+            marks: FeatureMark::ALL.map(|mark| mark.is_in(&log)),
             cancelled: record.cancelled.clone(),
             interrupted: VecDeque::new(),
             log,
             metrics: Arc::clone(metrics),
             signals: Arc::clone(signals),
-            subscriptions: Roster::default(),
+            subscriptions: SubscriptionSet::default(),
             completions: Completions::new(signals),
             progress: ProgressJournal::default(),
             dispatch_rate: 0,
-            letters: Vec::new(),
+            dead_letters: Vec::new(),
         };
         let now = deps.clock.now();
-        for mark in Mark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
+        for mark in FeatureMark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
             signals.mark(mark);
         }
-        for (name, known) in &record.subscriptions {
-            loaded.insert(now, name, known);
-            if known.kind == SubscriptionType::KeyShared {
-                loaded.remember(name, known);
+        for (name, stored) in &record.subscriptions {
+            loaded.insert(now, name, stored);
+            if stored.kind == SubscriptionType::KeyShared {
+                loaded.restore_consumers(name, stored);
             }
         }
-        loaded.tell_subscriptions();
+        loaded.sync_log_subscriptions();
         loaded.set_rate(now);
         loaded
     }
@@ -170,36 +170,36 @@ impl ReliableTopic {
             return;
         }
         self.dispatch_rate = rate;
-        self.with_each(now, |known, turn| known.set_rate(turn, rate));
+        self.with_each(now, |sub, turn| sub.set_rate(turn, rate));
     }
 
     /// Passes the subscriptions and the retention settings to the log, so that it keeps
     /// unacknowledged messages.
-    fn tell_subscriptions(&self) {
-        self.tell_retention();
+    fn sync_log_subscriptions(&self) {
+        self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
         self.signals.listen(!self.subscriptions.all().is_empty());
-        let known = self.subscriptions.all().iter();
-        self.log.set_subscriptions(known.map(|known| (known.id, known.start)));
+        let sub = self.subscriptions.all().iter();
+        self.log.set_subscriptions(sub.map(|sub| (sub.id, sub.start)));
     }
 
-    fn tell_retention(&self) {
+    fn sync_log_retention(&self) {
         let settings = self.topic.settings.load();
         let is_subscribed = !self.subscriptions.all().is_empty();
-        let has_trees = is_subscribed && self.signals.has(Mark::Trees);
+        let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
         self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
         self.log.set_persistence(settings.persistence.value);
     }
 
     /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
     /// first delivery after a restart, before they reconnect.
-    fn remember(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
+    fn restore_consumers(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
         let (now, id) = (self.deps.clock.now(), self.topic.id);
-        self.with(now, name, |subscription, turn| {
-            for (consumer, known) in &record.consumers {
+        self.with_subscription(now, name, |subscription, turn| {
+            for (consumer, stored) in &record.consumers {
                 let consumer = ConsumerId::derive(id, name.as_str(), consumer.as_str());
-                let filters = known.key_filters.clone();
+                let filters = stored.key_filters.clone();
                 subscription.attach(turn, consumer, record.kind, filters);
             }
         });
@@ -209,22 +209,22 @@ impl ReliableTopic {
         let loaded = ReliableSubscription::load(&self.deps, &self.topic, &self.log, name, record);
         self.subscriptions.insert(loaded);
         let cancelled = self.cancelled.clone();
-        self.with(now, name, |known, turn| {
-            known.follow_queue(turn);
-            known.cancel(turn, &cancelled, |_, _| ());
+        self.with_subscription(now, name, |sub, turn| {
+            sub.apply_queue_policy(turn);
+            sub.cancel(turn, &cancelled, |_, _| ());
         });
     }
 
     /// Adds a new subscription and registers it with the log.
-    fn begin(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+    fn add_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
         self.insert(now, name, record);
-        self.tell_subscriptions();
+        self.sync_log_subscriptions();
         let rate = self.dispatch_rate;
-        self.with(now, name, |known, turn| known.set_rate(turn, rate));
+        self.with_subscription(now, name, |sub, turn| sub.set_rate(turn, rate));
     }
 
     /// Runs `act` on the named subscription. Returns `None` if it does not exist.
-    fn with<T>(
+    fn with_subscription<T>(
         &mut self,
         now: Tick,
         name: &SubscriptionName,
@@ -240,7 +240,7 @@ impl ReliableTopic {
         id: SubscriptionId,
         act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
     ) -> Option<T> {
-        let known = self.subscriptions.get_mut(id)?;
+        let sub = self.subscriptions.get_mut(id)?;
         let turn = &mut Turn {
             now,
             topic: &self.topic,
@@ -249,9 +249,9 @@ impl ReliableTopic {
             completions: &self.completions,
             steps: &mut self.progress.steps,
             waiting: &mut self.progress.waiting,
-            letters: &mut self.letters,
+            dead_letters: &mut self.dead_letters,
         };
-        Some(act(known, turn))
+        Some(act(sub, turn))
     }
 
     /// Runs `act` on every subscription.
@@ -268,10 +268,10 @@ impl ReliableTopic {
             completions: &self.completions,
             steps: &mut self.progress.steps,
             waiting: &mut self.progress.waiting,
-            letters: &mut self.letters,
+            dead_letters: &mut self.dead_letters,
         };
-        for known in self.subscriptions.all_mut() {
-            act(known, turn);
+        for sub in self.subscriptions.all_mut() {
+            act(sub, turn);
         }
     }
 
@@ -279,37 +279,37 @@ impl ReliableTopic {
         let next = self.log.end();
         if next > self.tail {
             let before = std::mem::replace(&mut self.tail, next);
-            self.with_each(now, |known, turn| {
-                known.tell_gaps(turn, before);
-                known.step(turn, Event::Tail { next });
+            self.with_each(now, |sub, turn| {
+                sub.report_gaps(turn, before);
+                sub.step(turn, EngineEvent::Tail { next });
             });
         }
     }
 
     fn on_drained(&mut self, now: Tick) {
         for key in self.signals.take_drained() {
-            self.with_id(now, key.subscription, |known, turn| known.drained(turn, key));
+            self.with_id(now, key.subscription, |sub, turn| sub.drained(turn, key));
         }
     }
 
     fn on_completion(&mut self, now: Tick, completion: Completion) {
         match completion {
             Completion::Fetched { subscription, result } => {
-                self.with_id(now, subscription, |known, turn| known.fetched(turn, result));
+                self.with_id(now, subscription, |sub, turn| sub.fetched(turn, result));
             }
             Completion::Refetched { subscription, from, result } => {
-                self.with_id(now, subscription, |known, turn| known.refetched(turn, from, result));
+                self.with_id(now, subscription, |sub, turn| sub.refetched(turn, from, result));
             }
             Completion::DeadLettered { subscription, offset, result } => {
-                self.with_id(now, subscription, |known, turn| {
-                    known.dead_lettered(turn, offset, result);
+                self.with_id(now, subscription, |sub, turn| {
+                    sub.dead_lettered(turn, offset, result);
                 });
             }
             Completion::FirstRead { subscription, from, result } => {
-                self.with_id(now, subscription, |known, _| known.first_read(from, result));
+                self.with_id(now, subscription, |sub, _| sub.first_read(from, result));
             }
-            Completion::ProgressLost => self.progress.lost(now, &self.topic),
-            Completion::ProgressRestated => self.progress.restated(&self.topic),
+            Completion::ProgressWriteFailed => self.progress.on_write_failed(now, &self.topic),
+            Completion::ProgressRestated => self.progress.on_restated(&self.topic),
         }
     }
 }
@@ -331,9 +331,9 @@ impl Dispatch for ReliableTopic {
         });
     }
 
-    fn range(&self) -> Range {
+    fn range(&self) -> ReadableRange {
         let bounds = self.log.bounds();
-        Range { start: bounds.start, next: bounds.next }
+        ReadableRange { start: bounds.start, next: bounds.next }
     }
 
     fn admit(
@@ -342,29 +342,29 @@ impl Dispatch for ReliableTopic {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         kind: Option<SubscriptionType>,
-    ) -> Result<(), Refusal> {
-        let known = self.subscriptions.get(subscription);
-        known.map_or(Ok(()), |known| known.admit(now, consumer, kind.unwrap_or(known.kind)))
+    ) -> Result<(), AttachRefusal> {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or(Ok(()), |sub| sub.admit(now, consumer, kind.unwrap_or(sub.kind)))
     }
 
     fn settings_changed(&mut self, now: Tick) {
-        self.tell_retention();
+        self.sync_log_retention();
         self.set_rate(now);
-        self.with_each(now, ReliableSubscription::follow_queue);
+        self.with_each(now, ReliableSubscription::apply_queue_policy);
     }
 
-    fn follow(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
-        if !self.has(name) {
-            self.begin(now, name, record);
+    fn sync_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+        if !self.has_subscription(name) {
+            self.add_subscription(now, name, record);
         }
-        self.with(now, name, |known, turn| known.follow(turn, record));
+        self.with_subscription(now, name, |sub, turn| sub.follow(turn, record));
     }
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
-        self.subscriptions.by_name().map(|known| (known.name.clone(), known.id)).collect()
+        self.subscriptions.by_name().map(|sub| (sub.name.clone(), sub.id)).collect()
     }
 
-    fn has(&self, subscription: &SubscriptionName) -> bool {
+    fn has_subscription(&self, subscription: &SubscriptionName) -> bool {
         self.subscriptions.id(subscription).is_some()
     }
 
@@ -372,14 +372,14 @@ impl Dispatch for ReliableTopic {
         &mut self,
         now: Tick,
         consumer: ConsumerId,
-        wish: &Subscribe,
+        request: &Subscribe,
         record: &catalog::Subscription,
     ) {
-        if !self.has(&wish.subscription) {
-            self.begin(now, &wish.subscription, record);
+        if !self.has_subscription(&request.subscription) {
+            self.add_subscription(now, &request.subscription, record);
         }
-        self.with(now, &wish.subscription, |known, turn| {
-            known.attach(turn, consumer, wish.kind, wish.key_filters.clone());
+        self.with_subscription(now, &request.subscription, |sub, turn| {
+            sub.attach(turn, consumer, request.kind, request.key_filters.clone());
         });
     }
 
@@ -389,15 +389,15 @@ impl Dispatch for ReliableTopic {
         consumer: ConsumerId,
         subscription: &SubscriptionName,
         key_filters: &[String],
-        wire: Wire,
+        wire: ConsumerProtocol,
     ) -> Result<OpenedStream, Fault> {
-        let opened = self.with(now, subscription, |known, turn| {
-            known.attach(turn, consumer, known.kind, key_filters.to_vec());
+        let opened = self.with_subscription(now, subscription, |sub, turn| {
+            sub.attach(turn, consumer, sub.kind, key_filters.to_vec());
             OpenedStream {
-                reader: known.open(turn, consumer, wire),
+                reader: sub.open(turn, consumer, wire),
                 subscription: subscription.clone(),
-                envelope: Arc::clone(&known.envelope),
-                cursor: known.cursor(),
+                envelope: Arc::clone(&sub.envelope),
+                cursor: sub.cursor(),
             }
         });
         opened.ok_or_else(|| self.topic.no_subscription(subscription))
@@ -407,8 +407,8 @@ impl Dispatch for ReliableTopic {
         &mut self,
         now: Tick,
         subscription: &SubscriptionName,
-        claims: Vec<Claim>,
-        done: Settling,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
     ) {
         if let Err(fault) = self.check_saved(subscription, &claims) {
             return done(Err(fault));
@@ -416,11 +416,11 @@ impl Dispatch for ReliableTopic {
         // First record which deliveries the clients have received, since a settlement refers to one
         // of them.
         self.on_drained(now);
-        let outcomes = self.with(now, subscription, |known, turn| {
-            claims.iter().map(|claim| known.settle(turn, claim)).collect()
+        let outcomes = self.with_subscription(now, subscription, |sub, turn| {
+            claims.iter().map(|claim| sub.settle(turn, claim)).collect()
         });
         match outcomes {
-            Some(outcomes) => self.progress.waiting.push(Waiting::Claimed(done, outcomes)),
+            Some(outcomes) => self.progress.waiting.push(JournalWaiter::Settled(done, outcomes)),
             None => done(Err(self.topic.no_subscription(subscription))),
         }
     }
@@ -432,9 +432,9 @@ impl Dispatch for ReliableTopic {
         to: Offset,
         reply: Reply<()>,
     ) -> Option<Offset> {
-        let old = self.with(now, subscription, |known, turn| known.seek(turn, to));
+        let old = self.with_subscription(now, subscription, |sub, turn| sub.seek(turn, to));
         match old {
-            Some(_) => self.progress.waiting.push(Waiting::Moved(reply)),
+            Some(_) => self.progress.waiting.push(JournalWaiter::CursorMoved(reply)),
             None => {
                 let _ = reply.send(Err(self.topic.no_subscription(subscription)));
             }
@@ -443,13 +443,13 @@ impl Dispatch for ReliableTopic {
     }
 
     fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>) {
-        self.with_each(now, |known, turn| {
-            known.step(turn, Event::Purged { to });
+        self.with_each(now, |sub, turn| {
+            sub.step(turn, EngineEvent::Purged { to });
         });
         // Journal the purge in the same record as the cursors, so that it is atomic across a crash.
-        let step = Step::Moved { cursor: to };
+        let step = ProgressStep::Moved { cursor: to };
         self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
-        self.progress.waiting.push(Waiting::Moved(reply));
+        self.progress.waiting.push(JournalWaiter::CursorMoved(reply));
     }
 
     fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {
@@ -461,21 +461,21 @@ impl Dispatch for ReliableTopic {
     }
 
     fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
-        if let Some(mut known) = self.subscriptions.remove(subscription) {
-            known.end_streams(&Ended::Stopped(fault.clone()));
-            self.tell_subscriptions();
+        if let Some(mut sub) = self.subscriptions.remove(subscription) {
+            sub.end_streams(&StreamEndReason::Stopped(fault.clone()));
+            self.sync_log_subscriptions();
         }
     }
 
     fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
-        self.note_marks(now);
+        self.record_new_marks(now);
         self.on_tail(now);
         self.on_drained(now);
         for key in self.signals.take_closed() {
-            self.with_id(now, key.subscription, |known, turn| known.closed(turn, key));
+            self.with_id(now, key.subscription, |sub, turn| sub.closed(turn, key));
         }
         let wall = Clock::wall();
-        self.with_each(now, |known, turn| known.on_deadline(turn, wall));
+        self.with_each(now, |sub, turn| sub.on_deadline(turn, wall));
         // Cached reads complete immediately and may trigger more reads, so repeat until none is
         // left.
         let mut has_more = true;
@@ -485,9 +485,9 @@ impl Dispatch for ReliableTopic {
                 self.on_completion(now, completion);
                 has_more = true;
             }
-            self.with_each(now, |known, turn| has_more |= known.take_cached(turn));
+            self.with_each(now, |sub, turn| has_more |= sub.take_cached(turn));
         }
-        self.with_each(now, |known, turn| known.watch(turn));
+        self.with_each(now, |sub, turn| sub.check_stall(turn));
         Vec::new()
     }
 
@@ -498,7 +498,7 @@ impl Dispatch for ReliableTopic {
             each.flat_map(ReliableSubscription::restate).collect()
         };
         self.progress.flush(now, topic, log, &self.completions, restate);
-        for letter in self.letters.drain(..) {
+        for letter in self.dead_letters.drain(..) {
             letter.send(&self.deps, topic, log, &self.completions);
         }
     }
@@ -508,10 +508,10 @@ impl Dispatch for ReliableTopic {
         own.chain(self.progress.next_deadline()).min()
     }
 
-    fn lines(&self) -> Vec<Lines> {
+    fn lines(&self) -> Vec<CacheLines> {
         let subscriptions =
             self.subscriptions.all().iter().take(1).flat_map(ReliableSubscription::lines);
-        [self.log.lines_of_read(), Lines::shared(&self.completions.done)]
+        [self.log.lines_of_read(), CacheLines::shared(&self.completions.done)]
             .into_iter()
             .chain(subscriptions)
             .collect()
@@ -525,11 +525,11 @@ impl Dispatch for ReliableTopic {
         self.subscriptions.all().iter().map(ReliableSubscription::connected).sum()
     }
 
-    fn measure(&mut self, now: Tick) -> Sums {
-        let mut sums = Sums::default();
+    fn measure(&mut self, now: Tick) -> SubscriptionTotals {
+        let mut sums = SubscriptionTotals::default();
         let tail = self.tail;
-        self.with_each(now, |known, turn| {
-            let stats = known.measure(turn);
+        self.with_each(now, |sub, turn| {
+            let stats = sub.measure(turn);
             sums.subscriptions += 1;
             sums.consumers += stats.consumers;
             sums.backlog += stats.backlog;
@@ -552,15 +552,15 @@ impl Dispatch for ReliableTopic {
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
         // Include messages that the caller published just before this request.
         self.on_tail(now);
-        self.subscriptions.by_name().map(|known| known.describe(now)).collect()
+        self.subscriptions.by_name().map(|sub| sub.describe(now)).collect()
     }
 
     fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
-        let known = self.subscriptions.get(subscription);
-        known.map_or((false, 0), |known| known.consumer(consumer))
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or((false, 0), |sub| sub.consumer(consumer))
     }
 
-    fn stop(&mut self, end: &Ended) {
-        self.subscriptions.all_mut().iter_mut().for_each(|known| known.end_streams(end));
+    fn stop(&mut self, end: &StreamEndReason) {
+        self.subscriptions.all_mut().iter_mut().for_each(|sub| sub.end_streams(end));
     }
 }

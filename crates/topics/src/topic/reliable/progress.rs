@@ -7,11 +7,11 @@
 //! Invariant: an ack is confirmed only when it is as durable as the topic's sync mode promises.
 
 use super::super::TopicIdentity;
-use super::super::claim::Waiting;
+use super::super::claim::JournalWaiter;
 use super::super::publish::append_fault;
 use super::{Completion, Completions};
 use crate::Few;
-use danube_core::delivery::{ProgressRecord, Step};
+use danube_core::delivery::{ProgressRecord, ProgressStep};
 use danube_core::{Fault, Offset, SubscriptionId, Tick};
 use danube_store::TopicLog;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ const RESTATE_DELAY_MS: u64 = 1_000;
 
 /// Whether the journal matches the topic's in-memory subscription progress.
 #[derive(Default)]
-enum Journaled {
+enum ProgressJournalState {
     #[default]
-    Yes,
+    InSync,
     /// A journal write failed; all progress will be rewritten at this time.
     RestateAt(Tick),
     /// The rewrite of all progress has been submitted and has not completed.
@@ -35,8 +35,8 @@ enum Journaled {
 pub(super) struct ProgressJournal {
     pub(super) steps: Vec<ProgressRecord>,
     /// Responses to send once `steps` are durable.
-    pub(super) waiting: Few<Waiting>,
-    journaled: Journaled,
+    pub(super) waiting: Few<JournalWaiter>,
+    journaled: ProgressJournalState,
 }
 
 impl ProgressJournal {
@@ -51,98 +51,98 @@ impl ProgressJournal {
         restate: impl FnOnce() -> Vec<ProgressRecord>,
     ) {
         let (steps, waiting) = (std::mem::take(&mut self.steps), std::mem::take(&mut self.waiting));
-        let steps = together(steps);
-        if let Journaled::Yes = self.journaled {
+        let steps = merge_finished_ranges(steps);
+        if let ProgressJournalState::InSync = self.journaled {
             return record(topic, log, completions, steps, waiting);
         }
         // The rewrite will include these steps.
         for waiting in waiting {
-            waiting.answer(Err(lost(topic)));
+            waiting.complete(Err(journal_behind_fault(topic)));
         }
-        let due = matches!(self.journaled, Journaled::RestateAt(tick) if tick <= now);
+        let due = matches!(self.journaled, ProgressJournalState::RestateAt(tick) if tick <= now);
         // A rewrite that is already in progress lacks these steps, so schedule another.
         if !due {
-            if matches!(self.journaled, Journaled::Restating) && !steps.is_empty() {
-                self.journaled = Journaled::RestateAt(now.after_ms(RESTATE_DELAY_MS));
+            if matches!(self.journaled, ProgressJournalState::Restating) && !steps.is_empty() {
+                self.journaled = ProgressJournalState::RestateAt(now.after_ms(RESTATE_DELAY_MS));
             }
             return;
         }
-        self.journaled = Journaled::Restating;
+        self.journaled = ProgressJournalState::Restating;
         let (completions, write) = (completions.clone(), topic.writes.token());
         log.record(restate(), topic.wal_sync_mode(), move |result| {
             completions.send(match result {
                 Ok(()) => Completion::ProgressRestated,
-                Err(_) => Completion::ProgressLost,
+                Err(_) => Completion::ProgressWriteFailed,
             });
             drop(write);
         });
     }
 
     /// Handles a failed journal write by scheduling a rewrite of all progress.
-    pub(super) fn lost(&mut self, now: Tick, topic: &TopicIdentity) {
+    pub(super) fn on_write_failed(&mut self, now: Tick, topic: &TopicIdentity) {
         tracing::error!(topic = %topic.name, "cannot write subscription progress to the journal; acks are refused until it is \
              rewritten");
-        self.journaled = Journaled::RestateAt(now.after_ms(RESTATE_DELAY_MS));
+        self.journaled = ProgressJournalState::RestateAt(now.after_ms(RESTATE_DELAY_MS));
     }
 
     /// Resumes normal journaling after a successful rewrite of all progress.
-    pub(super) fn restated(&mut self, topic: &TopicIdentity) {
-        if let Journaled::Restating = self.journaled {
+    pub(super) fn on_restated(&mut self, topic: &TopicIdentity) {
+        if let ProgressJournalState::Restating = self.journaled {
             tracing::info!(topic = %topic.name, "the progress of subscriptions is journaled again");
-            self.journaled = Journaled::Yes;
+            self.journaled = ProgressJournalState::InSync;
         }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Tick> {
         match self.journaled {
-            Journaled::RestateAt(tick) => Some(tick),
-            Journaled::Yes | Journaled::Restating => None,
+            ProgressJournalState::RestateAt(tick) => Some(tick),
+            ProgressJournalState::InSync | ProgressJournalState::Restating => None,
         }
     }
 }
 
 /// Merges the finished offset ranges in each run of consecutive `Finished` steps of one
 /// subscription. The result is a union of ranges, so order within a run does not matter.
-fn together(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
+fn merge_finished_ranges(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
     if steps.len() < 2 {
         return steps;
     }
     let mut out = Vec::with_capacity(steps.len());
     let mut run: Vec<(Offset, Offset)> = Vec::new();
-    let mut of = None;
+    let mut run_owner = None;
     for record in steps {
         match record.step {
-            Step::Finished { first, end } if of.is_none_or(|it| it == record.subscription) => {
-                of = Some(record.subscription);
+            ProgressStep::Finished { first, end } if run_owner.is_none_or(|owner| owner == record.subscription) => {
+                run_owner = Some(record.subscription);
                 run.push((first, end));
             }
             step => {
-                end_run(&mut run, of.take(), &mut out);
-                if let Step::Finished { first, end } = step {
-                    (of, run) = (Some(record.subscription), vec![(first, end)]);
+                end_run(&mut run, run_owner.take(), &mut out);
+                if let ProgressStep::Finished { first, end } = step {
+                    (run_owner, run) = (Some(record.subscription), vec![(first, end)]);
                 } else {
                     out.push(ProgressRecord { step, ..record });
                 }
             }
         }
     }
-    end_run(&mut run, of, &mut out);
+    end_run(&mut run, run_owner, &mut out);
     out
 }
 
 fn end_run(
     run: &mut Vec<(Offset, Offset)>,
-    of: Option<SubscriptionId>,
+    run_owner: Option<SubscriptionId>,
     out: &mut Vec<ProgressRecord>,
 ) {
-    let Some(subscription) = of else { return };
+    let Some(subscription) = run_owner else { return };
     run.sort_unstable();
     let begun = out.len();
     for (first, end) in run.drain(..) {
         let last = out.get_mut(begun..).and_then(<[ProgressRecord]>::last_mut);
         match last.map(|last| &mut last.step) {
-            Some(Step::Finished { end: last, .. }) if *last >= first => *last = end.max(*last),
-            _ => out.push(ProgressRecord { subscription, step: Step::Finished { first, end } }),
+            Some(ProgressStep::Finished { end: last, .. }) if *last >= first => *last = end.max(*last),
+            _ => out.push(ProgressRecord { subscription, step: ProgressStep::Finished { first, end } }),
         }
     }
 }
@@ -152,19 +152,19 @@ fn record(
     log: &TopicLog,
     completions: &Completions,
     steps: Vec<ProgressRecord>,
-    waiting: Few<Waiting>,
+    waiting: Few<JournalWaiter>,
 ) {
     if steps.is_empty() {
-        return waiting.into_iter().for_each(|waiting| waiting.answer(Ok(())));
+        return waiting.into_iter().for_each(|waiting| waiting.complete(Ok(())));
     }
     let (topic, completions) = (Arc::clone(topic), completions.clone());
     let (sync, write) = (topic.wal_sync_mode(), topic.writes.token());
     let wakeup = log.record_soon(steps, sync, move |result| {
         let answer = result.map_err(|error| append_fault(&topic, &error));
         if answer.is_err() {
-            completions.send(Completion::ProgressLost);
+            completions.send(Completion::ProgressWriteFailed);
         }
-        waiting.into_iter().for_each(|waiting| waiting.answer(answer.clone()));
+        waiting.into_iter().for_each(|waiting| waiting.complete(answer.clone()));
         drop(write);
     });
     // One client frame can carry acks for many topics. Yield first, so that their actors share this
@@ -177,7 +177,7 @@ fn record(
     }
 }
 
-fn lost(topic: &TopicIdentity) -> Fault {
+fn journal_behind_fault(topic: &TopicIdentity) -> Fault {
     Fault::retry(format!(
         "topic `{}`: the journal could not take earlier acks; they are being written again, \
          retry after {RESTATE_DELAY_MS} ms",
@@ -190,15 +190,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_finished_is_put_together_and_nothing_passes_another_step() {
+    fn finished_ranges_merge_but_not_across_other_steps() {
         let of = |subscription, step| ProgressRecord {
             subscription: SubscriptionId(subscription),
             step,
         };
         let finished = |subscription, first, end| {
-            of(subscription, Step::Finished { first: Offset(first), end: Offset(end) })
+            of(subscription, ProgressStep::Finished { first: Offset(first), end: Offset(end) })
         };
-        let moved = of(1, Step::Moved { cursor: Offset(0) });
+        let moved = of(1, ProgressStep::Moved { cursor: Offset(0) });
         let steps = vec![
             finished(1, 4, 6),
             finished(1, 0, 2),
@@ -218,7 +218,7 @@ mod tests {
             finished(2, 1, 3),
             finished(1, 2, 3),
         ];
-        assert_eq!(together(steps), expected);
-        assert_eq!(together(Vec::new()), []);
+        assert_eq!(merge_finished_ranges(steps), expected);
+        assert_eq!(merge_finished_ranges(Vec::new()), []);
     }
 }

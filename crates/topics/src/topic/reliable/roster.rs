@@ -9,13 +9,13 @@ use danube_core::{SubscriptionId, SubscriptionName};
 
 /// The subscriptions of a reliable topic, indexed by id and by name.
 #[derive(Default)]
-pub(super) struct Roster {
+pub(super) struct SubscriptionSet {
     /// Sorted by subscription id.
     all: Vec<ReliableSubscription>,
     ids: SmallMap<SubscriptionName, SubscriptionId>,
 }
 
-impl Roster {
+impl SubscriptionSet {
     pub(super) fn all(&self) -> &[ReliableSubscription] {
         &self.all
     }
@@ -34,27 +34,27 @@ impl Roster {
     }
 
     pub(super) fn get(&self, name: &SubscriptionName) -> Option<&ReliableSubscription> {
-        Some(&self.all[self.place(self.id(name)?).ok()?])
+        Some(&self.all[self.position(self.id(name)?).ok()?])
     }
 
     pub(super) fn get_mut(&mut self, id: SubscriptionId) -> Option<&mut ReliableSubscription> {
-        self.place(id).ok().map(|at| &mut self.all[at])
+        self.position(id).ok().map(|at| &mut self.all[at])
     }
 
     /// Adds a subscription. Its name and id must not be in use.
     pub(super) fn insert(&mut self, new: ReliableSubscription) {
         self.ids.insert(new.name.clone(), new.id);
         self.all.reserve_exact(self.all.is_empty().into());
-        let (Ok(at) | Err(at)) = self.place(new.id);
+        let (Ok(at) | Err(at)) = self.position(new.id);
         self.all.insert(at, new);
     }
 
     pub(super) fn remove(&mut self, name: &SubscriptionName) -> Option<ReliableSubscription> {
         let id = self.ids.remove(name)?;
-        Some(self.all.remove(self.place(id).ok()?))
+        Some(self.all.remove(self.position(id).ok()?))
     }
 
-    fn place(&self, id: SubscriptionId) -> Result<usize, usize> {
-        self.all.binary_search_by_key(&id, |known| known.id)
+    fn position(&self, id: SubscriptionId) -> Result<usize, usize> {
+        self.all.binary_search_by_key(&id, |sub| sub.id)
     }
 }

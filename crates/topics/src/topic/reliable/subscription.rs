@@ -7,24 +7,24 @@
 mod tasks;
 
 use super::super::TopicIdentity;
-use super::super::claim::{Claim, Outcome, Verdict, Waiting};
+use super::super::claim::{ClientSettlement, SettlementOutcome, ClientDisposition, JournalWaiter};
 use super::super::describe::SubscriptionDescription;
-use super::super::dispatch::Refusal;
-use super::super::stream::{ConsumerQueue, Ended, QueueReader, Signals, StreamKey, Terms, Wire};
-use super::bodies::Bodies;
-use super::dead_letter::Letter;
-use super::watch::Watch;
+use super::super::dispatch::AttachRefusal;
+use super::super::stream::{ConsumerQueue, StreamEndReason, QueueReader, ActorSignals, StreamKey, DeliveryTerms, ConsumerProtocol};
+use super::bodies::MessageBodies;
+use super::dead_letter::PendingDeadLetter;
+use super::watch::StallDetector;
 use super::{Completion, Completions};
 use crate::Few;
-use crate::topic::{Mark, TopicDeps};
+use crate::topic::{FeatureMark, TopicDeps};
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
-use danube_broker_telemetry::traces::Deliveries;
+use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{
-    Answer, Config, Effect, Event, Item, Note, ProgressRecord, Stats, Step, Subscription,
+    EventOutcome, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, DeliveryNotice, ProgressRecord, DeliveryStats, ProgressStep, DeliveryEngine,
 };
-use danube_core::prefetch::Lines;
+use danube_core::prefetch::CacheLines;
 use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, FailurePolicy, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType,
@@ -49,7 +49,7 @@ const ABSENCE_MAX_MS: u64 = 300_000;
 thread_local! {
     /// Reusable buffer for the engine's effects, empty between steps. It is per thread rather than
     /// per subscription so that it stays in the CPU cache.
-    static EFFECTS: Cell<Vec<Effect>> = const { Cell::new(Vec::new()) };
+    static EFFECTS: Cell<Vec<EngineEffect>> = const { Cell::new(Vec::new()) };
 }
 
 /// The context that the topic actor passes to its subscriptions during one loop iteration (a turn),
@@ -58,14 +58,14 @@ pub(super) struct Turn<'a> {
     pub(super) now: Tick,
     pub(super) topic: &'a Arc<TopicIdentity>,
     pub(super) log: &'a TopicLog,
-    pub(super) signals: &'a Arc<Signals>,
+    pub(super) signals: &'a Arc<ActorSignals>,
     pub(super) completions: &'a Completions,
     /// Progress to journal at the end of the turn.
     pub(super) steps: &'a mut Vec<ProgressRecord>,
     /// Responses to send once `steps` are durable.
-    pub(super) waiting: &'a mut Few<Waiting>,
+    pub(super) waiting: &'a mut Few<JournalWaiter>,
     /// Dead letters to write after `steps` have been submitted.
-    pub(super) letters: &'a mut Vec<Letter>,
+    pub(super) dead_letters: &'a mut Vec<PendingDeadLetter>,
 }
 
 /// One reliable subscription: its delivery state machine, consumer streams and fetched message
@@ -76,7 +76,7 @@ pub(super) struct ReliableSubscription {
     /// The offset at which the subscription started when it was created.
     pub(super) start: Offset,
     pub(super) kind: SubscriptionType,
-    pub(super) engine: Subscription,
+    pub(super) engine: DeliveryEngine,
     policy: FailurePolicy,
     window_max: u32,
     /// The in-flight limit to apply when a native-protocol consumer opens a stream. `None` if the
@@ -85,7 +85,7 @@ pub(super) struct ReliableSubscription {
     streams: SmallMap<ConsumerId, ConsumerQueue>,
     /// Attached consumers without an open stream, and the time at which each is detached.
     absent: SmallMap<ConsumerId, Tick>,
-    bodies: Bodies,
+    bodies: MessageBodies,
     /// A batch that was read from the log's cache and has not yet been passed to the engine.
     cached: Option<ReadBatch>,
     pub(super) envelope: Arc<Envelope>,
@@ -93,11 +93,11 @@ pub(super) struct ReliableSubscription {
     /// streams.
     filled: Few<ConsumerId>,
     generation: u64,
-    watch: Watch,
+    stall_detector: StallDetector,
     metrics: SubscriptionMetrics,
     /// Offset of the oldest unfinished message, once its publish time is known or is being read.
     oldest: Option<Offset>,
-    traced: Deliveries,
+    traced: DeliverySpans,
     /// The task cancellations that have been applied to the engine.
     cancelled: Tombstones,
     /// Whether out-of-order delivery has been enabled in the engine.
@@ -122,12 +122,12 @@ impl ReliableSubscription {
             .unwrap_or(deps.catalog.defaults().max_unacked_messages)
             .max(1);
         let progress = log.subscription(record.id, record.start);
-        let config = Config {
+        let config = EngineConfig {
             queue: Arc::clone(&topic.settings.load().queue),
-            records_endings: deps.catalog.check_tasks().is_ok(),
-            ..Config::new(record.kind, policy.clone(), window_max)
+            records_end_reasons: deps.catalog.check_tasks().is_ok(),
+            ..EngineConfig::new(record.kind, policy.clone(), window_max)
         };
-        let mut engine = Subscription::new(config, progress, log.bounds().next);
+        let mut engine = DeliveryEngine::new(config, progress, log.bounds().next);
         engine.set_clock(deps.clock.now(), Clock::wall());
         ReliableSubscription {
             id: record.id,
@@ -143,12 +143,12 @@ impl ReliableSubscription {
             },
             streams: SmallMap::default(),
             absent: SmallMap::default(),
-            bodies: Bodies::default(),
+            bodies: MessageBodies::default(),
             cached: None,
             envelope: Arc::new(Envelope::new(&topic.name, deps.broker_url.as_str(), name)),
             filled: Few::new(),
             generation: 0,
-            watch: Watch::default(),
+            stall_detector: StallDetector::default(),
             metrics: deps.metrics.subscription(&topic.name, name),
             oldest: None,
             traced: deps.traces.deliveries(),
@@ -164,13 +164,13 @@ impl ReliableSubscription {
         now: Tick,
         consumer: ConsumerId,
         kind: SubscriptionType,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AttachRefusal> {
         if kind == self.kind {
             let admitted = self.engine.admits(now, consumer);
-            return admitted.map_err(|refusal| Refusal::Held(refusal.holder));
+            return admitted.map_err(|refusal| AttachRefusal::Held(refusal.holder));
         }
         if self.engine.has_live_consumers(now) {
-            return Err(Refusal::InUse(self.kind));
+            return Err(AttachRefusal::InUse(self.kind));
         }
         Ok(())
     }
@@ -183,29 +183,29 @@ impl ReliableSubscription {
         key_filters: Vec<String>,
     ) {
         if kind != self.kind {
-            self.become_kind(turn, kind);
+            self.change_kind(turn, kind);
         }
         if !self.streams.contains_key(&consumer) {
             self.absent.insert(consumer, turn.now.after_ms(ABSENCE_MAX_MS));
         }
-        self.step(turn, Event::Attached { consumer, key_filters });
+        self.step(turn, EngineEvent::Attached { consumer, key_filters });
     }
 
     /// Restarts the engine with another subscription type. No consumer may be connected.
-    fn become_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
+    fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let Config { queue, records_endings, .. } = self.engine.config().clone();
-        let config = Config {
+        let EngineConfig { queue, records_end_reasons: records_endings, .. } = self.engine.config().clone();
+        let config = EngineConfig {
             queue,
-            records_endings,
-            ..Config::new(kind, self.policy.clone(), self.window_max)
+            records_end_reasons: records_endings,
+            ..EngineConfig::new(kind, self.policy.clone(), self.window_max)
         };
         let progress = self.engine.progress().clone();
-        self.engine = Subscription::new(config, progress, turn.log.bounds().next);
+        self.engine = DeliveryEngine::new(config, progress, turn.log.bounds().next);
         self.engine.set_clock(turn.now, Clock::wall());
         self.reorders = false;
-        self.follow_queue(turn);
+        self.apply_queue_policy(turn);
     }
 
     /// Opens a delivery stream for the consumer and ends its previous stream, if any.
@@ -213,18 +213,18 @@ impl ReliableSubscription {
         &mut self,
         turn: &mut Turn<'_>,
         consumer: ConsumerId,
-        wire: Wire,
+        wire: ConsumerProtocol,
     ) -> QueueReader {
         let mut events = Vec::new();
         if let Some(replaced) = self.streams.remove(&consumer) {
-            replaced.end(Ended::Replaced(Fault::retry(format!(
+            replaced.end(StreamEndReason::Replaced(Fault::retry(format!(
                 "subscription `{}`: the consumer opened another stream, which replaces this one",
                 self.name
             ))));
             // A worker keeps the tasks that it received on the old stream.
-            let is_worker = matches!(wire, Wire::Native { concurrency: Some(_), .. });
+            let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             events.extend(
-                is_worker.then(|| Event::Drained { consumer, count: replaced.take_drained() }),
+                is_worker.then(|| EngineEvent::Drained { consumer, count: replaced.take_drained() }),
             );
         }
         self.generation += 1;
@@ -233,36 +233,36 @@ impl ReliableSubscription {
         queue.set_terms(self.terms());
         let reader = queue.reader();
         self.absent.remove(&consumer);
-        events.push(Event::Opened { consumer, room: wire.queue_len_max() });
+        events.push(EngineEvent::Opened { consumer, capacity: wire.queue_len_max() });
         match wire {
-            Wire::Compatible(connection) => {
+            ConsumerProtocol::Compatible(connection) => {
                 queue.connection = connection;
-                events.push(Event::ReadsAhead { consumer });
+                events.push(EngineEvent::ReadsAhead { consumer });
             }
-            Wire::Native { concurrency, .. } => {
+            ConsumerProtocol::Native { concurrency, .. } => {
                 events.extend(
-                    concurrency.map(|max| Event::Works { consumer, concurrency: max.get() }),
+                    concurrency.map(|max| EngineEvent::WorkerOpened { consumer, concurrency: max.get() }),
                 );
             }
         }
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);
-        if let (Wire::Native { in_flight_max, .. }, Some(window_max)) = (wire, self.native_window) {
+        if let (ConsumerProtocol::Native { in_flight_max, .. }, Some(window_max)) = (wire, self.native_window) {
             self.window_max = match in_flight_max {
                 // A consumer that requests no limit does not lower the current one.
                 Some(max) => *self.native_window.insert(max.get()),
                 None => self.window_max.max(window_max),
             };
-            self.step(turn, Event::WindowChanged(self.window_max));
+            self.step(turn, EngineEvent::WindowChanged(self.window_max));
         }
         reader
     }
 
-    fn terms(&self) -> Terms {
-        Terms { epoch: self.engine.epoch(), lease_ms: self.policy.ack_timeout_ms }
+    fn terms(&self) -> DeliveryTerms {
+        DeliveryTerms { epoch: self.engine.epoch(), lease_ms: self.policy.ack_timeout_ms }
     }
 
-    fn tell_terms(&self) {
+    fn update_stream_terms(&self) {
         self.streams.values().for_each(|queue| queue.set_terms(self.terms()));
     }
 
@@ -270,7 +270,7 @@ impl ReliableSubscription {
         if let Some(queue) = self.stream(key) {
             let count = queue.take_drained();
             if count > 0 {
-                self.step(turn, Event::Drained { consumer: key.consumer, count });
+                self.step(turn, EngineEvent::Drained { consumer: key.consumer, count });
             }
         }
     }
@@ -280,25 +280,25 @@ impl ReliableSubscription {
         if let Some(clean) = self.stream(key).map(ConsumerQueue::is_clean) {
             self.streams.remove(&key.consumer);
             self.absent.insert(key.consumer, turn.now.after_ms(ABSENCE_MAX_MS));
-            self.step(turn, Event::Closed { consumer: key.consumer, clean });
+            self.step(turn, EngineEvent::Closed { consumer: key.consumer, clean });
         }
     }
 
     /// Applies a client's ack, nack or other settlement to a range of delivered messages.
-    pub(super) fn settle(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> Outcome {
-        if claim.attempt.is_none() && !self.hears(turn, claim) {
-            return Outcome { stale: vec![claim.first], held_ms: None };
+    pub(super) fn settle(&mut self, turn: &mut Turn<'_>, claim: &ClientSettlement) -> SettlementOutcome {
+        if claim.attempt.is_none() && !self.accepts_settlement(turn, claim) {
+            return SettlementOutcome { stale: vec![claim.first], held_ms: None };
         }
-        let mut outcome = Outcome::default();
+        let mut outcome = SettlementOutcome::default();
         let mut offset = claim.first;
         let mut effects = EFFECTS.take();
         let (mut acked, mut extended, traced) = (0, 0, &mut self.traced);
-        let tell = |answer: Answer| {
+        let on_result = |answer: EventOutcome| {
             match (&claim.verdict, &answer) {
-                (_, Answer::Extended { .. }) => extended += 1,
-                (_, Answer::Stale) => {}
-                (Verdict::Ack, _) => {
-                    acked += u64::from(matches!(answer, Answer::Taken));
+                (_, EventOutcome::Extended { .. }) => extended += 1,
+                (_, EventOutcome::Stale) => {}
+                (ClientDisposition::Ack, _) => {
+                    acked += u64::from(matches!(answer, EventOutcome::Applied));
                     traced.end(offset, "ack");
                 }
                 // A nacked message may already be redelivered; its trace span was ended by the
@@ -308,7 +308,7 @@ impl ReliableSubscription {
             outcome.add(offset, answer);
             offset = offset.next();
         };
-        self.engine.step_all(turn.now, claim.events(), tell, &mut effects);
+        self.engine.step_all(turn.now, claim.events(), on_result, &mut effects);
         self.metrics.settled(acked, extended);
         self.perform_all(turn, effects);
         outcome
@@ -319,14 +319,14 @@ impl ReliableSubscription {
     }
 
     /// Ends all consumer streams with the given reason.
-    pub(super) fn end_streams(&mut self, end: &Ended) {
+    pub(super) fn end_streams(&mut self, end: &StreamEndReason) {
         std::mem::take(&mut self.streams).values().for_each(|queue| queue.end(end.clone()));
     }
 
     pub(super) fn fetched(&mut self, turn: &mut Turn<'_>, result: Result<ReadBatch, ReadError>) {
-        let event = match self.take_in(turn, result) {
-            Some((items, next)) => Event::Fetched { items, next },
-            None => Event::FetchFailed,
+        let event = match self.load_batch(turn, result) {
+            Some((items, next)) => EngineEvent::Fetched { items, next },
+            None => EngineEvent::FetchFailed,
         };
         self.step(turn, event);
     }
@@ -342,20 +342,20 @@ impl ReliableSubscription {
         from: Offset,
         result: Result<ReadBatch, ReadError>,
     ) {
-        let event = match self.take_in(turn, result) {
-            Some((items, next)) => Event::Refetched { from, items, next },
-            None => Event::RefetchFailed { from },
+        let event = match self.load_batch(turn, result) {
+            Some((items, next)) => EngineEvent::Refetched { from, items, next },
+            None => EngineEvent::RefetchFailed { from },
         };
         self.step(turn, event);
     }
 
     /// Parses a batch from the log and stores its bodies. Returns the engine's items and the next
     /// offset, or `None` if the read or the parsing failed.
-    fn take_in(
+    fn load_batch(
         &mut self,
         turn: &mut Turn<'_>,
         result: Result<ReadBatch, ReadError>,
-    ) -> Option<(Vec<Item>, Offset)> {
+    ) -> Option<(Vec<FetchedMessage>, Offset)> {
         let batch = match result {
             Ok(batch) => batch,
             Err(error) => {
@@ -381,7 +381,7 @@ impl ReliableSubscription {
                     let task = self.task(&record);
                     reorders |= task.as_ref().is_some_and(|task| task.reorders);
                     has_trees |= task.as_ref().is_some_and(|task| task.root.is_some());
-                    items.push(Item { offset, key: Arc::clone(&key), len, task });
+                    items.push(FetchedMessage { offset, key: Arc::clone(&key), len, task });
                     bodies.push((offset, record));
                 }
                 // The checksum was valid, so the record has an unknown format version.
@@ -391,14 +391,14 @@ impl ReliableSubscription {
                 }
             }
         }
-        if has_trees && self.engine.config().records_endings {
-            turn.signals.mark(Mark::Trees);
+        if has_trees && self.engine.config().records_end_reasons {
+            turn.signals.mark(FeatureMark::Trees);
         }
         if reorders && !self.reorders {
             // The message bypassed this topic's admission checks: it was replayed, or the topic is
             // a branch.
-            turn.signals.mark(Mark::Reorders);
-            self.follow_queue(turn);
+            turn.signals.mark(FeatureMark::Reorders);
+            self.apply_queue_policy(turn);
         }
         self.bodies.extend(bodies);
         Some((items, batch.next))
@@ -412,11 +412,11 @@ impl ReliableSubscription {
     ) {
         match result {
             Ok(()) => {
-                self.step(turn, Event::DeadLettered { offset });
+                self.step(turn, EngineEvent::DeadLettered { offset });
             }
             Err(fault) => {
                 tracing::warn!(topic = %turn.topic.name, subscription = %self.name, %offset, reason = %fault, "dead-letter copy failed; retrying");
-                self.step(turn, Event::DeadLetterFailed { offset, reason: fault.message });
+                self.step(turn, EngineEvent::DeadLetterFailed { offset, reason: fault.message });
             }
         }
     }
@@ -437,32 +437,32 @@ impl ReliableSubscription {
 
     fn set_policy(&mut self, turn: &mut Turn<'_>, policy: FailurePolicy) {
         self.policy = policy.clone();
-        self.tell_terms();
-        self.step(turn, Event::PolicyChanged(policy));
+        self.update_stream_terms();
+        self.step(turn, EngineEvent::PolicyChanged(policy));
     }
 
     pub(super) fn set_rate(&mut self, turn: &mut Turn<'_>, per_second: u32) {
-        self.step(turn, Event::RateChanged(per_second));
+        self.step(turn, EngineEvent::RateChanged(per_second));
     }
 
     /// Sets an explicit in-flight limit, which overrides the protocol defaults.
     fn set_window(&mut self, turn: &mut Turn<'_>, window_max: u32) {
         (self.window_max, self.native_window) = (window_max, None);
-        self.step(turn, Event::WindowChanged(window_max));
+        self.step(turn, EngineEvent::WindowChanged(window_max));
     }
 
     /// Moves the cursor and returns its previous position. Deliveries queued in consumer streams
     /// are cancelled.
     pub(super) fn seek(&mut self, turn: &mut Turn<'_>, to: Offset) -> Offset {
         let old = self.engine.progress().cursor();
-        self.step(turn, Event::Seek { to });
+        self.step(turn, EngineEvent::Seek { to });
         // Reapply the cancellations, so that cancelled tasks are not delivered after the seek.
         let cancelled = std::mem::take(&mut self.cancelled);
         self.cancel(turn, &cancelled, |_, _| ());
         // Report the gaps again, so that offsets without a message do not count as backlog.
-        self.tell_gaps(turn, to);
+        self.report_gaps(turn, to);
         self.traced.end_all("seek");
-        self.tell_terms();
+        self.update_stream_terms();
         old
     }
 
@@ -472,16 +472,16 @@ impl ReliableSubscription {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Tick> {
-        let watch = self.watch.next_deadline(self.engine.overdue_at());
+        let watch = self.stall_detector.next_deadline(self.engine.overdue_at());
         let own = self.engine.next_deadline().into_iter().chain(watch);
-        own.chain(self.stranded.as_ref().map(|it| it.0)).chain(self.absent.values().copied()).min()
+        own.chain(self.stranded.as_ref().map(|stranded| stranded.0)).chain(self.absent.values().copied()).min()
     }
 
     /// Checks whether delivery has stalled although it could proceed, and if so logs an error and
     /// counts it.
-    pub(super) fn watch(&mut self, turn: &Turn<'_>) {
+    pub(super) fn check_stall(&mut self, turn: &Turn<'_>) {
         self.note_stranded(turn.now);
-        let Some(alarm) = self.watch.look(turn.now, self.engine.stall(turn.now)) else { return };
+        let Some(alarm) = self.stall_detector.observe(turn.now, self.engine.stall(turn.now)) else { return };
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
         tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
@@ -495,26 +495,26 @@ impl ReliableSubscription {
             let gone = self.absent.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id);
             for consumer in gone.collect::<Vec<_>>() {
                 self.absent.remove(&consumer);
-                self.step(turn, Event::Detached { consumer });
+                self.step(turn, EngineEvent::Detached { consumer });
             }
         }
         if self.engine.next_deadline().is_some_and(|deadline| deadline <= turn.now) {
-            self.step(turn, Event::Deadline);
+            self.step(turn, EngineEvent::Deadline);
         }
     }
 
     /// Updates the subscription's gauges and returns its statistics.
-    pub(super) fn measure(&mut self, turn: &Turn<'_>) -> Stats {
+    pub(super) fn measure(&mut self, turn: &Turn<'_>) -> DeliveryStats {
         let stats = self.engine.stats(turn.now);
         self.metrics.measure(&stats);
         let first = self.engine.progress().cursor();
         if stats.backlog == 0 {
             self.oldest = None;
-            self.metrics.oldest(WallMs(0));
+            self.metrics.oldest_unacked(WallMs(0));
         } else if self.oldest != Some(first) {
             self.oldest = Some(first);
             match self.bodies.get(first) {
-                Some(body) => self.metrics.oldest(body.publish_time()),
+                Some(body) => self.metrics.oldest_unacked(body.publish_time()),
                 None => self.read_first(turn, first),
             }
         }
@@ -536,13 +536,13 @@ impl ReliableSubscription {
         let first = result.ok().and_then(|batch| batch.records.into_iter().next());
         let record = first.and_then(|(_, bytes)| Record::parse(bytes).ok());
         if self.oldest == Some(from) {
-            self.metrics.oldest(record.map_or(WallMs(0), |record| record.publish_time()));
+            self.metrics.oldest_unacked(record.map_or(WallMs(0), |record| record.publish_time()));
         }
     }
 
     pub(super) fn describe(&self, now: Tick) -> SubscriptionDescription {
         let stats = self.engine.stats(now);
-        let why = self.engine.why(now);
+        let why = self.engine.wait_reason(now);
         SubscriptionDescription {
             name: self.name.clone(),
             kind: self.kind,
@@ -567,10 +567,10 @@ impl ReliableSubscription {
     }
 
     /// Returns the cache lines that delivering a message accesses, for prefetching.
-    pub(super) fn lines(&self) -> impl Iterator<Item = Lines> {
-        let own = [Lines::of(self), Lines::of(self.name.as_str()), self.metrics.lines()];
+    pub(super) fn lines(&self) -> impl Iterator<Item = CacheLines> {
+        let own = [CacheLines::of(self), CacheLines::of(self.name.as_str()), self.metrics.cache_lines()];
         let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
-        own.into_iter().chain(self.engine.lines()).chain(stream)
+        own.into_iter().chain(self.engine.cache_lines()).chain(stream)
     }
 
     /// Returns the number of consumers with an open stream.
@@ -584,22 +584,22 @@ impl ReliableSubscription {
         let subscription = self.id;
         self.engine
             .progress()
-            .restate()
+            .snapshot_steps()
             .into_iter()
             .map(move |step| ProgressRecord { subscription, step })
     }
 
     /// Reports to the engine the offset ranges at or after `from` that contain no messages.
-    pub(super) fn tell_gaps(&mut self, turn: &mut Turn<'_>, from: Offset) {
+    pub(super) fn report_gaps(&mut self, turn: &mut Turn<'_>, from: Offset) {
         for Range { start: first, end } in turn.log.gaps() {
             if end > from {
-                self.step(turn, Event::Gap { first, end });
+                self.step(turn, EngineEvent::Gap { first, end });
             }
         }
     }
 
     /// Passes one event to the engine and performs the resulting effects.
-    pub(super) fn step(&mut self, turn: &mut Turn<'_>, event: Event) -> Answer {
+    pub(super) fn step(&mut self, turn: &mut Turn<'_>, event: EngineEvent) -> EventOutcome {
         let mut effects = EFFECTS.take();
         let answer = self.engine.step(turn.now, event, &mut effects);
         self.perform_all(turn, effects);
@@ -608,13 +608,13 @@ impl ReliableSubscription {
 
     /// Passes several events to the engine, with no deliveries between them, and performs the
     /// resulting effects.
-    fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = Event>) {
+    fn step_all(&mut self, turn: &mut Turn<'_>, events: impl IntoIterator<Item = EngineEvent>) {
         let mut effects = EFFECTS.take();
         self.engine.step_all(turn.now, events, drop, &mut effects);
         self.perform_all(turn, effects);
     }
 
-    fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<Effect>) {
+    fn perform_all(&mut self, turn: &mut Turn<'_>, mut effects: Vec<EngineEffect>) {
         let mut wall = None;
         for effect in effects.drain(..) {
             self.perform(turn, effect, &mut wall);
@@ -628,45 +628,45 @@ impl ReliableSubscription {
         for consumer in std::mem::take(&mut self.filled) {
             let Some(queue) = self.streams.get_mut(&consumer) else { continue };
             let granted = queue.hold_back(|offset| Some(self.engine.lease(offset)?.epoch));
-            turn.waiting.extend(granted.map(Waiting::Granted));
-            let (count, bytes) = queue.push_filled();
+            turn.waiting.extend(granted.map(JournalWaiter::Granted));
+            let (count, bytes) = queue.push_staged();
             self.metrics.delivered(count, bytes);
         }
     }
 
     /// Performs one engine effect. `wall` caches the wall-clock time, which is read on first use.
-    fn perform(&mut self, turn: &mut Turn<'_>, effect: Effect, wall: &mut Option<WallMs>) {
+    fn perform(&mut self, turn: &mut Turn<'_>, effect: EngineEffect, wall: &mut Option<WallMs>) {
         match effect {
-            Effect::Fetch { from, max } => self.fetch(turn, from, max),
-            Effect::Refetch { from, max } => self.refetch(turn, from, max),
-            Effect::Deliver { consumer, offset, attempt, ticket } => {
+            EngineEffect::Fetch { from, max } => self.fetch(turn, from, max),
+            EngineEffect::Refetch { from, max } => self.refetch(turn, from, max),
+            EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
                 self.deliver(turn, consumer, (offset, attempt), ticket);
                 if attempt == 1 {
                     let now = *wall.get_or_insert_with(Clock::wall);
-                    self.metrics.took(self.publish_time(offset), now, 1);
+                    self.metrics.delivery_latency(self.publish_time(offset), now, 1);
                 }
             }
-            Effect::Void { consumer, ticket } => {
+            EngineEffect::CancelQueued { consumer, ticket } => {
                 // The delivery to cancel may still be staged.
                 self.push_filled(turn);
                 if let Some(queue) = self.streams.get(&consumer) {
                     queue.void(ticket);
                 }
             }
-            Effect::Revoke { offset, attempt } => {
+            EngineEffect::Revoke { offset, attempt } => {
                 self.traced.end(offset, "revoked");
                 if let Some(queue) = self.streams.get(&attempt.consumer) {
                     queue.revoke(offset, attempt);
                 }
             }
-            Effect::Release { offset } | Effect::Evict { offset } => {
+            EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                 self.bodies.remove(offset);
             }
-            Effect::Record(step) => self.record(turn, step),
-            Effect::DeadLetter { offset, attempt, reason } => {
+            EngineEffect::Record(step) => self.record(turn, step),
+            EngineEffect::DeadLetter { offset, attempt, reason } => {
                 self.dead_letter(turn, offset, attempt, reason);
             }
-            Effect::Note(note) => self.note(turn, note),
+            EngineEffect::Note(note) => self.note(turn, note),
         }
     }
 
@@ -703,8 +703,8 @@ impl ReliableSubscription {
         self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
         let saved = self.engine.progress().tasks().saved.get(&offset);
         let record = saved
-            .map_or_else(|| body.clone(), |it| tasks::with_saved(turn.topic, offset, body, it));
-        if queue.fill(ticket, Delivered { offset, attempt, record }) {
+            .map_or_else(|| body.clone(), |saved| tasks::with_saved(turn.topic, offset, body, saved));
+        if queue.stage(ticket, Delivered { offset, attempt, record }) {
             self.filled.push(consumer);
         }
     }
@@ -713,7 +713,7 @@ impl ReliableSubscription {
         self.bodies.get(offset).map_or(WallMs(0), Record::publish_time)
     }
 
-    fn record(&self, turn: &mut Turn<'_>, step: Step) {
+    fn record(&self, turn: &mut Turn<'_>, step: ProgressStep) {
         turn.steps.push(ProgressRecord { subscription: self.id, step });
     }
 
@@ -733,7 +733,7 @@ impl ReliableSubscription {
                 result,
             });
         };
-        turn.letters.push(Letter {
+        turn.dead_letters.push(PendingDeadLetter {
             subscription: self.id,
             name: self.name.clone(),
             offset,
@@ -744,16 +744,16 @@ impl ReliableSubscription {
         });
     }
 
-    fn note(&mut self, turn: &Turn<'_>, note: Note) {
+    fn note(&mut self, turn: &Turn<'_>, note: DeliveryNotice) {
         let (topic, subscription) = (&turn.topic.name, &self.name);
         match note {
-            Note::Unmatched(_) => {
+            DeliveryNotice::Unmatched(_) => {
                 tracing::debug!(%topic, %subscription, "skipped a message that matches no consumer's key filter");
             }
-            Note::Nack(offset) => self.traced.end(offset, "nack"),
-            Note::AckTimeout(offset) => self.traced.end(offset, "ack_timeout"),
-            Note::ConsumerGone(offset) => self.traced.end(offset, "consumer_gone"),
-            Note::Gap { first, end } => {
+            DeliveryNotice::Nack(offset) => self.traced.end(offset, "nack"),
+            DeliveryNotice::AckTimeout(offset) => self.traced.end(offset, "ack_timeout"),
+            DeliveryNotice::ConsumerGone(offset) => self.traced.end(offset, "consumer_gone"),
+            DeliveryNotice::Gap { first, end } => {
                 tracing::warn!(%topic, %subscription, %first, %end, "unacknowledged messages are missing from the log because of retention or a \
                      power loss; delivery continues after them");
             }

@@ -4,18 +4,18 @@
 //! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
 //! transfers them that way.
 
-use super::super::claim::{Claim, Verdict, Waiting};
+use super::super::claim::{ClientSettlement, ClientDisposition, JournalWaiter};
 use super::super::dispatch::Dispatch;
 use super::super::message::Reply;
-use super::super::tasks::{Seen, SeenTask, TaskCall, Wanted};
+use super::super::tasks::{TaskInspection, InspectedTask, TaskCall, TaskSelector};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
 use crate::Few;
-use crate::topic::Mark;
+use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
-use danube_core::delivery::records::Saved;
-use danube_core::delivery::{Phase, Standing};
+use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::{TaskPhase, TaskDeliveryStatus};
 use danube_core::task::CHECKPOINT_LEN_MAX;
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
 use std::collections::BTreeSet;
@@ -30,12 +30,12 @@ const INTERRUPTED_MAX: usize = 1_024;
 impl ReliableTopic {
     /// Journals newly set task feature flags and applies them to all subscriptions. Later
     /// subscriptions inherit them.
-    pub(super) fn note_marks(&mut self, now: Tick) {
-        for mark in Mark::ALL {
+    pub(super) fn record_new_marks(&mut self, now: Tick) {
+        for mark in FeatureMark::ALL {
             if self.signals.has(mark) && !std::mem::replace(&mut self.marks[mark as usize], true) {
                 self.progress.steps.push(mark.record());
-                self.tell_retention();
-                self.with_each(now, ReliableSubscription::follow_queue);
+                self.sync_log_retention();
+                self.with_each(now, ReliableSubscription::apply_queue_policy);
             }
         }
     }
@@ -45,8 +45,8 @@ impl ReliableTopic {
         self.on_tail(now);
         self.cancelled = cancelled.clone();
         let mut counts = std::mem::take(&mut self.interrupted);
-        self.with_each(now, |known, turn| {
-            known.cancel(turn, cancelled, |root, count| {
+        self.with_each(now, |sub, turn| {
+            sub.cancel(turn, cancelled, |root, count| {
                 counts.extend((count > 0).then(|| (Arc::clone(root), count)))
             });
         });
@@ -61,7 +61,7 @@ impl ReliableTopic {
         name: &dyn Fn(ConsumerId) -> String,
     ) {
         let wall = Clock::wall();
-        self.with_each(now, |known, _| known.engine.set_clock(now, wall));
+        self.with_each(now, |sub, _| sub.engine.set_clock(now, wall));
         self.on_tail(now);
         self.on_drained(now);
         match call {
@@ -71,22 +71,22 @@ impl ReliableTopic {
                 self.interrupted.retain(|(of, _)| **of != root);
             }
             TaskCall::Change { subscription, claim, reply } => {
-                self.change(now, subscription, &claim, reply)
+                self.change_task(now, subscription, &claim, reply)
             }
-            TaskCall::Look { wanted, reply } => drop(reply.send(Ok(self.look(now, &wanted, name)))),
+            TaskCall::Inspect { selector: wanted, reply } => drop(reply.send(Ok(self.inspect_tasks(now, &wanted, name)))),
         }
     }
 
-    fn change(
+    fn change_task(
         &mut self,
         now: Tick,
         only: Option<SubscriptionName>,
-        claim: &Claim,
+        claim: &ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     ) {
         let mut names = only.map_or_else(
-            || self.subscriptions.by_name().map(|it| it.name.clone()).collect(),
-            |it| vec![it],
+            || self.subscriptions.by_name().map(|sub| sub.name.clone()).collect(),
+            |name| vec![name],
         );
         if let Err(fault) =
             names.iter().try_for_each(|name| self.check_saved(name, std::slice::from_ref(claim)))
@@ -94,44 +94,44 @@ impl ReliableTopic {
             return drop(reply.send(Err(fault)));
         }
         names.retain(|name| {
-            self.with(now, name, |known, turn| known.settle(turn, claim))
-                .is_some_and(|it| it.stale.is_empty())
+            self.with_subscription(now, name, |sub, turn| sub.settle(turn, claim))
+                .is_some_and(|outcome| outcome.stale.is_empty())
         });
         let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
-        self.progress.waiting.push(Waiting::Claimed(Box::new(done), Few::new()));
+        self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
     }
 
-    fn look(&self, now: Tick, wanted: &Wanted, name: &dyn Fn(ConsumerId) -> String) -> Seen {
-        let mut seen = Seen { consumers: self.connected(), ..Seen::default() };
+    fn inspect_tasks(&self, now: Tick, wanted: &TaskSelector, name: &dyn Fn(ConsumerId) -> String) -> TaskInspection {
+        let mut seen = TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
         for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
         {
             seen.backlog += engine.progress().backlog(self.tail);
             let offsets: BTreeSet<Offset> = match wanted {
-                Wanted::At(offsets) => offsets.iter().copied().collect(),
-                Wanted::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
+                TaskSelector::At(offsets) => offsets.iter().copied().collect(),
+                TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
             };
             seen.tasks.extend(offsets.into_iter().map(|offset| {
-                let standing = engine.standing(now, offset);
-                let worker = if let Phase::Running { consumer, .. } = standing.phase {
+                let standing = engine.task_status(now, offset);
+                let worker = if let TaskPhase::Running { consumer, .. } = standing.phase {
                     Some(name(consumer))
                 } else {
                     None
                 };
-                SeenTask { offset, subscription: Some(subscription.clone()), standing, worker }
+                InspectedTask { offset, subscription: Some(subscription.clone()), status: standing, worker }
             }));
         }
         if self.subscriptions.all().is_empty() {
             seen.backlog = self.log.count();
             let offsets = match wanted {
-                Wanted::At(offsets) => offsets.clone(),
-                Wanted::Unfinished(len_max) => {
+                TaskSelector::At(offsets) => offsets.clone(),
+                TaskSelector::Unfinished(len_max) => {
                     (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
                 }
             };
-            let unheard = |offset| SeenTask {
+            let unheard = |offset| InspectedTask {
                 offset,
                 subscription: None,
-                standing: Standing::default(),
+                status: TaskDeliveryStatus::default(),
                 worker: None,
             };
             seen.tasks.extend(offsets.into_iter().map(unheard));
@@ -145,14 +145,14 @@ impl ReliableTopic {
     pub(super) fn check_saved(
         &self,
         subscription: &SubscriptionName,
-        claims: &[Claim],
+        claims: &[ClientSettlement],
     ) -> Result<(), Fault> {
         let (topic, mut more) = (&self.topic.name, 0);
         for claim in claims {
-            let (bytes, words) = match &claim.verdict {
-                Verdict::Report(it) => (it.checkpoint.as_deref(), it.status.as_deref()),
-                Verdict::Park(it) => (Some(&*it.default), Some(&*it.reason)),
-                Verdict::Resume(answer) => (Some(&**answer), None),
+            let (bytes, status_text) = match &claim.verdict {
+                ClientDisposition::Report(report) => (report.checkpoint.as_deref(), report.status.as_deref()),
+                ClientDisposition::Park(park) => (Some(&*park.default), Some(&*park.reason)),
+                ClientDisposition::Resume(answer) => (Some(&**answer), None),
                 _ => continue,
             };
             self.deps.catalog.check_tasks()?;
@@ -164,21 +164,21 @@ impl ReliableTopic {
                      reference"
                 )));
             }
-            let known = self
+            let sub = self
                 .subscriptions
                 .get(subscription)
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
-            let empty = Saved::default().bytes();
-            more += match (&claim.verdict, known.engine.progress().tasks().saved.get(&claim.first))
+            let empty = SavedTaskState::default().bytes();
+            more += match (&claim.verdict, sub.engine.progress().tasks().saved.get(&claim.first))
             {
-                (Verdict::Report(_), _) if bytes.is_none() && words.is_none() => 0,
-                (Verdict::Report(_), Some(before)) => len.saturating_sub(before.checkpoint.len()),
-                (Verdict::Resume(_), _) => len.saturating_sub(empty),
-                _ => empty + len + words.map_or(0, str::len),
+                (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,
+                (ClientDisposition::Report(_), Some(before)) => len.saturating_sub(before.checkpoint.len()),
+                (ClientDisposition::Resume(_), _) => len.saturating_sub(empty),
+                _ => empty + len + status_text.map_or(0, str::len),
             };
         }
         let kept =
-            self.subscriptions.all().iter().map(|it| it.engine.progress().tasks().saved_bytes);
+            self.subscriptions.all().iter().map(|sub| sub.engine.progress().tasks().saved_bytes);
         if more > 0 && kept.sum::<usize>() + more > SAVED_BYTES_MAX {
             return Err(Fault::exhausted(format!(
                 "topic `{topic}`: its unfinished tasks have {} MiB of checkpoints and answers, which is all that a topic \

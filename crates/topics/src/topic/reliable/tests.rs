@@ -2,15 +2,15 @@
 
 use super::*;
 use crate::topics::tests::standalone;
-use danube_broker_telemetry::metrics::Figures;
-use danube_core::ownership::Drain;
+use danube_broker_telemetry::metrics::BrokerWideStats;
+use danube_core::ownership::DrainReason;
 use danube_core::{ConsumerName, Delivery, Intent, ProducerId, SubscriptionType, TopicName};
 use danube_wire::proto::danube::StreamMessage;
 
 const SUBSCRIPTION: &str = "workers";
 
 #[tokio::test]
-async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
+async fn an_overdue_log_read_is_reported_as_a_stall() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let topics = standalone(dir.path()).await;
     let (deps, topic) = (&topics.deps, TopicName::parse("/default/jobs").expect("well formed"));
@@ -22,23 +22,23 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
         kind: SubscriptionType::Shared,
         consumer: ConsumerName::parse("c").expect("well formed"),
         key_filters: Vec::new(),
-        by_number: true,
+        reconnects_by_id: true,
         pattern: None,
     };
     topics.attach(&topic, request, None).await.expect("attached");
     let record = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
     handle.append_copies(vec![record]).await.expect("stored");
-    let scrape = || deps.metrics.render(Figures::default(), deps.clock.elapsed(), Clock::wall());
+    let scrape = || deps.metrics.render(BrokerWideStats::default(), deps.clock.elapsed(), Clock::wall());
     let identity = handle.identity();
-    topics.drain(identity.id, Drain::Unload).await;
+    topics.drain(identity.id, DrainReason::Unload).await;
 
     // Load the same subscription into a separate driver whose log reads never complete.
     let view = deps.catalog.view();
     let record = view.topic(&topic).and_then(|t| t.subscriptions.get(&subscription));
     let record = record.expect("attached");
     let log = deps.store.topic(identity.id, identity.epoch);
-    let mut known = ReliableSubscription::load(deps, identity, &log, &subscription, record);
-    let signals = Arc::<Signals>::default();
+    let mut sub = ReliableSubscription::load(deps, identity, &log, &subscription, record);
+    let signals = Arc::<ActorSignals>::default();
     let completions = Completions::new(&signals);
     let (mut steps, mut letters) = (Vec::new(), Vec::new());
     let mut at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
@@ -50,14 +50,14 @@ async fn a_subscription_that_waits_for_the_log_in_vain_is_counted_and_told() {
             completions: &completions,
             steps: &mut steps,
             waiting: &mut crate::Few::new(),
-            letters: &mut letters,
+            dead_letters: &mut letters,
         };
-        act(&mut known, turn);
-        known.watch(turn);
-        known.next_deadline()
+        act(&mut sub, turn);
+        sub.check_stall(turn);
+        sub.next_deadline()
     };
     let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
-    let opened = at(0, &mut |known, turn| drop(known.open(turn, consumer, Wire::Compatible(None))));
+    let opened = at(0, &mut |sub, turn| drop(sub.open(turn, consumer, ConsumerProtocol::Compatible(None))));
     assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
     at(10_000, &mut |_, _| {});
     assert!(!scrape().contains(STALLED));

@@ -4,18 +4,18 @@
 //! per [`REPORT_INTERVAL_MS`].
 
 use danube_core::Tick;
-use danube_core::delivery::Why;
+use danube_core::delivery::WaitReason;
 use std::fmt;
 
 /// Minimum time between two stall reports for one subscription, in milliseconds.
-const REMIND_MS: u64 = 60_000;
+const REPORT_INTERVAL_MS: u64 = 60_000;
 
 /// Tracks whether one subscription is stalled and when that was last reported.
 #[derive(Debug, Default)]
-pub(super) struct Watch {
+pub(super) struct StallDetector {
     stall: Option<Stall>,
     /// When a stall was last reported. Kept after the stall ends.
-    told: Option<Tick>,
+    reported_at: Option<Tick>,
 }
 
 /// A stall that is still in progress.
@@ -26,14 +26,14 @@ struct Stall {
 
 /// A report of a stalled subscription, for the broker's log.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Alarm {
+pub(super) struct StallAlarm {
     /// The cause of the stall.
-    pub(super) why: Why,
+    pub(super) why: WaitReason,
     /// Time since the stall was first observed, in milliseconds.
     pub(super) for_ms: u64,
 }
 
-impl fmt::Display for Alarm {
+impl fmt::Display for StallAlarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -44,9 +44,9 @@ impl fmt::Display for Alarm {
     }
 }
 
-impl Watch {
+impl StallDetector {
     /// Records whether the subscription is stalled now. Returns an alarm if a report is due.
-    pub(super) fn look(&mut self, now: Tick, stall: Option<Why>) -> Option<Alarm> {
+    pub(super) fn observe(&mut self, now: Tick, stall: Option<WaitReason>) -> Option<StallAlarm> {
         let Some(why) = stall else {
             self.stall = None;
             return None;
@@ -56,8 +56,8 @@ impl Watch {
         if self.remind_at().is_some_and(|at| now < at) {
             return None;
         }
-        self.told = Some(now);
-        Some(Alarm { why, for_ms: now.0.saturating_sub(since.0) })
+        self.reported_at = Some(now);
+        Some(StallAlarm { why, for_ms: now.0.saturating_sub(since.0) })
     }
 
     /// Returns when to check for a stall again if no event arrives. `overdue_at` is when the
@@ -70,7 +70,7 @@ impl Watch {
     }
 
     fn remind_at(&self) -> Option<Tick> {
-        self.told.map(|told| told.after_ms(REMIND_MS))
+        self.reported_at.map(|reported_at| reported_at.after_ms(REPORT_INTERVAL_MS))
     }
 }
 
@@ -78,30 +78,30 @@ impl Watch {
 mod tests {
     use super::*;
     use danube_core::Offset;
-    use danube_core::delivery::Owed;
+    use danube_core::delivery::OverdueOperation;
     use expect_test::expect;
 
     #[test]
-    fn an_alarm_says_exactly_why() {
-        let owed = Owed::Read { from: Offset(7) };
-        let alarm = Alarm { why: Why::Overdue { owed, for_ms: 12_000 }, for_ms: 0 };
+    fn an_alarm_states_its_cause() {
+        let owed = OverdueOperation::Read { from: Offset(7) };
+        let alarm = StallAlarm { why: WaitReason::Overdue { operation: owed, for_ms: 12_000 }, for_ms: 0 };
         expect!["the subscription does not move though a consumer is free: stalled: the read of the log from offset 7 is overdue for 12.0 s, which is a defect of the broker; please report it, and restart the broker to set it going"].assert_eq(&alarm.to_string());
     }
 
     #[test]
-    fn a_stall_is_told_when_it_begins_and_each_minute_after() {
-        let mut watch = Watch::default();
-        assert_eq!(watch.look(Tick(5), None), None);
+    fn a_stall_is_reported_at_once_and_then_every_minute() {
+        let mut watch = StallDetector::default();
+        assert_eq!(watch.observe(Tick(5), None), None);
         assert_eq!(watch.next_deadline(Some(Tick(7))), Some(Tick(7)));
-        let stalled = || Some(Why::Stalled);
-        let alarm = |for_ms| Some(Alarm { why: Why::Stalled, for_ms });
-        assert_eq!(watch.look(Tick(10), stalled()), alarm(0));
+        let stalled = || Some(WaitReason::Stalled);
+        let alarm = |for_ms| Some(StallAlarm { why: WaitReason::Stalled, for_ms });
+        assert_eq!(watch.observe(Tick(10), stalled()), alarm(0));
         assert_eq!(watch.next_deadline(Some(Tick(7))), Some(Tick(60_010)), "no busy waiting");
-        assert_eq!(watch.look(Tick(60_009), stalled()), None);
-        assert_eq!(watch.look(Tick(60_010), stalled()), alarm(60_000));
-        assert_eq!(watch.look(Tick(60_020), None), None);
+        assert_eq!(watch.observe(Tick(60_009), stalled()), None);
+        assert_eq!(watch.observe(Tick(60_010), stalled()), alarm(60_000));
+        assert_eq!(watch.observe(Tick(60_020), None), None);
         assert_eq!(watch.next_deadline(None), None);
-        assert_eq!(watch.look(Tick(60_030), stalled()), None, "it comes and goes");
-        assert_eq!(watch.look(Tick(120_010), stalled()), alarm(59_980));
+        assert_eq!(watch.observe(Tick(60_030), stalled()), None, "it comes and goes");
+        assert_eq!(watch.observe(Tick(120_010), stalled()), alarm(59_980));
     }
 }

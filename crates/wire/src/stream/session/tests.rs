@@ -63,7 +63,7 @@ fn framed(frame: &ClientFrame) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn frames_are_the_same_however_their_bytes_are_cut(
+    fn frames_decode_at_any_chunk_boundaries(
         // The range includes ids whose encoding looks like the tag of a message field.
         batches in prop::collection::vec((0_u32..40, 1_u64..300, 0_usize..3000), 0..4),
         cuts in prop::collection::vec(0_usize..12_000, 0..8),
@@ -92,7 +92,7 @@ async fn large_batches_are_shared_on_both_sides() {
 }
 
 #[tokio::test]
-async fn a_broken_stream_is_refused_with_what_is_wrong() {
+async fn malformed_streams_are_rejected_with_the_cause() {
     let whole = framed(&frame(&[(1, 1, 10)]));
     let mut compressed = whole.clone();
     compressed[0] = 1;

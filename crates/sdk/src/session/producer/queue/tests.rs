@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MS: Duration = Duration::from_millis(1);
 
-fn limits(batch_messages_max: u32) -> Limits {
+fn limits(batch_messages_max: u32) -> BatchLimits {
     let (batch_bytes_max, linger) = (1 << 16, Duration::ZERO);
-    Limits { batch_messages_max, batch_bytes_max, linger, timeout: TIMEOUT }
+    BatchLimits { batch_messages_max, batch_bytes_max, linger, timeout: TIMEOUT }
 }
 
-fn queue(limits: Limits) -> Queue {
-    Queue::new("producer `p` on topic `/n/t`".into(), "/n/t".into(), limits)
+fn queue(limits: BatchLimits) -> SendQueue {
+    SendQueue::new("producer `p` on topic `/n/t`".into(), "/n/t".into(), limits)
 }
 
 fn opened(last_sequence: u64) -> ProducerOpened {
@@ -30,15 +30,15 @@ fn opened(last_sequence: u64) -> ProducerOpened {
     }
 }
 
-fn put(queue: &mut Queue, number: u32, now: Instant) -> Receipt {
+fn put(queue: &mut SendQueue, number: u32, now: Instant) -> Receipt {
     let payload = number.to_be_bytes();
     let message = Message { payload: &payload, ..Message::default() };
     queue.put(&message, || now).expect("not over").expect("room")
 }
 
-fn take(queue: &mut Queue, now: Instant) -> Vec<Batch> {
+fn take(queue: &mut SendQueue, now: Instant) -> Vec<Batch> {
     let mut out = Vec::new();
-    queue.take(1, now, &mut Budget::of_frame(), &mut out);
+    queue.take(1, now, &mut FrameBudget::full(), &mut out);
     out
 }
 
@@ -51,26 +51,26 @@ fn numbers(batch: &Batch) -> Vec<u32> {
     batch.messages.ranges().map(number).collect()
 }
 
-fn tell(queue: &mut Queue) {
-    queue.resolutions().into_iter().for_each(Resolution::tell);
+fn deliver_outcomes(queue: &mut SendQueue) {
+    queue.resolutions().into_iter().for_each(Resolution::deliver);
 }
 
 /// How the model broker handles the next batch.
 #[derive(Debug, Clone, Copy)]
-enum Mood {
+enum BrokerBehavior {
     Store,
     Retry,
     /// Rejects one message of the batch as invalid.
-    Wrong(u32),
+    RejectOne(u32),
 }
 
 #[derive(Debug, Clone)]
 enum Step {
     Put(u32),
     Send,
-    Handle(Mood),
+    Handle(BrokerBehavior),
     /// Delivers this many responses to the client.
-    Answer(usize),
+    Respond(usize),
     /// Advances the clock by this many milliseconds.
     Wait(u64),
     /// Breaks the stream, which loses the responses in transit, and reattaches the producer.
@@ -78,37 +78,37 @@ enum Step {
 }
 
 #[derive(Debug)]
-enum Answer {
+enum ModelResponse {
     Ack(PublishAck),
     Refusal(PublishRefusal),
 }
 
 /// A model broker that follows the protocol's sequencing and deduplication rules.
 #[derive(Debug, Default)]
-struct Broker {
+struct ModelBroker {
     log: Vec<u32>,
     last_sequence: u64,
     /// The responses to each accepted batch, by first sequence number, for replaying to duplicates.
-    said: BTreeMap<u64, Vec<(u64, u32, Option<u64>)>>,
+    history: BTreeMap<u64, Vec<(u64, u32, Option<u64>)>>,
     wire: VecDeque<Batch>,
-    answers: VecDeque<Answer>,
+    responses: VecDeque<ModelResponse>,
 }
 
-impl Broker {
-    fn handle(&mut self, mood: Mood) {
+impl ModelBroker {
+    fn handle(&mut self, behavior: BrokerBehavior) {
         let Some(batch) = self.wire.pop_front() else { return };
         let (first, count) = (batch.first_sequence, batch.messages.count());
         let expected = self.last_sequence + 1;
-        let refusal = match mood {
+        let refusal = match behavior {
             _ if first < expected => {
-                let said = self.said.get(&first).expect("a batch keeps number and boundaries");
-                return said.clone().into_iter().for_each(|part| self.say(part));
+                let parts = self.history.get(&first).expect("a batch keeps number and boundaries");
+                return parts.clone().into_iter().for_each(|part| self.respond(part));
             }
             _ if first > expected => Refusal::OutOfOrder,
-            Mood::Retry => Refusal::Retry,
-            Mood::Store | Mood::Wrong(_) => {
-                let wrong = match mood {
-                    Mood::Wrong(index) => index % count,
+            BrokerBehavior::Retry => Refusal::Retry,
+            BrokerBehavior::Store | BrokerBehavior::RejectOne(_) => {
+                let wrong = match behavior {
+                    BrokerBehavior::RejectOne(index) => index % count,
                     _ => count,
                 };
                 return self.store(&batch, wrong);
@@ -119,7 +119,7 @@ impl Broker {
 
     fn store(&mut self, batch: &Batch, wrong: u32) {
         let (first, count) = (batch.first_sequence, batch.messages.count());
-        let mut said = Vec::new();
+        let mut parts = Vec::new();
         let all = numbers(batch);
         for (range, is_wrong) in
             [(0..wrong, false), (wrong..(wrong + 1).min(count), true), (wrong + 1..count, false)]
@@ -131,16 +131,16 @@ impl Broker {
             if !is_wrong {
                 self.log.extend(&all[range.start as usize..range.end as usize]);
             }
-            said.push((first + u64::from(range.start), range.end - range.start, offset));
+            parts.push((first + u64::from(range.start), range.end - range.start, offset));
         }
         self.last_sequence = first + u64::from(count) - 1;
-        said.iter().for_each(|part| self.say(*part));
-        self.said.insert(first, said);
+        parts.iter().for_each(|part| self.respond(*part));
+        self.history.insert(first, parts);
     }
 
-    fn say(&mut self, (first_sequence, count, offset): (u64, u32, Option<u64>)) {
+    fn respond(&mut self, (first_sequence, count, offset): (u64, u32, Option<u64>)) {
         match offset {
-            Some(first_offset) => self.answers.push_back(Answer::Ack(PublishAck {
+            Some(first_offset) => self.responses.push_back(ModelResponse::Ack(PublishAck {
                 producer: 1,
                 first_sequence,
                 first_offset,
@@ -151,7 +151,7 @@ impl Broker {
     }
 
     fn refuse(&mut self, first_sequence: u64, count: u32, refusal: Refusal) {
-        self.answers.push_back(Answer::Refusal(PublishRefusal {
+        self.responses.push_back(ModelResponse::Refusal(PublishRefusal {
             producer: 1,
             first_sequence,
             count,
@@ -162,18 +162,18 @@ impl Broker {
     }
 }
 
-struct World {
-    queue: Queue,
-    broker: Broker,
+struct Simulation {
+    queue: SendQueue,
+    broker: ModelBroker,
     now: Instant,
     receipts: Vec<Receipt>,
 }
 
-impl World {
-    fn new() -> World {
+impl Simulation {
+    fn new() -> Simulation {
         let mut queue = queue(limits(3));
         queue.attached(&opened(0), "");
-        World { queue, broker: Broker::default(), now: Instant::now(), receipts: Vec::new() }
+        Simulation { queue, broker: ModelBroker::default(), now: Instant::now(), receipts: Vec::new() }
     }
 
     fn step(&mut self, step: Step) {
@@ -185,27 +185,27 @@ impl World {
                 }
             }
             Step::Send => self.broker.wire.extend(take(&mut self.queue, self.now)),
-            Step::Handle(mood) => self.broker.handle(mood),
-            Step::Answer(count) => (0..count).for_each(|_| self.answer()),
+            Step::Handle(behavior) => self.broker.handle(behavior),
+            Step::Respond(count) => (0..count).for_each(|_| self.deliver_response()),
             Step::Wait(ms) => {
                 self.now += Duration::from_millis(ms);
-                if let Next::Reopen(_) = self.queue.expire(self.now) {
+                if let QueueAction::Reopen(_) = self.queue.expire(self.now) {
                     self.attach_again();
                 }
             }
             Step::Break => self.attach_again(),
         }
-        tell(&mut self.queue);
+        deliver_outcomes(&mut self.queue);
     }
 
-    fn answer(&mut self) {
-        match self.broker.answers.pop_front() {
+    fn deliver_response(&mut self) {
+        match self.broker.responses.pop_front() {
             None => {}
-            Some(Answer::Ack(ack)) => self.queue.acked(&ack),
-            Some(Answer::Refusal(refusal)) => match self.queue.refused(refusal, self.now) {
-                Next::Go => {}
-                Next::Reopen(_) => self.attach_again(),
-                Next::Over(error) => panic!("{error}"),
+            Some(ModelResponse::Ack(ack)) => self.queue.acked(&ack),
+            Some(ModelResponse::Refusal(refusal)) => match self.queue.refused(refusal, self.now) {
+                QueueAction::Continue => {}
+                QueueAction::Reopen(_) => self.attach_again(),
+                QueueAction::Fail(error) => panic!("{error}"),
             },
         }
     }
@@ -213,7 +213,7 @@ impl World {
     fn attach_again(&mut self) {
         self.queue.detached();
         self.broker.wire.clear();
-        self.broker.answers.clear();
+        self.broker.responses.clear();
         self.queue.attached(&opened(self.broker.last_sequence), "");
     }
 
@@ -223,7 +223,7 @@ impl World {
             if self.queue.is_empty() {
                 return;
             }
-            for step in [Step::Wait(5), Step::Send, Step::Handle(Mood::Store), Step::Answer(4)] {
+            for step in [Step::Wait(5), Step::Send, Step::Handle(BrokerBehavior::Store), Step::Respond(4)] {
                 self.step(step);
             }
         }
@@ -231,11 +231,11 @@ impl World {
     }
 }
 
-fn moods() -> impl Strategy<Value = Mood> {
+fn behaviors() -> impl Strategy<Value = BrokerBehavior> {
     prop_oneof![
-        4 => Just(Mood::Store),
-        2 => Just(Mood::Retry),
-        1 => any::<u32>().prop_map(Mood::Wrong),
+        4 => Just(BrokerBehavior::Store),
+        2 => Just(BrokerBehavior::Retry),
+        1 => any::<u32>().prop_map(BrokerBehavior::RejectOne),
     ]
 }
 
@@ -243,8 +243,8 @@ fn steps(wait_ms: std::ops::Range<u64>) -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         4 => (1_u32..8).prop_map(Step::Put),
         5 => Just(Step::Send),
-        6 => moods().prop_map(Step::Handle),
-        6 => (1_usize..4).prop_map(Step::Answer),
+        6 => behaviors().prop_map(Step::Handle),
+        6 => (1_usize..4).prop_map(Step::Respond),
         3 => wait_ms.prop_map(Step::Wait),
         1 => Just(Step::Break),
     ];
@@ -254,7 +254,7 @@ fn steps(wait_ms: std::ops::Range<u64>) -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #[test]
     fn every_message_is_stored_once_and_in_order(steps in steps(0..4)) {
-        let mut world = World::new();
+        let mut world = Simulation::new();
         steps.into_iter().for_each(|step| world.step(step));
         world.heal();
         let mut expected = Vec::new();
@@ -275,7 +275,7 @@ proptest! {
     /// stored twice or out of order.
     #[test]
     fn timed_out_messages_are_stored_at_most_once(steps in steps(0..20_000)) {
-        let mut world = World::new();
+        let mut world = Simulation::new();
         steps.into_iter().for_each(|step| world.step(step));
         world.heal();
         let log = &world.broker.log;
@@ -310,7 +310,7 @@ fn small_batches_are_few_and_grow() {
 #[test]
 fn a_batch_lingers_until_it_is_full_or_time_is_up() {
     let now = Instant::now();
-    let mut queue = queue(Limits { linger: 5 * MS, ..limits(2) });
+    let mut queue = queue(BatchLimits { linger: 5 * MS, ..limits(2) });
     queue.attached(&opened(0), "");
     let _first = put(&mut queue, 0, now);
     assert!(!queue.may_send(now) && queue.next_deadline(now) == Some(now + 5 * MS));
@@ -320,7 +320,7 @@ fn a_batch_lingers_until_it_is_full_or_time_is_up() {
 }
 
 #[test]
-fn one_message_always_has_room_and_the_window_keeps_the_others() {
+fn window_admits_one_message_then_applies_backpressure() {
     let now = Instant::now();
     let mut queue = queue(limits(100));
     queue.attached(&ProducerOpened { window_bytes: 10, ..opened(0) }, "");
@@ -344,13 +344,13 @@ fn a_refusal_within_a_batch_sends_the_rest_of_it_again() {
         retry_after_ms: 50,
         ..PublishRefusal::default()
     };
-    assert!(matches!(queue.refused(refusal, now), Next::Go));
+    assert!(matches!(queue.refused(refusal, now), QueueAction::Continue));
     assert_eq!(queue.next_deadline(now), Some(now + 50 * MS));
     assert!(take(&mut queue, now).is_empty());
     let [rest] = &take(&mut queue, now + 50 * MS)[..] else { panic!("the rest") };
     assert_eq!((rest.first_sequence, numbers(rest)), (3, vec![2, 3]));
     queue.acked(&PublishAck { producer: 1, first_sequence: 3, first_offset: 9, count: 2 });
-    tell(&mut queue);
+    deliver_outcomes(&mut queue);
     assert!(queue.is_empty());
     for (receipt, offset) in receipts.into_iter().zip(7..) {
         assert_eq!(receipt.now_or_never().expect("resolved").expect("stored").offset(), offset);
@@ -358,7 +358,7 @@ fn a_refusal_within_a_batch_sends_the_rest_of_it_again() {
 }
 
 #[test]
-fn who_waited_in_vain_is_told_why_it_was_refused() {
+fn timeout_error_includes_the_last_refusal() {
     let now = Instant::now();
     let mut queue = queue(limits(4));
     queue.attached(&opened(0), "");
@@ -371,9 +371,9 @@ fn who_waited_in_vain_is_told_why_it_was_refused() {
         reason: "the disk is full".into(),
         ..PublishRefusal::default()
     };
-    assert!(matches!(queue.refused(refusal, now), Next::Go));
+    assert!(matches!(queue.refused(refusal, now), QueueAction::Continue));
     queue.expire(now + TIMEOUT);
-    tell(&mut queue);
+    deliver_outcomes(&mut queue);
     let error = receipt.now_or_never().expect("resolved").expect_err("is not stored");
     assert!(error.to_string().contains("last refused: the disk is full"), "{error}");
 }

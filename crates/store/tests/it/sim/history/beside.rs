@@ -7,8 +7,8 @@ use super::{History, PAIRS_FROM, PRODUCERS, progress};
 use crate::sim::life::Request;
 use crate::sim::oracle::Violation;
 use bytes::Bytes;
-use danube_core::delivery::progress::Step;
-use danube_core::sequence::Origin;
+use danube_core::delivery::progress::ProgressStep;
+use danube_core::sequence::BatchOrigin;
 use danube_core::{Epoch, Offset, ProducerId, Retention, SubscriptionId, TopicId};
 use danube_store::{Store, TopicLog};
 use std::collections::BTreeMap;
@@ -94,7 +94,7 @@ impl History {
                 // here everything is to be written.
                 let epoch = self.open_producer(store, topic, ProducerId(producer));
                 let producer_id = ProducerId(producer);
-                let origin = Origin { producer: producer_id, epoch, after: 0, first_sequence };
+                let origin = BatchOrigin { producer: producer_id, epoch, after: 0, first_sequence };
                 let records = self.draw_records(topic);
                 self.topics[topic].sequences[producer as usize] += records.len() as u64;
                 let marked = (first_sequence..).zip(records).map(|(sequence, record)| {
@@ -109,7 +109,7 @@ impl History {
                 let number = self.next_message;
                 self.next_message += 1;
                 let offset = Offset(PAIRS_FROM + number);
-                let step = Step::Failed { offset, attempt: 1, blocked: false, reason: "".into() };
+                let step = ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "".into() };
                 let (topic, other) = (self.topics[topic].id, self.topics[other].id);
                 let record = records[0].clone();
                 self.pairs.push(Pair { topic, record, other, offset });

@@ -2,11 +2,11 @@
 //! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
-use crate::topic::{Claim, Mark, TopicIdentity, Verdict};
+use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity, ClientDisposition};
 use danube_catalog::Tombstones;
-use danube_core::delivery::records::Saved;
-use danube_core::delivery::{Effect, Event};
-use danube_core::task::{Task, TaskId};
+use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::{EngineEffect, EngineEvent};
+use danube_core::task::{TaskOptions, TaskId};
 use danube_core::{Offset, Tick};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::record::Record;
@@ -18,28 +18,28 @@ const STRANDED_MS: u64 = 50;
 
 impl ReliableSubscription {
     /// Applies the topic's task queue policy and feature flags to the engine.
-    pub(in crate::topic::reliable) fn follow_queue(&mut self, turn: &mut Turn<'_>) {
+    pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
         let policy = Arc::clone(&turn.topic.settings.load().queue);
-        let begins = !self.reorders && (policy.reorders() || turn.signals.has(Mark::Reorders));
+        let begins = !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
         self.reorders |= begins;
-        let uses_leases = policy.uses_leases || turn.signals.has(Mark::Leases);
+        let uses_leases = policy.uses_leases || turn.signals.has(FeatureMark::Leases);
         let events = [
-            Some(Event::QueueChanged(policy)),
-            begins.then_some(Event::Reorders),
-            uses_leases.then_some(Event::UsesLeases),
+            Some(EngineEvent::QueueChanged(policy)),
+            begins.then_some(EngineEvent::Reorders),
+            uses_leases.then_some(EngineEvent::UsesLeases),
         ];
         self.step_all(turn, events.into_iter().flatten());
     }
 
     /// Returns whether to accept a settlement that does not identify its delivery attempt. The
     /// first lease extension also enables leases on the topic.
-    pub(super) fn hears(&mut self, turn: &mut Turn<'_>, claim: &Claim) -> bool {
-        if matches!(claim.verdict, Verdict::Report(_)) {
-            turn.signals.mark(Mark::Leases);
-            self.step(turn, Event::UsesLeases);
+    pub(super) fn accepts_settlement(&mut self, turn: &mut Turn<'_>, claim: &ClientSettlement) -> bool {
+        if matches!(claim.verdict, ClientDisposition::Report(_)) {
+            turn.signals.mark(FeatureMark::Leases);
+            self.step(turn, EngineEvent::UsesLeases);
         }
         let is_own = |consumer| {
-            self.streams.get(&consumer).is_some_and(|it| it.connection == claim.connection)
+            self.streams.get(&consumer).is_some_and(|queue| queue.connection == claim.connection)
         };
         claim.connection.is_none() || !self.engine.is_superseded(claim.first, is_own)
     }
@@ -50,20 +50,20 @@ impl ReliableSubscription {
         &mut self,
         turn: &mut Turn<'_>,
         cancelled: &Tombstones,
-        mut tell: impl FnMut(&Arc<str>, u32),
+        mut on_revoked: impl FnMut(&Arc<str>, u32),
     ) {
         let before = std::mem::replace(&mut self.cancelled, cancelled.clone());
         for tombstone in cancelled.since(&before) {
             let mut effects = super::EFFECTS.take();
             self.engine.step(turn.now, cancellation(turn.topic, &tombstone.root), &mut effects);
-            let revoked = effects.iter().filter(|it| matches!(it, Effect::Revoke { .. }));
-            tell(&tombstone.root, revoked.count() as u32);
+            let revoked = effects.iter().filter(|effect| matches!(effect, EngineEffect::Revoke { .. }));
+            on_revoked(&tombstone.root, revoked.count() as u32);
             self.perform_all(turn, effects);
         }
     }
 
     /// Returns the task options in a message's attributes. Those of a dead letter are ignored.
-    pub(super) fn task(&self, record: &Record) -> Option<Box<Task>> {
+    pub(super) fn task(&self, record: &Record) -> Option<Box<TaskOptions>> {
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
         task.is_cancelled =
             task.root.as_ref().is_some_and(|root| self.cancelled.get(root).is_some());
@@ -81,7 +81,7 @@ impl ReliableSubscription {
         let Some((_, stranded)) = self.stranded.take_if(|(at, _)| *at <= turn.now) else { return };
         for (consumer, ticket) in stranded {
             if self.streams.get(&consumer).is_some_and(|queue| queue.withdraw(ticket)) {
-                self.step(turn, Event::Busy { consumer });
+                self.step(turn, EngineEvent::WorkerBusy { consumer });
             }
         }
     }
@@ -89,9 +89,9 @@ impl ReliableSubscription {
 
 /// Builds the event that cancels a task tree. If `root` is the id of a task in this topic, that
 /// task is cancelled too.
-fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> Event {
+fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> EngineEvent {
     let itself = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
-    Event::Cancelled { root: Arc::clone(root), offset: itself.map(|id| id.offset) }
+    EngineEvent::Cancelled { root: Arc::clone(root), offset: itself.map(|id| id.offset) }
 }
 
 /// Returns the message with its saved checkpoint and resume answer attached. Omits them if the
@@ -101,7 +101,7 @@ pub(super) fn with_saved(
     topic: &TopicIdentity,
     offset: Offset,
     body: &Record,
-    saved: &Saved,
+    saved: &SavedTaskState,
 ) -> Record {
     let record = body.with_saved(saved);
     if record.body().len() <= MESSAGE_LEN_MAX as usize {

@@ -1,0 +1,345 @@
+//! Formats numbers, times and the broker's status codes for display. A status is never conveyed by
+//! colour alone.
+
+use maud::{Markup, html};
+
+/// The severity of a status shown in the console.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StatusLevel {
+    /// The status is healthy.
+    Good,
+    /// The status is informational and needs no action.
+    Info,
+    /// An operator should check the status.
+    Warn,
+    /// An operator must act.
+    Bad,
+}
+
+impl StatusLevel {
+    fn class(self) -> &'static str {
+        match self {
+            StatusLevel::Good => "chip good",
+            StatusLevel::Info => "chip calm",
+            StatusLevel::Warn => "chip warn",
+            StatusLevel::Bad => "chip bad",
+        }
+    }
+
+    fn sign(self) -> &'static str {
+        match self {
+            StatusLevel::Good => "✓",
+            StatusLevel::Info => "•",
+            StatusLevel::Warn => "▲",
+            StatusLevel::Bad => "✕",
+        }
+    }
+}
+
+/// Renders a status badge with a label, a colour and a symbol for its severity.
+pub(crate) fn chip(level: StatusLevel, word: &str) -> Markup {
+    html! {
+        span class=(level.class()) { span aria-hidden="true" { (level.sign()) } " " (word) }
+    }
+}
+
+/// The severity, label and advice shown for one of the broker's status codes.
+pub(crate) struct StatusDescription {
+    pub(crate) level: StatusLevel,
+    pub(crate) label: &'static str,
+    pub(crate) advice: &'static str,
+}
+
+/// Returns the severity, label and advice for a status code such as `key_blocked`.
+pub(crate) fn describe_status(code: &str) -> StatusDescription {
+    let (level, word, advice) = match code {
+        "drained" => (StatusLevel::Good, "Drained", "No messages are waiting."),
+        "key_blocked" => (
+            StatusLevel::Bad,
+            "Key blocked",
+            "A message failed permanently, and the failure policy blocks its key until it is \
+             resolved. Other keys are still delivered. Move it to the dead-letter topic to \
+             edit and replay it, or let a consumer acknowledge it.",
+        ),
+        "blocked" => (
+            StatusLevel::Bad,
+            "Blocked",
+            "A message failed permanently, and the failure policy blocks all later messages \
+             until it is resolved. Move it to the dead-letter topic to edit and replay it, or \
+             move the cursor past it.",
+        ),
+        "dead_letter_failing" => (
+            StatusLevel::Bad,
+            "Dead letter not written",
+            "The message is kept until its dead letter is stored. Fix the reported error, \
+             such as a schema mismatch on the dead-letter topic, or choose another \
+             dead-letter topic.",
+        ),
+        "no_consumer" => (
+            StatusLevel::Warn,
+            "No consumer",
+            "Messages are kept until a consumer connects. Start a consumer for this \
+             subscription, or remove the subscription if it is no longer needed.",
+        ),
+        "no_consumer_for_key" => (
+            StatusLevel::Warn,
+            "Key without consumer",
+            "Only disconnected consumers have a filter that matches this key. If none \
+             reconnects within five minutes, the message is treated as matching no filter.",
+        ),
+        "window_full" => (
+            StatusLevel::Warn,
+            "In-flight limit reached",
+            "Too many messages are unacknowledged to deliver more. See below which consumers \
+             hold them. Add consumers or raise the limit.",
+        ),
+        "key_limited" => (
+            StatusLevel::Info,
+            "Key limits reached",
+            "Every key with pending tasks is at its limit. The Tasks page shows what each \
+             task is waiting for.",
+        ),
+        "not_due" => (
+            StatusLevel::Info,
+            "Nothing is due",
+            "The remaining messages are delayed and will be delivered when they are due.",
+        ),
+        "parked" => (
+            StatusLevel::Info,
+            "Parked",
+            "The remaining tasks are parked. Resume or cancel them on the Tasks page.",
+        ),
+        "deferred_full" => (
+            StatusLevel::Warn,
+            "Too many delayed messages",
+            "Later messages are read only as the delayed ones become due. Spread delayed \
+             work over more topics.",
+        ),
+        "delayed_full" => (
+            StatusLevel::Warn,
+            "Too many retries",
+            "So many messages await a retry that new ones are held back. See the failure \
+             reasons below. Delivery resumes as retries become due or are acknowledged.",
+        ),
+        "consumers_full" => (
+            StatusLevel::Warn,
+            "Consumers too slow",
+            "The send buffers of all consumers are full. Add consumers, or find out why they \
+             read slowly.",
+        ),
+        "awaiting_drain" => (
+            StatusLevel::Warn,
+            "Consumer not reading",
+            "A consumer is connected but does not read from its connection. Restart it; its \
+             messages are then redelivered to other consumers.",
+        ),
+        "rate_limited" => {
+            (StatusLevel::Info, "Rate limited", "Delivery continues as fast as the rate limit allows.")
+        }
+        "dead_lettering" => (StatusLevel::Info, "Writing a dead letter", "No action is needed."),
+        "awaiting_retry" => (
+            StatusLevel::Info,
+            "Awaiting retry",
+            "A message failed and will be redelivered automatically. See the failure reason \
+             below.",
+        ),
+        "awaiting_ack" => {
+            (StatusLevel::Info, "In flight", "A consumer is processing the first unacknowledged message.")
+        }
+        "failing" => (
+            StatusLevel::Warn,
+            "Keeps failing",
+            "A message has been redelivered repeatedly. See the failure reason that the \
+             consumer gave.",
+        ),
+        "fetching" => (StatusLevel::Info, "Reading", "No action is needed."),
+        "read_failing" => (
+            StatusLevel::Bad,
+            "Log not readable",
+            "The broker retries automatically. Its log output has the I/O error.",
+        ),
+        "log_failing" => (
+            StatusLevel::Bad,
+            "Log writes failing",
+            "Publishes and acks are rejected. Repair the disk or free some space; the broker \
+             then recovers automatically.",
+        ),
+        "disk_full" => (
+            StatusLevel::Bad,
+            "Disk full",
+            "Free some space: shorten retention, delete topics, or enlarge the disk.",
+        ),
+        "damaged" => (
+            StatusLevel::Bad,
+            "Damaged",
+            "The topic is unavailable. Stop the broker and run `danube doctor` on its data \
+             directory.",
+        ),
+        "stalled" => (
+            StatusLevel::Bad,
+            "Stalled",
+            "This is a bug in the broker. Unload the topic to restart it, and report the bug.",
+        ),
+        "dead_letters" => {
+            (StatusLevel::Warn, "Dead letters", "Check why they failed, then edit and replay them.")
+        }
+        "" => (StatusLevel::Info, "Live only", "Messages go to connected consumers and are not stored."),
+        _ => (StatusLevel::Info, "In progress", ""),
+    };
+    StatusDescription { level, label: word, advice }
+}
+
+/// Returns the display name of a topic intent.
+pub(crate) fn intent_label(name: &str) -> &str {
+    match name {
+        "realtime" => "Real-time",
+        "event_stream" => "Event stream",
+        "task_queue" => "Task queue",
+        "audit_log" => "Audit log",
+        other => other,
+    }
+}
+
+/// Returns a one-sentence description of a topic intent.
+pub(crate) fn intent_description(name: &str) -> &'static str {
+    match name {
+        "realtime" => "Only the latest values matter, as with live metrics and heartbeats.",
+        "event_stream" => "Every subscription gets every event at least once.",
+        "task_queue" => "Each task is either completed or dead-lettered.",
+        "audit_log" => "No message is skipped; one that keeps failing blocks delivery.",
+        _ => "",
+    }
+}
+
+/// Describes the durability of an acknowledged publish in a few words.
+pub(crate) fn durability(delivery: &str, wal_sync_mode: &str, persistence: &str) -> &'static str {
+    match (delivery, wal_sync_mode, persistence) {
+        ("NonReliable", ..) => "not stored",
+        (.., "tier") => "survives the loss of a machine",
+        (_, "async", _) => "is written asynchronously",
+        (_, "os_cache_flush", _) => "survives a broker crash",
+        (_, "fsync_batch", _) => "survives a power loss",
+        _ => "",
+    }
+}
+
+/// Describes how a subscription type distributes messages among its consumers.
+pub(crate) fn describe_subscription_type(kind: &str) -> &'static str {
+    match kind {
+        "exclusive" => "one consumer gets all messages",
+        "failover" => "one consumer gets all messages, and the others are on standby",
+        "shared" => "messages are distributed among the consumers",
+        "key_shared" => "each key goes to one consumer, in order",
+        _ => "",
+    }
+}
+
+/// Formats a number with thousands separators: `12,345`.
+pub(crate) fn number(value: u64) -> String {
+    let digits = value.to_string();
+    let mut text = String::with_capacity(digits.len() * 4 / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a count with a singular or plural noun: `1 topic`, `2 topics`.
+pub(crate) fn count(value: u64, one: &str, many: &str) -> String {
+    format!("{} {}", number(value), if value == 1 { one } else { many })
+}
+
+/// Formats a rate per second: `12.3/s`.
+pub(crate) fn rate(per_s: f64) -> String {
+    match per_s {
+        per_s if per_s < 0.05 => "0/s".to_owned(),
+        per_s if per_s < 100.0 => format!("{}/s", (per_s * 10.0).round() / 10.0),
+        // Rates fit in a `u64`.
+        per_s => format!("{}/s", number(per_s.round() as u64)),
+    }
+}
+
+/// Formats a size in binary units: `1.5 MiB`.
+pub(crate) fn bytes(value: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let (mut scaled, mut unit) = (value as f64, 0);
+    while scaled >= 1_024.0 && unit + 1 < UNITS.len() {
+        (scaled, unit) = (scaled / 1_024.0, unit + 1);
+    }
+    match unit {
+        0 => format!("{value} B"),
+        _ => format!("{scaled:.1} {}", UNITS[unit]),
+    }
+}
+
+/// Formats a duration given in milliseconds: `3 s`, `4 min 5 s`, `2 h 3 min`, `3 d 4 h`.
+pub(crate) fn span(ms: u64) -> String {
+    let seconds = ms / 1_000;
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds} s"),
+        (0, 0, minutes) => format!("{minutes} min {} s", seconds % 60),
+        (0, hours, minutes) => format!("{hours} h {minutes} min"),
+        (days, hours, _) => format!("{days} d {hours} h"),
+    }
+}
+
+/// Renders a timestamp as `2026-11-30 12:03:05 UTC`, with the exact time as a tooltip.
+pub(crate) fn time(ms: u64) -> Markup {
+    let exact = danube_ops::view::time(ms);
+    let short = exact.split('.').next().unwrap_or(&exact).replace('T', " ");
+    html! { time datetime=(exact) title=(exact) { (short.trim_end_matches('Z')) " UTC" } }
+}
+
+/// Renders a timestamp as `2026-11-30 12:03:05`, for columns whose heading already says UTC.
+pub(crate) fn table_time(ms: u64) -> Markup {
+    let exact = danube_ops::view::time(ms);
+    let short = exact.get(..19).unwrap_or(&exact).replace('T', " ");
+    html! { time datetime=(exact) title=(exact) { (short) } }
+}
+
+/// Renders the time of day as `12:03:05 UTC`, with the exact time as a tooltip.
+pub(crate) fn time_of_day(ms: u64) -> Markup {
+    let exact = danube_ops::view::time(ms);
+    let short = exact.get(11..19).unwrap_or(&exact).to_owned();
+    html! { time datetime=(exact) title=(exact) { (short) " UTC" } }
+}
+
+/// Capitalizes `text` and adds a full stop unless it already ends with punctuation.
+pub(crate) fn sentence(text: &str) -> String {
+    let end = if text.ends_with(['.', '!', '?', '…', ':']) { "" } else { "." };
+    format!("{}{end}", capitalize(text))
+}
+
+/// Capitalizes the first character of `text`.
+pub(crate) fn capitalize(text: &str) -> String {
+    let mut chars = text.chars();
+    let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    format!("{first}{}", chars.as_str())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_and_times_are_formatted() {
+        assert_eq!([0, 999, 1_000, 1_234_567].map(number), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(
+            [0.0, 0.26, 7.0, 99.94, 12_345.6].map(rate),
+            ["0/s", "0.3/s", "7/s", "99.9/s", "12,346/s"]
+        );
+        assert_eq!([512, 1_536, 3 << 30].map(bytes), ["512 B", "1.5 KiB", "3.0 GiB"]);
+        assert_eq!(
+            [900, 245_000, 7_380_000, 273_600_000].map(span),
+            ["0 s", "4 min 5 s", "2 h 3 min", "3 d 4 h"]
+        );
+        assert_eq!(count(1, "topic", "topics") + &count(2, "topic", "topics"), "1 topic2 topics");
+        let shown = time(1_796_040_000_250).into_string() + &time_of_day(1_796_040_000_250).into_string();
+        assert!(shown.contains(">2026-11-30 12:00:00 UTC<"), "{shown}");
+        assert!(shown.contains(">12:00:00 UTC<"), "{shown}");
+    }
+}

@@ -1,0 +1,337 @@
+//! Dispatchers, which decide which ready message of a subscription is delivered next.
+//!
+//! [`InOrderDispatcher`] (`Exclusive`, `Failover`, `Shared`) delivers in offset order up to the
+//! first blocked message. [`PerKeyDispatcher`] (`KeyShared`) delivers one message per key at a
+//! time, so a stuck message holds up only its key. [`FairDispatcher`] replaces the in-order one in
+//! a `Shared` subscription once its topic uses priorities or fairness keys.
+//!
+//! Invariant: a message is dispatched only while its body is cached.
+
+use super::bodies::READ_LEN_MAX;
+use super::fair::FairDispatcher;
+use super::per_key::PerKeyDispatcher;
+use super::list::SlotList;
+use super::members::{ConsumerSet, ConsumerPick};
+use super::slot::{KeyId, SlotId, Slots, StreamId};
+use super::stream::{ConsumerStream, ConsumerStreams};
+use crate::ids::{ConsumerId, Offset};
+use crate::policy::SubscriptionType;
+use crate::task::TaskOptions;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// A dispatcher's decision on what the engine should do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DispatchDecision {
+    /// Send this message to this consumer.
+    Send(SlotId, ConsumerId),
+    /// No consumer's filters match this message's key, so it must be skipped.
+    Unmatched(SlotId),
+    /// This message is next, but its evicted body must be read first; see [`Dispatcher::to_read`].
+    Read(SlotId),
+    /// No message can be dispatched now.
+    Wait,
+}
+
+/// Orders the ready messages of a subscription for delivery.
+#[derive(Debug, Clone)]
+pub(super) enum Dispatcher {
+    InOrder(InOrderDispatcher),
+    PerKey(PerKeyDispatcher),
+    Fair(Box<FairDispatcher>),
+}
+
+impl Dispatcher {
+    pub fn new(kind: SubscriptionType) -> Dispatcher {
+        match kind {
+            SubscriptionType::KeyShared => Dispatcher::PerKey(PerKeyDispatcher::default()),
+            _ => Dispatcher::InOrder(InOrderDispatcher {
+                kind,
+                fresh: SlotList::EMPTY,
+                returned: BTreeMap::new(),
+                due: BTreeMap::new(),
+                blocked: BTreeSet::new(),
+            }),
+        }
+    }
+
+    /// Returns the id of `key`, or 0 for in-order dispatch, which ignores keys. The caller must
+    /// then add a message with this key.
+    pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
+        match self {
+            Dispatcher::InOrder(_) => 0,
+            Dispatcher::PerKey(dispatcher) => dispatcher.key_id(key),
+            Dispatcher::Fair(dispatcher) => dispatcher.key_id(key),
+        }
+    }
+
+    /// Returns the text of a key id, or an empty string for in-order dispatch, which ignores keys.
+    pub fn key(&self, id: KeyId) -> Arc<str> {
+        match self {
+            Dispatcher::InOrder(_) => Arc::from(""),
+            Dispatcher::PerKey(dispatcher) => dispatcher.key(id),
+            Dispatcher::Fair(dispatcher) => dispatcher.key(id),
+        }
+    }
+
+    /// Adds a newly fetched message as ready for delivery.
+    pub fn insert(&mut self, slots: &mut Slots, id: SlotId, task: Option<&TaskOptions>) {
+        match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher.fresh.insert(slots, id),
+            Dispatcher::PerKey(dispatcher) => dispatcher.insert(slots, id),
+            Dispatcher::Fair(dispatcher) => dispatcher.insert(slots, id, task),
+        }
+    }
+
+    /// Makes a message ready again after a failed, released or delayed delivery.
+    pub fn requeue(&mut self, slots: &mut Slots, id: SlotId, was_delayed: bool) {
+        match self {
+            Dispatcher::InOrder(dispatcher) => {
+                let slot = slots.get(id);
+                let is_read_first = was_delayed && !slot.has_body;
+                let ready = if is_read_first { &mut dispatcher.due } else { &mut dispatcher.returned };
+                ready.insert(slot.offset, id);
+            }
+            Dispatcher::PerKey(dispatcher) => dispatcher.requeue(slots, id),
+            Dispatcher::Fair(dispatcher) => dispatcher.requeue(slots, id),
+        }
+    }
+
+    /// Removes a message from the ready set, because it was dispatched, delayed or poisoned.
+    pub fn take(&mut self, slots: &mut Slots, id: SlotId) {
+        match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher.remove_ready(slots, id),
+            Dispatcher::PerKey(dispatcher) => dispatcher.take(slots, id),
+            Dispatcher::Fair(dispatcher) => dispatcher.take(slots, id),
+        }
+    }
+
+    /// Removes a message that the engine no longer tracks, whatever its state.
+    pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
+        match self {
+            Dispatcher::InOrder(dispatcher) if slots.get(id).is_ready() => dispatcher.remove_ready(slots, id),
+            Dispatcher::InOrder(dispatcher) => {
+                dispatcher.blocked.remove(&slots.get(id).offset);
+            }
+            Dispatcher::PerKey(dispatcher) => dispatcher.remove(slots, id),
+            Dispatcher::Fair(dispatcher) => dispatcher.remove(slots, id),
+        }
+    }
+
+    /// Records whether the poison message at `offset` blocks the messages after it.
+    pub fn set_blocked(&mut self, offset: Offset, is_blocked: bool) {
+        // In `KeyShared`, any message that is not ready already holds up its key.
+        if let Dispatcher::InOrder(dispatcher) = self {
+            if is_blocked {
+                dispatcher.blocked.insert(offset);
+            } else {
+                dispatcher.blocked.remove(&offset);
+            }
+        }
+    }
+
+    /// Makes a message eligible for dispatch after its evicted body was read again.
+    pub fn on_body_loaded(&mut self, slots: &Slots, id: SlotId) {
+        match self {
+            Dispatcher::InOrder(dispatcher) => {
+                let due = dispatcher.due.remove_entry(&slots.get(id).offset);
+                dispatcher.returned.extend(due);
+            }
+            Dispatcher::PerKey(dispatcher) => dispatcher.on_body_loaded(slots, id),
+            Dispatcher::Fair(_) => {}
+        }
+    }
+
+    /// Returns the messages to refetch when the body of `id` is needed: `id` and, if predictable,
+    /// those dispatched after it. Fair dispatch adds none while the body cache is full.
+    pub fn to_read(&self, slots: &Slots, id: SlotId, is_full: bool) -> Vec<SlotId> {
+        let dispatcher = match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher,
+            Dispatcher::Fair(dispatcher) if !is_full => return dispatcher.upcoming(slots, id),
+            Dispatcher::Fair(_) | Dispatcher::PerKey(_) => return vec![id],
+        };
+        let offset = slots.get(id).offset;
+        let ready = if dispatcher.due.contains_key(&offset) { &dispatcher.due } else { &dispatcher.returned };
+        ready.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
+    }
+
+    /// Reassigns keys after consumers joined, left or changed their filters.
+    pub fn members_changed(&mut self, slots: &Slots) {
+        if let Dispatcher::PerKey(dispatcher) = self {
+            dispatcher.reassign_keys(slots);
+        }
+    }
+
+    /// Records whether a consumer stream can accept messages. A full or closed stream cannot.
+    pub fn capacity_changed(&mut self, stream: StreamId, has_capacity: bool) {
+        if let Dispatcher::PerKey(dispatcher) = self {
+            dispatcher.capacity_changed(stream, has_capacity);
+        }
+    }
+
+    /// Picks the next message and its consumer. The caller must act on the decision before calling
+    /// again: dispatch the message, skip it, or request its body.
+    pub fn next(&mut self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+        match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher.next(slots, members, streams),
+            Dispatcher::PerKey(dispatcher) => dispatcher.next(slots, members, streams),
+            Dispatcher::Fair(dispatcher) => {
+                let next = offer(dispatcher.first(), SubscriptionType::Shared, slots, members, streams);
+                if let DispatchDecision::Send(id, _) = next {
+                    dispatcher.charge(slots, id);
+                }
+                next
+            }
+        }
+    }
+
+    /// Returns whether a message could be dispatched if the unacked window and the consumers had
+    /// capacity.
+    pub fn has_sendable(&self, slots: &Slots) -> bool {
+        match self {
+            Dispatcher::InOrder(dispatcher) => dispatcher.first(slots).or(dispatcher.first_due(slots)).is_some(),
+            Dispatcher::PerKey(dispatcher) => dispatcher.sendable() > 0,
+            Dispatcher::Fair(dispatcher) => dispatcher.first().is_some(),
+        }
+    }
+
+    /// Returns whether dispatch could proceed right now, given space in the unacked window. If this
+    /// stays true after a step, the engine has stalled.
+    pub fn can_dispatch(&self, slots: &Slots, members: &ConsumerSet, streams: &ConsumerStreams) -> bool {
+        let has_capacity = |c: ConsumerId| streams.of(c).is_some_and(ConsumerStream::has_capacity);
+        match self {
+            Dispatcher::InOrder(dispatcher) => {
+                let can_go = dispatcher.first(slots).is_some_and(|id| slots.get(id).has_body);
+                let can_be_read =
+                    || dispatcher.first_due(slots).is_some_and(|id| !slots.get(id).is_body_requested);
+                (can_go || can_be_read()) && members.has_available_consumer(dispatcher.kind, has_capacity)
+            }
+            Dispatcher::PerKey(dispatcher) => dispatcher.can_dispatch(slots),
+            Dispatcher::Fair(dispatcher) => {
+                dispatcher.first().is_some_and(|id| !slots.get(id).is_body_requested)
+                    && members.has_available_consumer(SubscriptionType::Shared, has_capacity)
+            }
+        }
+    }
+
+    /// Returns how urgently more messages should be read from the log. `KeyShared` wants more while
+    /// a consumer with capacity has nothing to receive, or fewer than `enough` keys are
+    /// deliverable.
+    pub fn fetch_demand(&self, enough: u32) -> FetchDemand {
+        match self {
+            Dispatcher::InOrder(_) => FetchDemand::Some,
+            Dispatcher::PerKey(dispatcher) => dispatcher.fetch_demand(enough),
+            Dispatcher::Fair(_) => FetchDemand::All,
+        }
+    }
+
+    /// Returns the next ready message with the same key as `id` in a `KeyShared` subscription.
+    pub fn follower(&self, slots: &Slots, id: SlotId) -> Option<SlotId> {
+        match self {
+            Dispatcher::InOrder(_) | Dispatcher::Fair(_) => None,
+            Dispatcher::PerKey(dispatcher) => dispatcher.follower(slots, id),
+        }
+    }
+
+    /// Returns whether a ready message must wait for an earlier one with its key, or for its turn
+    /// in fair scheduling.
+    pub fn is_behind(&self, slots: &Slots, id: SlotId) -> bool {
+        match self {
+            Dispatcher::InOrder(_) => false,
+            Dispatcher::PerKey(dispatcher) => dispatcher.is_behind(slots, id),
+            Dispatcher::Fair(dispatcher) => dispatcher.first() != Some(id),
+        }
+    }
+}
+
+/// How urgently a dispatcher needs more messages from the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FetchDemand {
+    /// Enough messages are ready, so no fetch is needed.
+    None,
+    /// Fetch more messages if the body cache has space.
+    Some,
+    /// A consumer is idle, so fetch even if the body cache is full.
+    Starving,
+    /// Fetch as much as possible, because the newest message may have the highest priority.
+    All,
+}
+
+/// Dispatches ready messages in offset order, up to the first blocked message.
+#[derive(Debug, Clone)]
+pub(super) struct InOrderDispatcher {
+    kind: SubscriptionType,
+    /// Ready messages that have not been dispatched since they were fetched.
+    fresh: SlotList,
+    /// Messages that are ready for redelivery.
+    returned: BTreeMap<Offset, SlotId>,
+    /// Messages whose redelivery delay has ended but whose bodies are evicted. They move to
+    /// `returned` once read, so that other messages do not wait for that disk read.
+    due: BTreeMap<Offset, SlotId>,
+    blocked: BTreeSet<Offset>,
+}
+
+impl InOrderDispatcher {
+    fn first(&self, slots: &Slots) -> Option<SlotId> {
+        let fresh = (!self.fresh.is_empty()).then_some(self.fresh.first);
+        let first = match (fresh, self.returned.first_key_value()) {
+            (Some(fresh), Some((offset, _))) if slots.get(fresh).offset < *offset => fresh,
+            (_, Some((_, returned))) => *returned,
+            (fresh, None) => fresh?,
+        };
+        self.may_pass(slots.get(first).offset).then_some(first)
+    }
+
+    /// Returns the evicted redelivery that would be next in offset order if its body were cached.
+    fn first_due(&self, slots: &Slots) -> Option<SlotId> {
+        let (offset, due) = self.due.first_key_value()?;
+        let is_next = self.first(slots).is_none_or(|first| *offset < slots.get(first).offset);
+        (is_next && self.may_pass(*offset)).then_some(*due)
+    }
+
+    /// Returns whether no blocked message is at or before `offset`.
+    fn may_pass(&self, offset: Offset) -> bool {
+        self.blocked.first().is_none_or(|blocked| offset < *blocked)
+    }
+
+    fn next(&self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+        let has_capacity = |c: ConsumerId| streams.of(c).is_some_and(ConsumerStream::has_capacity);
+        if let Some(due) = self.first_due(slots)
+            && !slots.get(due).is_body_requested
+            && members.has_available_consumer(self.kind, has_capacity)
+        {
+            return DispatchDecision::Read(due);
+        }
+        offer(self.first(slots), self.kind, slots, members, streams)
+    }
+
+    fn remove_ready(&mut self, slots: &mut Slots, id: SlotId) {
+        let offset = &slots.get(id).offset;
+        if self.returned.remove(offset).or_else(|| self.due.remove(offset)).is_none() {
+            self.fresh.remove(slots, id);
+        }
+    }
+}
+
+/// Picks a consumer for the message `first`, ignoring keys, or asks for its body if that is
+/// evicted.
+#[inline]
+fn offer(
+    first: Option<SlotId>,
+    kind: SubscriptionType,
+    slots: &Slots,
+    members: &mut ConsumerSet,
+    streams: &ConsumerStreams,
+) -> DispatchDecision {
+    let Some(id) = first else { return DispatchDecision::Wait };
+    let has_capacity = |c: ConsumerId| streams.of(c).is_some_and(ConsumerStream::has_capacity);
+    let slot = slots.get(id);
+    if !slot.has_body {
+        let is_due = !slot.is_body_requested && members.has_available_consumer(kind, has_capacity);
+        return if is_due { DispatchDecision::Read(id) } else { DispatchDecision::Wait };
+    }
+    match members.pick(kind, "", has_capacity) {
+        ConsumerPick::To(consumer) => DispatchDecision::Send(id, consumer),
+        ConsumerPick::Full(_) | ConsumerPick::NoMatch | ConsumerPick::NoConsumer => DispatchDecision::Wait,
+    }
+}

@@ -1,0 +1,362 @@
+//! The dispatcher for `KeyShared` subscriptions, with one queue for each key that has messages.
+//!
+//! A key's *head* is its oldest ready message, provided that none of its messages is in flight,
+//! delayed or poisoned. Each head is assigned to the stream of the consumer that owns the key, and
+//! is reassigned only when the consumers change. The oldest head among the streams with capacity is
+//! dispatched next, at a cost logarithmic in the number of consumers.
+//!
+//! Invariant: at most one message per key is in flight, in offset order.
+
+use super::bodies::READ_LEN_MAX;
+use super::dispatcher::{FetchDemand, DispatchDecision};
+use super::list::SlotList;
+use super::members::{ConsumerSet, ConsumerPick};
+use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
+use super::stream::ConsumerStreams;
+use crate::ids::Offset;
+use crate::policy::SubscriptionType;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hasher};
+use std::sync::Arc;
+
+/// Dispatches one message per key at a time, to the consumer that owns the key.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PerKeyDispatcher {
+    /// Maps a key's hash to its queue, because hashes compare faster than strings. Collisions are
+    /// chained through [`KeyQueue::next_same_hash`].
+    key_ids: BTreeMap<u64, KeyId>,
+    queues: Vec<KeyQueue>,
+    unused: Vec<KeyId>,
+    /// Keys whose next message still needs a consumer assigned. May contain stale entries.
+    unassigned: VecDeque<KeyId>,
+    unassigned_len: usize,
+    /// The messages assigned to each consumer stream, indexed by stream id.
+    owners: Vec<KeyOwner>,
+    /// Number of keys whose next message is assigned to a consumer stream.
+    owned_len: usize,
+    /// The oldest assigned message of each consumer stream that has capacity.
+    front: BTreeMap<Offset, StreamId>,
+    /// Number of consumer streams that have capacity.
+    owners_with_capacity: usize,
+    /// Number of keys whose next message waits for its evicted body to be read.
+    reading_len: u32,
+}
+
+/// The next message of each key that one consumer stream owns, and whether that stream has
+/// capacity.
+#[derive(Debug, Clone, Default)]
+struct KeyOwner {
+    heads: BTreeMap<Offset, KeyId>,
+    has_capacity: bool,
+}
+
+impl KeyOwner {
+    /// Returns the offset of the stream's oldest assigned message, if the stream has capacity.
+    fn front(&self) -> Option<Offset> {
+        let (offset, _) = self.heads.first_key_value()?;
+        self.has_capacity.then_some(*offset)
+    }
+}
+
+#[derive(Debug, Clone)]
+struct KeyQueue {
+    key: Arc<str>,
+    hash: u64,
+    /// The next queue in the hash collision chain.
+    next_same_hash: Option<KeyId>,
+    ready: SlotList,
+    /// Number of the key's messages that are dispatched, delayed or poisoned. The key is held up
+    /// while this is not 0.
+    out: u32,
+    head: SlotId,
+    head_state: HeadState,
+}
+
+/// The dispatch state of the next message of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HeadState {
+    /// The key has no message that may be dispatched.
+    None,
+    Unassigned,
+    Owned(StreamId),
+    /// No connected consumer can receive the key's next message.
+    Unowned,
+    /// The evicted body of the key's next message is being read.
+    Reading,
+}
+
+impl PerKeyDispatcher {
+    pub fn key_id(&mut self, key: &Arc<str>) -> KeyId {
+        let hash = hash(key);
+        let mut chained = self.key_ids.get(&hash).copied();
+        let first = chained;
+        while let Some(id) = chained {
+            let queue = &self.queues[id as usize];
+            if queue.key == *key {
+                return id;
+            }
+            chained = queue.next_same_hash;
+        }
+        let queue = KeyQueue {
+            key: key.clone(),
+            hash,
+            next_same_hash: first,
+            ready: SlotList::EMPTY,
+            out: 0,
+            head: NIL,
+            head_state: HeadState::None,
+        };
+        let id = match self.unused.pop() {
+            Some(id) => {
+                self.queues[id as usize] = queue;
+                id
+            }
+            None => {
+                self.queues.push(queue);
+                (self.queues.len() - 1) as KeyId
+            }
+        };
+        self.key_ids.insert(hash, id);
+        id
+    }
+
+    /// Frees the queue of a key that has no messages left.
+    fn close(&mut self, id: KeyId) {
+        let KeyQueue { hash, next_same_hash: chained, .. } = self.queues[id as usize];
+        if let Entry::Occupied(mut first) = self.key_ids.entry(hash) {
+            if *first.get() != id {
+                let mut before = *first.get();
+                while let Some(next) = self.queues[before as usize].next_same_hash.filter(|next| *next != id) {
+                    before = next;
+                }
+                self.queues[before as usize].next_same_hash = chained;
+            } else if let Some(chained) = chained {
+                first.insert(chained);
+            } else {
+                first.remove();
+            }
+        }
+        self.unused.push(id);
+    }
+
+    pub fn key(&self, id: KeyId) -> Arc<str> {
+        self.queues[id as usize].key.clone()
+    }
+
+    pub fn insert(&mut self, slots: &mut Slots, id: SlotId) {
+        let key = slots.get(id).key;
+        self.queues[key as usize].ready.insert(slots, id);
+        self.refresh(slots, key);
+    }
+
+    pub fn requeue(&mut self, slots: &mut Slots, id: SlotId) {
+        let key = slots.get(id).key;
+        let queue = &mut self.queues[key as usize];
+        queue.out -= 1;
+        queue.ready.insert(slots, id);
+        self.refresh(slots, key);
+    }
+
+    pub fn take(&mut self, slots: &mut Slots, id: SlotId) {
+        let key = slots.get(id).key;
+        let queue = &mut self.queues[key as usize];
+        queue.ready.remove(slots, id);
+        queue.out += 1;
+        self.refresh(slots, key);
+    }
+
+    pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
+        let slot = slots.get(id);
+        let (key, is_ready) = (slot.key, slot.is_ready());
+        let queue = &mut self.queues[key as usize];
+        if is_ready {
+            queue.ready.remove(slots, id);
+        } else {
+            queue.out -= 1;
+        }
+        self.refresh(slots, key);
+        let queue = &self.queues[key as usize];
+        if queue.ready.is_empty() && queue.out == 0 {
+            self.close(key);
+        }
+    }
+
+    pub fn on_body_loaded(&mut self, slots: &Slots, id: SlotId) {
+        let key = slots.get(id).key;
+        let queue = &self.queues[key as usize];
+        if queue.head == id && queue.head_state == HeadState::Reading {
+            self.set_head_state(slots, key, HeadState::Unassigned);
+        }
+    }
+
+    /// Discards the consumer assignment of every key, so that it is computed again.
+    pub fn reassign_keys(&mut self, slots: &Slots) {
+        let mut heads: Vec<(Offset, KeyId)> = Vec::new();
+        for (queue, key) in self.queues.iter().zip(0..) {
+            if matches!(queue.head_state, HeadState::Owned(_) | HeadState::Unowned) {
+                heads.push((slots.get(queue.head).offset, key));
+            }
+        }
+        heads.sort_unstable();
+        for (_, key) in heads {
+            self.set_head_state(slots, key, HeadState::Unassigned);
+        }
+    }
+
+    pub fn next(&mut self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+        while let Some(key) = self.unassigned.pop_front() {
+            let queue = &self.queues[key as usize];
+            // Skip stale queue entries.
+            if queue.head_state != HeadState::Unassigned {
+                continue;
+            }
+            let head = queue.head;
+            let pick = members.pick(SubscriptionType::KeyShared, &queue.key, |_| true);
+            let state = match pick {
+                ConsumerPick::To(owner) | ConsumerPick::Full(owner) => {
+                    streams.number(owner).map_or(HeadState::Unowned, HeadState::Owned)
+                }
+                ConsumerPick::NoMatch | ConsumerPick::NoConsumer => HeadState::Unowned,
+            };
+            self.set_head_state(slots, key, state);
+            if pick == ConsumerPick::NoMatch {
+                return DispatchDecision::Unmatched(head);
+            }
+        }
+        let Some((key, number)) = self.first() else { return DispatchDecision::Wait };
+        let Some(stream) = streams.get(number) else { return DispatchDecision::Wait };
+        let head = self.queues[key as usize].head;
+        if slots.get(head).has_body {
+            return DispatchDecision::Send(head, stream.consumer);
+        }
+        if self.reading_len >= READ_LEN_MAX {
+            return DispatchDecision::Wait;
+        }
+        self.set_head_state(slots, key, HeadState::Reading);
+        DispatchDecision::Read(head)
+    }
+
+    /// Returns the key to dispatch next and the stream that owns it.
+    fn first(&self) -> Option<(KeyId, StreamId)> {
+        let (offset, number) = self.front.first_key_value()?;
+        Some((self.owners[*number as usize].heads[offset], *number))
+    }
+
+    /// Returns the number of keys that could be dispatched if the unacked window and the consumers
+    /// had capacity.
+    pub fn sendable(&self) -> usize {
+        self.owned_len + self.unassigned_len
+    }
+
+    pub fn can_dispatch(&self, slots: &Slots) -> bool {
+        let may_go = |(key, _)| {
+            let head = self.queues[key as usize].head;
+            slots.get(head).has_body || self.reading_len < READ_LEN_MAX
+        };
+        self.unassigned_len > 0 || self.first().is_some_and(may_go)
+    }
+
+    /// Records whether a consumer stream can accept messages.
+    pub fn capacity_changed(&mut self, stream: StreamId, has_capacity: bool) {
+        self.change_owner(stream, |owner| owner.has_capacity = has_capacity);
+    }
+
+    pub fn fetch_demand(&self, enough: u32) -> FetchDemand {
+        // A stream that has capacity but is not in `front` has no message assigned to it.
+        if self.owners_with_capacity > self.front.len() {
+            FetchDemand::Starving
+        } else if self.sendable() < enough as usize {
+            FetchDemand::Some
+        } else {
+            FetchDemand::None
+        }
+    }
+
+    pub fn follower(&self, slots: &Slots, id: SlotId) -> Option<SlotId> {
+        let queue = &self.queues[slots.get(id).key as usize];
+        (!queue.ready.is_empty()).then_some(queue.ready.first)
+    }
+
+    pub fn is_behind(&self, slots: &Slots, id: SlotId) -> bool {
+        self.queues[slots.get(id).key as usize].head != id
+    }
+
+    /// Recomputes which message of a key is next, after the key's queue changed.
+    fn refresh(&mut self, slots: &Slots, key: KeyId) {
+        let queue = &self.queues[key as usize];
+        let head = if queue.out == 0 { queue.ready.first } else { NIL };
+        if head == queue.head {
+            return;
+        }
+        self.set_head_state(slots, key, HeadState::None);
+        if head != NIL {
+            self.queues[key as usize].head = head;
+            self.set_head_state(slots, key, HeadState::Unassigned);
+        }
+    }
+
+    /// Sets the dispatch state of a key's next message, and updates the counters and stream
+    /// assignments.
+    fn set_head_state(&mut self, slots: &Slots, key: KeyId, state: HeadState) {
+        let queue = &mut self.queues[key as usize];
+        let before = std::mem::replace(&mut queue.head_state, state);
+        let head = queue.head;
+        if state == HeadState::None {
+            queue.head = NIL;
+        }
+        match before {
+            HeadState::Unassigned => self.unassigned_len -= 1,
+            HeadState::Owned(owner) => {
+                self.owned_len -= 1;
+                let offset = slots.get(head).offset;
+                self.change_owner(owner, |owner| {
+                    owner.heads.remove(&offset);
+                });
+            }
+            HeadState::Reading => self.reading_len -= 1,
+            HeadState::None | HeadState::Unowned => {}
+        }
+        match state {
+            HeadState::Unassigned => {
+                self.unassigned_len += 1;
+                self.unassigned.push_back(key);
+            }
+            HeadState::Owned(owner) => {
+                self.owned_len += 1;
+                let offset = slots.get(head).offset;
+                self.change_owner(owner, |owner| {
+                    owner.heads.insert(offset, key);
+                });
+            }
+            HeadState::Reading => self.reading_len += 1,
+            HeadState::None | HeadState::Unowned => {}
+        }
+    }
+
+    /// Applies `act` to a stream's assignments and keeps `front` and the capacity count in sync.
+    fn change_owner(&mut self, number: StreamId, act: impl FnOnce(&mut KeyOwner)) {
+        let index = number as usize;
+        if index >= self.owners.len() {
+            self.owners.resize_with(index + 1, KeyOwner::default);
+        }
+        let owner = &mut self.owners[index];
+        let (had_capacity, before) = (owner.has_capacity, owner.front());
+        act(owner);
+        let after = owner.front();
+        self.owners_with_capacity = self.owners_with_capacity + usize::from(owner.has_capacity) - usize::from(had_capacity);
+        if before != after {
+            before.map(|offset| self.front.remove(&offset));
+            after.map(|offset| self.front.insert(offset, number));
+        }
+    }
+}
+
+/// Hashes a key deterministically. Collisions must be hard to construct, because clients choose the
+/// keys.
+fn hash(key: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key.as_bytes());
+    // Force collisions in tests, since they almost never occur otherwise.
+    if cfg!(test) { hasher.finish() % 4 } else { hasher.finish() }
+}

@@ -1,0 +1,117 @@
+//! Read-only queries for the status of individual tasks.
+//!
+//! Information that is only in the message itself, such as its delivery time, is not included.
+
+use super::DeliveryEngine;
+use super::fair::KeyLimit;
+use super::dispatcher::Dispatcher;
+use super::records::{EndReason, ParkState, SavedTaskState};
+use super::slot::SlotState;
+use crate::ids::{ConsumerId, Offset, Tick, WallMs};
+
+/// The status of a task in one subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TaskDeliveryStatus {
+    pub phase: TaskPhase,
+    /// Number of delivery attempts counted so far.
+    pub attempts: u32,
+    /// The reason why the last delivery failed, if any did.
+    pub failure: Option<String>,
+    /// The task's checkpoint, status text and park state.
+    pub saved: SavedTaskState,
+}
+
+/// The lifecycle phase of a task in one subscription.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum TaskPhase {
+    /// The task waits for its delivery time or for its turn.
+    #[default]
+    Waiting,
+    /// The task's fairness key has reached its concurrency or rate limit.
+    Limited(KeyLimit),
+    /// The task waits for the earlier task at this offset, which has the same deduplication key.
+    Following(Offset),
+    /// The task has been dispatched to a consumer.
+    Running {
+        consumer: ConsumerId,
+        /// The start and expiry of the lease, once the delivery attempt has started.
+        lease: Option<(WallMs, WallMs)>,
+    },
+    /// The task failed and will be redelivered at this time.
+    Retrying(WallMs),
+    /// The task is suspended until it is resumed.
+    Parked(ParkState),
+    /// The task has exhausted its redeliveries, and is blocked or being dead-lettered.
+    Blocked,
+    /// The task is finished. `None` means that it was acknowledged, or that no other outcome is on
+    /// record.
+    Finished(Option<EndReason>),
+}
+
+impl DeliveryEngine {
+    /// Returns the status of the task at `offset`.
+    pub fn task_status(&self, now: Tick, offset: Offset) -> TaskDeliveryStatus {
+        let failed = self.progress.attempts(offset);
+        let holder = self.slots.find(offset).and_then(|id| self.holder(id));
+        TaskDeliveryStatus {
+            phase: self.phase(now, offset),
+            attempts: holder.map(|entry| entry.number).or(failed.map(|it| it.count)).unwrap_or(0),
+            failure: failed.map(|entry| entry.reason.clone()).filter(|reason| !reason.is_empty()),
+            saved: self.progress.tasks().saved.get(&offset).cloned().unwrap_or_default(),
+        }
+    }
+
+    fn phase(&self, now: Tick, offset: Offset) -> TaskPhase {
+        if self.progress.is_finished(offset) {
+            return TaskPhase::Finished(self.progress.tasks().end_reasons.get(&offset).copied());
+        }
+        if let Some(parked) = self.parked(offset) {
+            return TaskPhase::Parked(parked.clone());
+        }
+        if self.progress.attempts(offset).is_some_and(|entry| entry.blocked) {
+            return TaskPhase::Blocked;
+        }
+        let Some(id) = self.slots.find(offset) else {
+            let before = self.deferred.followers.iter().find(|(_, follower)| **follower == offset);
+            return before.map_or(TaskPhase::Waiting, |(before, _)| TaskPhase::Following(*before));
+        };
+        let slot = self.slots.get(id);
+        let until = slot.state().timer().map(|until| self.wall(until.max(now)));
+        if let Some(holder) = self.holder(id) {
+            let lease =
+                until.map(|until| (WallMs(until.0.saturating_sub(slot.held_ms.into())), until));
+            return TaskPhase::Running { consumer: holder.consumer, lease };
+        }
+        match (slot.state(), &self.dispatcher) {
+            (SlotState::Delayed { .. }, _) => TaskPhase::Retrying(until.unwrap_or_default()),
+            (SlotState::Ready, Dispatcher::Fair(dispatcher)) => {
+                dispatcher.limit(slot.key).map_or(TaskPhase::Waiting, TaskPhase::Limited)
+            }
+            (SlotState::Ready, _) => TaskPhase::Waiting,
+            _ => TaskPhase::Blocked,
+        }
+    }
+
+    /// Returns a sample of unfinished tasks: up to `len_max` each of the running, parked, failed
+    /// and oldest ones. An offset may occur more than once.
+    pub fn unfinished(&self, len_max: usize) -> impl Iterator<Item = Offset> {
+        let counts = self.slots.counts();
+        let out = self
+            .slots
+            .iter()
+            .filter(|(_, slot)| slot.state().is_out())
+            .map(|(_, slot)| slot.offset);
+        let parked =
+            self.progress.tasks().saved.keys().copied().filter(|offset| self.parked(*offset).is_some());
+        let failed = self.progress.failures().map(|(offset, _)| offset);
+        let next = |offset: &Offset| Some(self.progress.first_unfinished(offset.next()));
+        let oldest = std::iter::successors(Some(self.progress.cursor()), next)
+            .take_while(|offset| *offset < self.tail);
+        let out = out.take(len_max.min((counts.queued + counts.in_flight) as usize));
+        let is_out =
+            |offset| self.slots.find(offset).is_some_and(|id| self.slots.get(id).state().is_out());
+        let oldest =
+            oldest.filter(move |offset| !is_out(*offset) && self.parked(*offset).is_none());
+        out.chain(parked.take(len_max)).chain(failed.take(len_max)).chain(oldest.take(len_max))
+    }
+}

@@ -1,0 +1,489 @@
+//! Explains why a subscription is not delivering, and reports its statistics.
+//!
+//! Invariant: a subscription with a backlog has a reason to wait after every step. The property
+//! tests check that [`WaitReason::Stalled`] never occurs.
+
+use super::DeliveryEngine;
+use super::deferred::DEFERRED_MAX;
+use super::fair::KeyLimit;
+use super::dispatcher::Dispatcher;
+use super::slot::{Slot, SlotState};
+use crate::ids::{ConsumerId, Offset, Tick};
+use crate::policy::SubscriptionType;
+use std::fmt;
+use std::sync::Arc;
+
+/// The main reason why a subscription is not delivering messages right now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WaitReason {
+    /// The subscription has no backlog.
+    Drained,
+    /// No consumer has an open stream.
+    NoConsumer,
+    /// Messages are ready, but the streams of their consumers have no capacity.
+    ConsumersFull,
+    /// Messages are ready, but the limit of unacknowledged messages is reached.
+    WindowFull {
+        /// The value of `max_unacked_messages`.
+        max: u32,
+    },
+    /// Messages are ready, but so many others wait for redelivery that they fill the unacked
+    /// window.
+    DelayedFull {
+        /// The number of messages that may wait for redelivery outside the window (`delayed_max`).
+        max: u32,
+    },
+    /// Messages are ready, but the subscription's dispatch rate limit is reached.
+    RateLimited {
+        /// Milliseconds until the next message may be dispatched.
+        in_ms: u64,
+    },
+    /// Messages are ready, but all their fairness keys have reached a concurrency or rate limit.
+    KeyLimited {
+        /// The fairness key of the oldest ready message.
+        key: Arc<str>,
+        limit: KeyLimit,
+    },
+    /// All remaining messages have a delivery time in the future.
+    NotDue {
+        /// The message that is due first.
+        offset: Offset,
+        /// Milliseconds until the message is due.
+        in_ms: u64,
+    },
+    /// So many messages wait for their delivery time that the subscription has stopped reading the
+    /// log.
+    DeferredFull,
+    /// The remaining tasks are parked and wait to be resumed.
+    Parked {
+        /// The offset of one of the parked tasks.
+        offset: Offset,
+    },
+    /// A poison message blocks its key in a `KeyShared` subscription.
+    KeyBlocked {
+        key: Arc<str>,
+        offset: Offset,
+        /// How long the message has been blocking, in milliseconds.
+        for_ms: u64,
+        /// Number of delivery attempts made.
+        attempts: u32,
+        /// The reason why the last delivery failed.
+        reason: String,
+    },
+    /// A poison message blocks all later messages.
+    Blocked {
+        offset: Offset,
+        /// How long the message has been blocking, in milliseconds.
+        for_ms: u64,
+        /// Number of delivery attempts made.
+        attempts: u32,
+        /// The reason why the last delivery failed.
+        reason: String,
+    },
+    /// Writing a poison message to the dead-letter topic has failed and is being retried.
+    DeadLetterFailing {
+        offset: Offset,
+        /// Number of failed dead-letter writes.
+        tries: u32,
+        /// Milliseconds until the next dead-letter write, or `None` while one is in progress.
+        in_ms: Option<u64>,
+        /// The error of the last dead-letter write.
+        error: String,
+    },
+    /// A poison message is being written to the dead-letter topic.
+    DeadLettering { offset: Offset },
+    /// The first unfinished message waits for its redelivery.
+    AwaitingRetry {
+        offset: Offset,
+        /// Milliseconds until the redelivery.
+        in_ms: u64,
+    },
+    /// The first unfinished message is in a consumer's send queue, and the connection has not taken
+    /// it.
+    AwaitingDrain { offset: Offset, consumer: ConsumerId },
+    /// The first unfinished message is delivered and waits for an ack.
+    AwaitingAck {
+        offset: Offset,
+        consumer: ConsumerId,
+        /// Milliseconds until the ack timeout.
+        in_ms: u64,
+    },
+    /// In a `KeyShared` subscription, the key of the first unfinished message matches only
+    /// disconnected consumers.
+    NoConsumerForKey { key: Arc<str>, offset: Offset },
+    /// Reading the log has failed and will be retried.
+    ReadFailing {
+        /// Milliseconds until the read is retried.
+        in_ms: u64,
+    },
+    /// The subscription waits for a log read to complete.
+    Fetching,
+    /// A log read or timer is overdue, which indicates a bug in the broker.
+    Overdue {
+        operation: OverdueOperation,
+        /// How long the operation has been overdue, in milliseconds.
+        for_ms: u64,
+    },
+    /// Nothing explains the lack of progress, which indicates a bug in the broker. See
+    /// [`DeliveryEngine::stall`].
+    Stalled,
+}
+
+impl WaitReason {
+    /// Returns a stable, machine-readable code for the reason. Unlike the `Display` text, it does
+    /// not change between releases.
+    pub fn code(&self) -> &'static str {
+        match self {
+            WaitReason::Drained => "drained",
+            WaitReason::NoConsumer => "no_consumer",
+            WaitReason::ConsumersFull => "consumers_full",
+            WaitReason::WindowFull { .. } => "window_full",
+            WaitReason::DelayedFull { .. } => "delayed_full",
+            WaitReason::RateLimited { .. } => "rate_limited",
+            WaitReason::KeyLimited { .. } => "key_limited",
+            WaitReason::NotDue { .. } => "not_due",
+            WaitReason::DeferredFull => "deferred_full",
+            WaitReason::Parked { .. } => "parked",
+            WaitReason::KeyBlocked { .. } => "key_blocked",
+            WaitReason::Blocked { .. } => "blocked",
+            WaitReason::DeadLetterFailing { .. } => "dead_letter_failing",
+            WaitReason::DeadLettering { .. } => "dead_lettering",
+            WaitReason::AwaitingRetry { .. } => "awaiting_retry",
+            WaitReason::AwaitingDrain { .. } => "awaiting_drain",
+            WaitReason::AwaitingAck { .. } => "awaiting_ack",
+            WaitReason::NoConsumerForKey { .. } => "no_consumer_for_key",
+            WaitReason::ReadFailing { .. } => "read_failing",
+            WaitReason::Fetching => "fetching",
+            WaitReason::Overdue { .. } | WaitReason::Stalled => "stalled",
+        }
+    }
+}
+
+/// An operation that the delivery engine is waiting for and that can become overdue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OverdueOperation {
+    /// A read of the log has not completed.
+    Read {
+        /// The first offset of the read.
+        from: Offset,
+    },
+    /// A timer has expired, but the `Deadline` event has not arrived.
+    Deadline,
+}
+
+impl fmt::Display for WaitReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            WaitReason::Drained => f.write_str("drained: every message is finished"),
+            WaitReason::NoConsumer => f.write_str("no consumer has an open stream"),
+            WaitReason::ConsumersFull => {
+                f.write_str("consumers have no capacity: they do not read fast enough")
+            }
+            WaitReason::WindowFull { max } => {
+                write!(f, "window full: {max} messages are unacknowledged")
+            }
+            WaitReason::DelayedFull { max } => write!(
+                f,
+                "more than {max} messages have failed and wait for redelivery: delivery \
+                 resumes when some of them are due or acknowledged"
+            ),
+            WaitReason::RateLimited { in_ms } => {
+                write!(
+                    f,
+                    "max_subscription_dispatch_rate is reached: the next message is \
+                     delivered in {}",
+                    DisplaySeconds(*in_ms)
+                )
+            }
+            WaitReason::KeyLimited { key, limit } => {
+                write!(f, "a task with key `{}` waits for {limit}", key.escape_debug())
+            }
+            WaitReason::NotDue { offset, in_ms } => {
+                write!(f, "nothing is due: offset {offset} is next, in {}", DisplaySeconds(*in_ms))
+            }
+            WaitReason::DeferredFull => write!(
+                f,
+                "{DEFERRED_MAX} messages wait for their delivery time: later messages are \
+                 read as these become due"
+            ),
+            WaitReason::Parked { offset } => {
+                write!(f, "offset {offset} is parked until it is resumed")
+            }
+            WaitReason::KeyBlocked { key, offset, for_ms, attempts, reason } => write!(
+                f,
+                "key `{}` is blocked by offset {offset} for {} at attempt {attempts}{}",
+                key.escape_debug(),
+                DisplaySeconds(*for_ms),
+                ReasonSuffix(reason)
+            ),
+            WaitReason::Blocked { offset, for_ms, attempts, reason } => write!(
+                f,
+                "blocked by offset {offset} for {} at attempt {attempts}{}",
+                DisplaySeconds(*for_ms),
+                ReasonSuffix(reason)
+            ),
+            WaitReason::DeadLetterFailing { offset, tries, in_ms, error } => {
+                write!(f, "dead-letter copy of offset {offset} failed at try {tries}")?;
+                if let Some(in_ms) = in_ms {
+                    write!(f, ", next try in {}", DisplaySeconds(*in_ms))?;
+                }
+                write!(f, "{}", ReasonSuffix(error))
+            }
+            WaitReason::DeadLettering { offset } => {
+                write!(f, "dead-letter copy of offset {offset} is being written")
+            }
+            WaitReason::AwaitingRetry { offset, in_ms } => {
+                write!(f, "offset {offset} will be redelivered in {}", DisplaySeconds(*in_ms))
+            }
+            WaitReason::AwaitingDrain { offset, consumer } => write!(
+                f,
+                "offset {offset} is queued for consumer `{consumer}`, whose connection is \
+                 not reading"
+            ),
+            WaitReason::AwaitingAck { offset, consumer, in_ms } => write!(
+                f,
+                "offset {offset} is in flight to consumer `{consumer}`; its ack timeout \
+                 expires in {}",
+                DisplaySeconds(*in_ms)
+            ),
+            WaitReason::NoConsumerForKey { key, offset } => write!(
+                f,
+                "offset {offset} has key `{}`, which matches only disconnected consumers",
+                key.escape_debug()
+            ),
+            WaitReason::ReadFailing { in_ms } => {
+                write!(f, "the log cannot be read, next try in {}", DisplaySeconds(*in_ms))
+            }
+            WaitReason::Fetching => f.write_str("reading the log"),
+            WaitReason::Overdue { operation: owed, for_ms } => {
+                f.write_str("stalled: ")?;
+                match owed {
+                    OverdueOperation::Read { from } => write!(f, "the read of the log from offset {from}")?,
+                    OverdueOperation::Deadline => f.write_str("a timer")?,
+                }
+                let span = DisplaySeconds(*for_ms);
+                write!(f, " is overdue for {span}, which is a defect of the broker")
+            }
+            WaitReason::Stalled => f.write_str(
+                "stalled: nothing is blocking delivery, which is a defect of the broker",
+            ),
+        }
+    }
+}
+
+impl fmt::Display for KeyLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            KeyLimit::Concurrency { max } => {
+                write!(f, "the key's concurrency limit of {max}")
+            }
+            KeyLimit::Rate { in_ms } => write!(f, "the key's rate limit, {} more", DisplaySeconds(*in_ms)),
+        }
+    }
+}
+
+/// Displays milliseconds as seconds with one decimal.
+struct DisplaySeconds(u64);
+
+impl fmt::Display for DisplaySeconds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{} s", self.0 / 1_000, self.0 % 1_000 / 100)
+    }
+}
+
+/// Displays a reason as `: reason`, or as nothing if it is empty.
+struct ReasonSuffix<'a>(&'a str);
+
+impl fmt::Display for ReasonSuffix<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() { Ok(()) } else { write!(f, ": {}", self.0) }
+    }
+}
+
+/// A snapshot of a subscription's message and consumer counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DeliveryStats {
+    /// Number of messages that are not finished.
+    pub backlog: u64,
+    /// Number of fetched messages that are ready for dispatch or wait for their key.
+    pub ready: u64,
+    /// Number of messages in the consumers' send queues.
+    pub queued: u64,
+    /// Number of messages that are delivered and not acknowledged.
+    pub in_flight: u64,
+    /// Number of failed messages that wait for redelivery.
+    pub waiting_redelivery: u64,
+    /// Number of poison messages that block delivery, including those not read since a restart.
+    pub blocked: u64,
+    /// Number of messages being copied to the dead-letter topic.
+    pub dead_lettering: u64,
+    /// Number of consumers with an open stream.
+    pub consumers: u64,
+    /// Number of consumers that have just subscribed and have not opened a stream yet.
+    pub expected: u64,
+    /// Number of attached consumers, with or without a stream.
+    pub attached: u64,
+}
+
+impl DeliveryEngine {
+    /// Returns the subscription's statistics, in time linear in the number of failed messages and
+    /// consumers.
+    pub fn stats(&self, now: Tick) -> DeliveryStats {
+        let counts = self.slots.counts();
+        let consumers = self.streams.len();
+        DeliveryStats {
+            backlog: self.progress.backlog(self.tail),
+            ready: counts.ready.into(),
+            queued: counts.queued.into(),
+            in_flight: counts.in_flight.into(),
+            waiting_redelivery: counts.delayed.into(),
+            blocked: count(self.progress.failures().filter(|(_, a)| a.blocked).count()),
+            dead_lettering: counts.dead_lettering.into(),
+            consumers: count(consumers),
+            expected: count(self.members.live(now).saturating_sub(consumers)),
+            attached: count(self.members.len()),
+        }
+    }
+
+    /// Returns the number of messages that are queued for `consumer` or delivered to it and not
+    /// acknowledged.
+    pub fn held_by(&self, consumer: ConsumerId) -> u64 {
+        self.streams.of(consumer).map_or(0, |stream| stream.held())
+    }
+
+    /// Returns the main reason why the subscription is not delivering messages right now.
+    pub fn wait_reason(&self, now: Tick) -> WaitReason {
+        if self.progress.backlog(self.tail) == 0 {
+            return WaitReason::Drained;
+        }
+        if !self.members.any_open() {
+            return WaitReason::NoConsumer;
+        }
+        if let Some(until) = self.paused_until {
+            return WaitReason::RateLimited { in_ms: millis_between(now, until) };
+        }
+        let counts = self.slots.counts();
+        let has_sendable = self.dispatcher.has_sendable(&self.slots);
+        let max = self.config.window_max.max(1);
+        if has_sendable && self.has_window() && !self.bodies.is_reading() {
+            return match self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams) {
+                true => WaitReason::Stalled,
+                false => self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| WaitReason::ReadFailing {
+                    in_ms: millis_between(now, retry),
+                }),
+            };
+        }
+        if has_sendable && !self.has_window() {
+            if counts.out() < max && !self.config.keeps_order() {
+                return WaitReason::DelayedFull { max: self.config.delayed_max };
+            }
+            // If only poison or delayed messages fill the window, report the more specific reason
+            // below.
+            if counts.queued + counts.in_flight > 0 {
+                return WaitReason::WindowFull { max };
+            }
+        }
+        self.first_message_wait_reason(now, has_sendable)
+    }
+
+    fn first_message_wait_reason(&self, now: Tick, has_sendable: bool) -> WaitReason {
+        let counts = self.slots.counts();
+        let first = |predicate: &dyn Fn(&Slot) -> bool| {
+            self.slots.iter().map(|(_, slot)| slot).find(|slot| predicate(slot))
+        };
+        let is_blocked = |slot: &Slot| matches!(slot.state(), SlotState::Blocked { .. });
+        let is_failing = |slot: &Slot| {
+            matches!(slot.state(), SlotState::DeadLettering { .. })
+                && self.failed_copies.contains_key(&slot.offset)
+        };
+        let blocked = if counts.blocked > 0 { first(&is_blocked) } else { None };
+        let failing = if self.failed_copies.is_empty() { None } else { first(&is_failing) };
+        if let Dispatcher::Fair(dispatcher) = &self.dispatcher
+            && !has_sendable
+            && blocked.or(failing).is_none()
+            && let Some(ready) = first(&Slot::is_ready)
+            && let Some(limit) = dispatcher.limit(ready.key)
+        {
+            return WaitReason::KeyLimited { key: dispatcher.key(ready.key), limit };
+        }
+        let holding = || {
+            // A ready message that waits for its key or for its body is not the cause.
+            let is_idle = |id, slot: &Slot| {
+                has_sendable || slot.is_body_requested || self.dispatcher.is_behind(&self.slots, id)
+            };
+            let mut held = self.slots.iter();
+            held.find(|(id, slot)| !slot.is_ready() || !is_idle(*id, slot)).map(|(_, slot)| slot)
+        };
+        if let Some(slot) = blocked.or(failing).or_else(holding) {
+            return self.slot_wait_reason(now, slot);
+        }
+        match [self.reader.retry(), self.bodies.retry()].into_iter().flatten().min() {
+            Some(retry) => WaitReason::ReadFailing { in_ms: millis_between(now, retry) },
+            None if self.reader.is_fetching() || self.bodies.is_reading() => WaitReason::Fetching,
+            None => self.deferred_wait_reason(now).unwrap_or(WaitReason::Stalled),
+        }
+    }
+
+    /// Returns what the scheduled or parked messages are waiting for, or `None` if there are none.
+    pub(super) fn deferred_wait_reason(&self, now: Tick) -> Option<WaitReason> {
+        let tasks = self.progress.tasks();
+        Some(match self.deferred.first() {
+            Some(_) if self.deferred.len() >= DEFERRED_MAX => WaitReason::DeferredFull,
+            Some((_, offset)) if tasks.parked(offset).is_some() => WaitReason::Parked { offset },
+            Some((at, offset)) => {
+                WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
+            }
+            None => {
+                WaitReason::Parked { offset: *tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0 }
+            }
+        })
+    }
+
+    fn slot_wait_reason(&self, now: Tick, slot: &Slot) -> WaitReason {
+        let offset = slot.offset;
+        let consumer = |stream| self.streams.get(stream).map_or(ConsumerId(0), |s| s.consumer);
+        match slot.state() {
+            SlotState::Ready if self.config.kind == SubscriptionType::KeyShared => {
+                WaitReason::NoConsumerForKey { key: self.dispatcher.key(slot.key), offset }
+            }
+            SlotState::Ready => WaitReason::Stalled,
+            SlotState::Queued { stream, .. } => {
+                WaitReason::AwaitingDrain { offset, consumer: consumer(stream) }
+            }
+            SlotState::InFlight { stream, until } => {
+                let in_ms = millis_between(now, until);
+                WaitReason::AwaitingAck { offset, consumer: consumer(stream), in_ms }
+            }
+            SlotState::Delayed { until } => WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) },
+            SlotState::Blocked { since } => {
+                let (for_ms, attempts) = (millis_between(since, now), slot.attempts);
+                let reason = self.progress.attempts(offset).map(|a| a.reason.clone());
+                let reason = reason.unwrap_or_default();
+                if self.config.kind == SubscriptionType::KeyShared {
+                    let key = self.dispatcher.key(slot.key);
+                    WaitReason::KeyBlocked { key, offset, for_ms, attempts, reason }
+                } else {
+                    WaitReason::Blocked { offset, for_ms, attempts, reason }
+                }
+            }
+            SlotState::DeadLettering { retry } => match self.failed_copies.get(&offset) {
+                None => WaitReason::DeadLettering { offset },
+                Some(failed) => WaitReason::DeadLetterFailing {
+                    offset,
+                    tries: failed.tries,
+                    in_ms: retry.map(|retry| millis_between(now, retry)),
+                    error: failed.error.clone(),
+                },
+            },
+        }
+    }
+}
+
+fn count(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}
+
+/// Returns the milliseconds from `from` to `to`, or 0 if `to` is earlier.
+fn millis_between(from: Tick, to: Tick) -> u64 {
+    to.0.saturating_sub(from.0)
+}

@@ -1,0 +1,264 @@
+//! Round-robin scheduling of the consumers and topics that share one connection.
+//!
+//! A consumer has one queue per topic that it receives from, and its queues share its flow-control
+//! credit. Consumers with pending messages and credit take turns, as do the queues within a
+//! consumer. The caller must not reuse consumer or queue ids.
+//!
+//! Invariant: a ready queue gets a turn before any other queue of its consumer gets two. The same
+//! holds among consumers that have credit.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// A two-level round-robin scheduler that picks which consumer, and which of its queues, sends next
+/// on a connection.
+#[derive(Debug, Default)]
+pub struct FairScheduler {
+    consumers: BTreeMap<u32, ScheduledConsumer>,
+    queues: BTreeMap<u32, ScheduledQueue>,
+    /// Consumers that have both pending messages and credit, in turn order and without duplicates.
+    ready_consumers: VecDeque<u32>,
+}
+
+#[derive(Debug, Default)]
+struct ScheduledConsumer {
+    messages: u64,
+    bytes: u64,
+    queues: BTreeSet<u32>,
+    /// The consumer's queues that have pending messages, in turn order and without duplicates.
+    ready_queues: VecDeque<u32>,
+    is_scheduled: bool,
+}
+
+#[derive(Debug)]
+struct ScheduledQueue {
+    consumer: u32,
+    is_scheduled: bool,
+}
+
+/// The amount that one queue may send in its turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SendQuota {
+    /// The id of the queue whose turn it is.
+    pub queue: u32,
+    /// Maximum number of messages to send in this turn; at least 1.
+    pub messages: u64,
+    /// Byte budget of this turn; at least 1. The last message sent may exceed it.
+    pub bytes: u64,
+}
+
+impl FairScheduler {
+    /// Registers a consumer. Returns `false` if its id is already registered.
+    pub fn add_consumer(&mut self, consumer: u32) -> bool {
+        let is_new = !self.consumers.contains_key(&consumer);
+        self.consumers.entry(consumer).or_default();
+        is_new
+    }
+
+    /// Removes a consumer and its queues, and returns the ids of those queues.
+    pub fn remove_consumer(&mut self, consumer: u32) -> BTreeSet<u32> {
+        let queues = self.consumers.remove(&consumer).map(|entry| entry.queues).unwrap_or_default();
+        for queue in &queues {
+            self.queues.remove(queue);
+        }
+        queues
+    }
+
+    /// Adds a queue to a consumer and marks it ready. Returns `false` if the consumer is unknown.
+    pub fn add_queue(&mut self, consumer: u32, queue: u32) -> bool {
+        let Some(entry) = self.consumers.get_mut(&consumer) else { return false };
+        entry.queues.insert(queue);
+        self.queues.insert(queue, ScheduledQueue { consumer, is_scheduled: false });
+        self.mark_ready(queue);
+        true
+    }
+
+    /// Removes a queue from the schedule.
+    pub fn remove_queue(&mut self, queue: u32) {
+        let Some(ScheduledQueue { consumer, is_scheduled: is_in_line }) = self.queues.remove(&queue) else { return };
+        if let Some(entry) = self.consumers.get_mut(&consumer) {
+            entry.queues.remove(&queue);
+            if is_in_line {
+                entry.ready_queues.retain(|other| *other != queue);
+            }
+        }
+        self.schedule_if_ready(consumer);
+    }
+
+    /// Adds message and byte credit to a consumer.
+    pub fn add_credit(&mut self, consumer: u32, messages: u64, bytes: u64) {
+        // Credit for a closed consumer is ignored.
+        let Some(entry) = self.consumers.get_mut(&consumer) else { return };
+        entry.messages = entry.messages.saturating_add(messages);
+        entry.bytes = entry.bytes.saturating_add(bytes);
+        self.schedule_if_ready(consumer);
+    }
+
+    /// Marks a queue as having messages to send. Idempotent.
+    pub fn mark_ready(&mut self, queue: u32) {
+        let Some(entry) = self.queues.get_mut(&queue) else { return };
+        if std::mem::replace(&mut entry.is_scheduled, true) {
+            return;
+        }
+        let consumer = entry.consumer;
+        if let Some(entry) = self.consumers.get_mut(&consumer) {
+            entry.ready_queues.push_back(queue);
+        }
+        self.schedule_if_ready(consumer);
+    }
+
+    fn schedule_if_ready(&mut self, consumer: u32) {
+        let Some(entry) = self.consumers.get_mut(&consumer) else { return };
+        let may_send = !entry.ready_queues.is_empty() && entry.messages > 0 && entry.bytes > 0;
+        if may_send && !std::mem::replace(&mut entry.is_scheduled, true) {
+            self.ready_consumers.push_back(consumer);
+        }
+    }
+
+    /// Returns the next queue to send and its fair share of `capacity` messages. The caller must
+    /// then call [`finish_turn`](Self::finish_turn) or [`remove_queue`](Self::remove_queue).
+    pub fn next(&mut self, capacity: u64) -> Option<SendQuota> {
+        loop {
+            let consumer = self.ready_consumers.pop_front()?;
+            // The consumer may have closed, or its ready queue may have been removed.
+            let Some(entry) = self.consumers.get_mut(&consumer) else { continue };
+            entry.is_scheduled = false;
+            let Some(queue) = entry.ready_queues.pop_front() else { continue };
+            if let Some(queue) = self.queues.get_mut(&queue) {
+                queue.is_scheduled = false;
+            }
+            let capacity = capacity / (self.ready_consumers.len() as u64 + 1);
+            let messages = capacity.min(entry.messages) / (entry.ready_queues.len() as u64 + 1);
+            return Some(SendQuota { queue, messages: messages.max(1), bytes: entry.bytes });
+        }
+    }
+
+    /// Ends a queue's turn: deducts what it sent from the consumer's credit, and reschedules the
+    /// queue if it has more.
+    pub fn finish_turn(&mut self, queue: u32, messages: u64, bytes: u64, has_more: bool) {
+        let Some(consumer) = self.queues.get(&queue).map(|entry| entry.consumer) else { return };
+        if let Some(entry) = self.consumers.get_mut(&consumer) {
+            entry.messages = entry.messages.saturating_sub(messages);
+            entry.bytes = entry.bytes.saturating_sub(bytes);
+        }
+        match has_more {
+            true => self.mark_ready(queue),
+            false => self.schedule_if_ready(consumer),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// A random input to the scheduler.
+    #[derive(Debug, Clone)]
+    enum SchedulerInput {
+        /// A number of messages arrive in a queue.
+        Arrive(u32, u64),
+        /// The consumer grants credit.
+        Grant(u64),
+        /// A frame with capacity for this many messages is filled.
+        Fill(u64),
+        Leave(u32),
+    }
+
+    fn happening() -> impl Strategy<Value = SchedulerInput> {
+        prop_oneof![
+            4 => (1_u32..8, 1_u64..40).prop_map(|(queue, count)| SchedulerInput::Arrive(queue, count)),
+            2 => (0_u64..30).prop_map(SchedulerInput::Grant),
+            4 => (1_u64..20).prop_map(SchedulerInput::Fill),
+            1 => (1_u32..8).prop_map(SchedulerInput::Leave),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn no_queue_gets_two_turns_before_another_gets_one(
+            happenings in prop::collection::vec(happening(), 1..200),
+        ) {
+            let mut turns = FairScheduler::default();
+            prop_assert!(turns.add_consumer(1) && !turns.add_consumer(1));
+            let mut work: BTreeMap<u32, u64> = BTreeMap::new();
+            // For each ready queue, the turns that other queues have had while it waited.
+            let mut passed: BTreeMap<u32, BTreeMap<u32, u32>> = BTreeMap::new();
+            let mut credit = 0;
+            for queue in 1..8 {
+                prop_assert!(turns.add_queue(1, queue));
+                work.insert(queue, 0);
+            }
+            for happening in happenings {
+                match happening {
+                    SchedulerInput::Arrive(queue, count) => {
+                        if let Some(waiting) = work.get_mut(&queue) {
+                            *waiting += count;
+                            turns.mark_ready(queue);
+                        }
+                    }
+                    SchedulerInput::Grant(messages) => {
+                        credit += messages;
+                        turns.add_credit(1, messages, messages * 100);
+                    }
+                    SchedulerInput::Leave(queue) => {
+                        turns.remove_queue(queue);
+                        work.remove(&queue);
+                        passed.remove(&queue);
+                    }
+                    SchedulerInput::Fill(mut capacity) => {
+                        while capacity > 0 && let Some(share) = turns.next(capacity) {
+                            prop_assert!((1..=capacity.min(credit)).contains(&share.messages));
+                            let waiting = work.get_mut(&share.queue).expect("it has not left");
+                            let sent = share.messages.min(*waiting);
+                            *waiting -= sent;
+                            turns.finish_turn(share.queue, sent, sent, *waiting > 0);
+                            (capacity, credit) = (capacity - sent, credit - sent);
+                            passed.remove(&share.queue);
+                            for (queue, _) in work.iter().filter(|(q, left)| **q != share.queue && **left > 0) {
+                                let times = passed.entry(*queue).or_default();
+                                let times = times.entry(share.queue).or_default();
+                                *times += u32::from(sent > 0);
+                                prop_assert!(*times < 2, "queue {queue} waits while {} has two turns", share.queue);
+                            }
+                        }
+                        let left: u64 = work.values().sum();
+                        prop_assert!(capacity == 0 || credit == 0 || left == 0, "{left} messages were left despite free capacity and credit");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_consumer_with_one_queue_is_not_behind_one_with_a_thousand() {
+        let mut turns = FairScheduler::default();
+        for (consumer, queues) in [(1, 1..1_001), (2, 2_000..2_001)] {
+            turns.add_consumer(consumer);
+            queues.for_each(|queue| assert!(turns.add_queue(consumer, queue)));
+            turns.add_credit(consumer, 10_000, 10_000);
+        }
+        let order = [0; 4].map(|_| {
+            let share = turns.next(512).expect("both have work");
+            turns.finish_turn(share.queue, 1, 1, true);
+            share.queue
+        });
+        assert_eq!(order, [1, 2_000, 2, 2_000]);
+    }
+
+    #[test]
+    fn a_single_queue_gets_all_credit_and_several_share_it() {
+        let mut turns = FairScheduler::default();
+        turns.add_consumer(1);
+        turns.add_queue(1, 10);
+        assert_eq!(turns.next(512), None, "no credit was granted");
+        turns.add_credit(1, 100, 1_000);
+        assert_eq!(turns.next(512), Some(SendQuota { queue: 10, messages: 100, bytes: 1_000 }));
+        turns.finish_turn(10, 20, 2_000, true);
+        assert_eq!(turns.next(512), None, "the last message used up the byte credit");
+        (11..14).for_each(|queue| assert!(turns.add_queue(1, queue)));
+        turns.add_credit(1, 0, 1_000);
+        assert_eq!(turns.next(512), Some(SendQuota { queue: 10, messages: 20, bytes: 1_000 }));
+        assert_eq!(turns.remove_consumer(1), BTreeSet::from([10, 11, 12, 13]));
+        assert_eq!((turns.next(512), turns.add_queue(1, 14)), (None, false));
+    }
+}

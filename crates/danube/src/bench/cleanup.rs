@@ -1,0 +1,90 @@
+//! Tracks and deletes the topics and schema subjects that a benchmark created. Only names that the
+//! run generated are deleted, and a failed deletion is only a warning.
+
+use crate::channel::call;
+use danube_core::TopicName;
+use danube_ops::{OpError, Session};
+use danube_wire::proto::danube_admin::TopicRequest;
+use danube_wire::proto::danube_schema::DeleteSchemaVersionRequest;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use std::sync::{Arc, Mutex, PoisonError};
+use tonic::{Code, Status};
+
+/// Maximum number of concurrent deletions.
+const REMOVED_AT_ONCE: usize = 64;
+
+/// The resources that a benchmark run created. Clones share one list.
+#[derive(Debug, Clone, Default)]
+pub struct CreatedResources(Arc<Mutex<Vec<CreatedResource>>>);
+
+/// A broker resource to delete after the run.
+#[derive(Debug)]
+enum CreatedResource {
+    Topic(TopicName),
+    /// A schema subject with one version.
+    Subject(String),
+}
+
+impl CreatedResources {
+    /// Records a topic whose name the run generated, for later deletion.
+    pub fn topic(&self, name: &TopicName) {
+        self.push(CreatedResource::Topic(name.clone()));
+    }
+
+    /// Records a schema subject with one version, for later deletion.
+    pub fn subject(&self, name: &str) {
+        self.push(CreatedResource::Subject(name.to_owned()));
+    }
+
+    fn push(&self, what: CreatedResource) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+    }
+
+    /// Deletes all recorded topics and schema subjects.
+    pub async fn remove(&self, session: &Session) {
+        let made = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (topics, subjects): (Vec<_>, Vec<_>) =
+            made.into_iter().partition(|what| matches!(what, CreatedResource::Topic(_)));
+        // Topics go first: a subject cannot be deleted while a topic uses it.
+        for what in [topics, subjects] {
+            let removing = stream::iter(&what).map(|what| what.remove(session));
+            let removed: Result<Vec<()>, _> =
+                removing.buffer_unordered(REMOVED_AT_ONCE).try_collect().await;
+            if let Err(why) = removed {
+                eprint_line!("warning: what this run made is still there: {why}");
+                return;
+            }
+        }
+    }
+}
+
+impl CreatedResource {
+    async fn remove(&self, session: &Session) -> Result<(), OpError> {
+        match self {
+            CreatedResource::Subject(subject) => {
+                let request = DeleteSchemaVersionRequest { subject: subject.clone(), version: 1 };
+                let removed = call(session.schemas().await?.delete_schema_version(request)).await;
+                ignore_not_found(removed.map(|_| ()), subject)
+            }
+            CreatedResource::Topic(topic) => {
+                // Some intents also create a dead-letter topic.
+                for name in [topic.to_string(), topic.dead_letter()?.to_string()] {
+                    let request = TopicRequest { name: name.clone() };
+                    let removed = call(session.topics().await?.delete_topic(request)).await;
+                    ignore_not_found(removed.map(|_| ()), &name)?;
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Converts a deletion result, treating "not found" as success.
+fn ignore_not_found(removed: Result<(), Status>, name: &str) -> Result<(), OpError> {
+    match removed {
+        Err(status) if status.code() != Code::NotFound => {
+            Err(danube_ops::channel::error(&format!("`{name}` cannot be deleted"), &status))
+        }
+        _ => Ok(()),
+    }
+}

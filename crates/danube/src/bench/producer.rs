@@ -1,0 +1,232 @@
+//! The benchmark producer for either protocol. It bounds the messages in flight and times each from
+//! its publish call.
+
+use super::drive::{STALL_MAX, stalled};
+use super::unary_producer::UnaryProducer;
+use super::load::{Load, Subject};
+use super::report::{Latencies, Progress};
+use super::source::PayloadSource;
+use crate::channel;
+use crate::compat::SchemaTag;
+use crate::failure::Failure;
+use crate::wire::{self, Wire};
+use danube_sdk::{Client, NewMessage, Producer, Receipt, Receipts, SchemaChoice};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// How long the producer waits to fill a batch when `--batch` is set.
+const BATCH_LINGER: Duration = Duration::from_millis(5);
+
+/// A benchmark producer on either protocol.
+#[derive(Debug)]
+pub enum BenchProducer {
+    /// A native producer and the `--batch` size, if given.
+    Native(Producer, Option<u32>),
+    /// A producer on the compatible API, with one RPC per message.
+    Compatible(Box<UnaryProducer>),
+}
+
+/// Opens one producer on `topic` for each connection of `load`.
+pub async fn open_producers(subject: &Subject, topic: &str, load: &Load) -> Result<Vec<BenchProducer>, Failure> {
+    open_producers_with_schema(subject, topic, load, None).await
+}
+
+/// Opens one producer on `topic` per connection, tagging messages with `schema` if given.
+pub async fn open_producers_with_schema(
+    subject: &Subject,
+    topic: &str,
+    load: &Load,
+    schema: Option<&SchemaTag>,
+) -> Result<Vec<BenchProducer>, Failure> {
+    let mut outlets = Vec::new();
+    for index in 0..load.connections {
+        outlets.push(match subject.wire {
+            Wire::Native => {
+                let client = client(subject, topic).await?;
+                BenchProducer::open_of(&client, subject, topic, (load, index), schema).await?
+            }
+            Wire::Compatible => {
+                let channel = subject.broker.target()?.connect().await?;
+                let (url, reliable) = (subject.broker.address(), subject.is_reliable());
+                let mut lane = UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
+                schema.into_iter().for_each(|schema| lane.tag(schema));
+                BenchProducer::Compatible(Box::new(lane))
+            }
+        });
+    }
+    Ok(outlets)
+}
+
+/// Connects an SDK client. `topic` is used only in the error message.
+pub async fn client(subject: &Subject, topic: &str) -> Result<Client, Failure> {
+    let connected = subject.broker.target()?.client().connect().await;
+    connected.map_err(|error| wire::failure(&format!("no producer on topic `{topic}`"), &error))
+}
+
+impl BenchProducer {
+    /// Opens a native producer on `topic` with an existing client.
+    pub async fn open(
+        client: &Client,
+        subject: &Subject,
+        topic: &str,
+        load: (&Load, u32),
+    ) -> Result<BenchProducer, Failure> {
+        BenchProducer::open_of(client, subject, topic, load, None).await
+    }
+
+    async fn open_of(
+        client: &Client,
+        subject: &Subject,
+        topic: &str,
+        (load, index): (&Load, u32),
+        schema: Option<&SchemaTag>,
+    ) -> Result<BenchProducer, Failure> {
+        let mut builder = client.producer(topic).name(format!("bench-{index}"));
+        builder = match subject.is_reliable() {
+            true => builder.reliable(),
+            false => builder.non_reliable(),
+        };
+        if let Some(count) = load.batch {
+            builder = builder.batch_messages(count).batch_bytes(2 << 20).linger(BATCH_LINGER);
+        }
+        if let Some(schema) = schema {
+            // The benchmark measures the broker's check.
+            let choice = SchemaChoice::version(&schema.subject, schema.version);
+            builder = builder.schema(choice).validate_payloads(false);
+        }
+        let opened = builder.open().await;
+        let failed = |error| wire::failure(&format!("no producer on topic `{topic}`"), &error);
+        opened.map(|producer| BenchProducer::Native(producer, load.batch)).map_err(failed)
+    }
+
+    /// Publishes until `source` ends and all messages are acknowledged, and returns their number.
+    /// Fails on the first rejection.
+    pub async fn run(
+        &self,
+        in_flight: usize,
+        source: &mut PayloadSource,
+        latencies: &mut Latencies,
+        progress: &Progress,
+    ) -> Result<u64, Failure> {
+        match self {
+            BenchProducer::Native(producer, batch) => {
+                stream((producer, *batch), in_flight, source, latencies, progress).await
+            }
+            BenchProducer::Compatible(lane) => call(lane, in_flight, source, latencies, progress).await,
+        }
+    }
+}
+
+/// A message or batch awaiting acknowledgement, with its publish time.
+struct PendingPublish {
+    at: Instant,
+    count: u32,
+    receipt: PublishReceipt,
+}
+
+enum PublishReceipt {
+    One(Receipt),
+    All(Receipts),
+}
+
+impl PendingPublish {
+    /// Waits for the broker's acknowledgement.
+    async fn acked(&mut self) -> Result<(), danube_sdk::Error> {
+        match &mut self.receipt {
+            PublishReceipt::One(receipt) => receipt.await.map(drop),
+            PublishReceipt::All(receipts) => receipts.await.map(drop),
+        }
+    }
+}
+
+/// Publishes over the native protocol, singly or in batches of `batch` messages.
+async fn stream(
+    (producer, batch): (&Producer, Option<u32>),
+    in_flight: usize,
+    source: &mut PayloadSource,
+    latencies: &mut Latencies,
+    progress: &Progress,
+) -> Result<u64, Failure> {
+    let refused = |error| wire::failure("a publish was refused", &error);
+    // Acks arrive in order, so it is enough to wait for the oldest.
+    let mut waiting: VecDeque<PendingPublish> = VecDeque::with_capacity(in_flight.min(1 << 16));
+    let (mut sent, mut pending_count, mut more) = (0, 0, true);
+    while more || !waiting.is_empty() {
+        let has_capacity = pending_count < in_flight;
+        tokio::select! {
+            biased;
+            first = source.next(), if more && has_capacity => {
+                let Some(first) = first else {
+                    more = false;
+                    continue;
+                };
+                let at = Instant::now();
+                let (receipt, count) = match batch {
+                    None => (producer.enqueue(NewMessage::new(first)).await.map(PublishReceipt::One), 1),
+                    Some(batch) => {
+                        let rest = source.ready(batch.saturating_sub(1));
+                        let all = std::iter::once(first).chain(rest).map(NewMessage::new);
+                        let receipts = producer.enqueue_all(all).await;
+                        let count = receipts.as_ref().map_or(0, Receipts::len);
+                        (receipts.map(PublishReceipt::All), count as u32)
+                    }
+                };
+                waiting.push_back(PendingPublish { at, count, receipt: receipt.map_err(refused)? });
+                sent += u64::from(count);
+                pending_count += count as usize;
+            }
+            answered = oldest(&mut waiting), if !waiting.is_empty() => {
+                let (time, count) = answered.map_err(refused)?;
+                latencies.record_many(time, count.into());
+                progress.add(count.into());
+                pending_count -= count as usize;
+            }
+        }
+    }
+    Ok(sent)
+}
+
+async fn oldest(waiting: &mut VecDeque<PendingPublish>) -> Result<(Duration, u32), danube_sdk::Error> {
+    let oldest = waiting.front_mut().expect("the caller looked");
+    let answered = oldest.acked().await;
+    let (time, count) = (oldest.at.elapsed(), oldest.count);
+    waiting.pop_front();
+    answered.map(|()| (time, count))
+}
+
+async fn call(
+    lane: &UnaryProducer,
+    in_flight: usize,
+    source: &mut PayloadSource,
+    latencies: &mut Latencies,
+    progress: &Progress,
+) -> Result<u64, Failure> {
+    let refused = |status| channel::failure("a publish was refused", &status);
+    let mut calls = FuturesUnordered::new();
+    let (mut sent, mut more) = (0, true);
+    while more || !calls.is_empty() {
+        let has_capacity = calls.len() < in_flight;
+        tokio::select! {
+            biased;
+            payload = source.next(), if more && has_capacity => match payload {
+                None => {
+                    more = false;
+                }
+                Some(payload) => {
+                    calls.push(lane.send(sent, payload));
+                    sent += 1;
+                }
+            },
+            Some(answered) = calls.next(), if !calls.is_empty() => {
+                latencies.record(answered.map_err(refused)?);
+                progress.increment();
+            }
+            () = tokio::time::sleep(STALL_MAX), if !calls.is_empty() => {
+                return Err(refused(stalled()));
+            }
+        }
+    }
+    Ok(sent)
+}

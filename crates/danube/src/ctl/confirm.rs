@@ -1,0 +1,25 @@
+//! Confirmation prompt for irreversible operations. It appears only on a terminal, so scripts never
+//! block.
+
+use crate::failure::Failure;
+use crate::stderr;
+use std::io::{self, BufRead, IsTerminal, Read};
+
+/// Maximum number of bytes read from the user's reply.
+const ANSWER_LEN_MAX: u64 = 256;
+
+/// Prompts for confirmation if running on a terminal, and fails unless the user enters `y` or
+/// `yes`.
+pub(super) fn prompt(warning: &str) -> Result<(), Failure> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    stderr::print(format_args!("{warning}. Go on? [y/N] "));
+    let mut answer = String::new();
+    // A read error counts as no.
+    let _ = io::stdin().lock().take(ANSWER_LEN_MAX).read_line(&mut answer);
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::refused("nothing was done").help("say `y`, or give --yes")),
+    }
+}

@@ -1,0 +1,113 @@
+//! Reloads the TLS certificate every few seconds and on SIGHUP. An invalid certificate never
+//! replaces the one in use.
+
+use super::auto::{RENEW_BEFORE_MS, CertificateIssuer};
+use super::{files, now};
+use crate::failure::Failure;
+use crate::signals;
+use danube_core::WallMs;
+use danube_core::text::shell_word;
+use danube_keys::{Certificate, TlsServer};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::signal::unix::Signal;
+
+/// Interval between checks of the certificate files.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Watches the certificate and key files and updates the TLS server when they change.
+#[derive(Debug)]
+pub struct CertificateReloader {
+    certificate: PathBuf,
+    key: PathBuf,
+    /// Contents of the certificate and key files at the last check.
+    seen: [Option<Vec<u8>>; 2],
+    tls: TlsServer,
+    /// Renews the certificate before it expires; set only in mode `auto-tls`.
+    issuer: Option<CertificateIssuer>,
+    hangups: Signal,
+}
+
+impl CertificateReloader {
+    /// Loads the initial certificate. The error names the unusable file.
+    pub fn new(
+        certificate: PathBuf,
+        key: PathBuf,
+        maker: Option<CertificateIssuer>,
+    ) -> Result<CertificateReloader, Failure> {
+        let (pem, key_pem) = (files::read(&certificate)?, files::read(&key)?);
+        let read = Certificate::read(&pem, &key_pem).map_err(|error| {
+            let (certificate, key) = (certificate.display(), key.display());
+            Failure::usage(format!("cannot use {certificate} with {key}: {error}"))
+        })?;
+        let (tls, hangups) = (TlsServer::new(read), signals::hangups()?);
+        Ok(CertificateReloader { certificate, key, seen: [Some(pem), Some(key_pem)], tls, issuer: maker, hangups })
+    }
+
+    /// Returns the TLS server that presents the current certificate.
+    pub fn tls(&self) -> TlsServer {
+        self.tls.clone()
+    }
+
+    /// Returns a sample `danube ctl` command that uses the bootstrap admin's token, in mode
+    /// `auto-tls`.
+    pub fn first_command(&self, mut address: SocketAddr) -> Option<String> {
+        let home = &self.issuer.as_ref()?.tls_files;
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        Some(format!(
+            "danube ctl --endpoint https://{address} --ca {} --token-file {} topics list",
+            shell_word(&home.authority().to_string_lossy()),
+            shell_word(&home.token().to_string_lossy())
+        ))
+    }
+
+    /// Runs the reload loop for the life of the broker.
+    pub async fn run(mut self) {
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
+                _ = self.hangups.recv() => {}
+            }
+            let looked = tokio::task::spawn_blocking(move || {
+                self.reload(now());
+                self
+            });
+            match looked.await {
+                Ok(same) => self = same,
+                Err(error) => return tracing::error!(%error, "changed certificates go unseen"),
+            }
+        }
+    }
+
+    /// Renews the certificate if due, then installs it if the files changed and are valid.
+    fn reload(&mut self, now: WallMs) {
+        if self.tls.certificate().expires_at().0 < now.0 + RENEW_BEFORE_MS
+            && let Some(maker) = &self.issuer
+            && let Err(failure) = maker.make_certificate(now)
+        {
+            tracing::warn!(reason = failure.message, "no new certificate can be made");
+        }
+        let found = [&self.certificate, &self.key].map(|path| std::fs::read(path).ok());
+        if found == self.seen {
+            return;
+        }
+        let [certificate, key] = found.each_ref().map(|file| file.as_deref().unwrap_or_default());
+        match Certificate::read(certificate, key) {
+            Ok(read) => {
+                self.tls.replace(read);
+                tracing::info!(file = %self.certificate.display(), "a new certificate is shown");
+            }
+            Err(error) => {
+                self.tls.count_refused();
+                tracing::warn!(
+                    file = %self.certificate.display(), key = %self.key.display(), %error,
+                    "the certificate has changed and cannot be used; the old one is still shown"
+                );
+            }
+        }
+        self.seen = found;
+    }
+}

@@ -1,0 +1,467 @@
+//! The streaming session between a client and one broker, shared by all its producers and
+//! consumers.
+//!
+//! Sending is pull-based: when the connection can take more data, it polls [`Outbox`], which
+//! gathers everything that is ready into one frame. Batches therefore grow while the connection is
+//! busy, and messages are buffered only in their producer. [`pace`] decides when a frame is worth
+//! sending. A response for a producer or consumer that has left the session is dropped.
+
+mod pace;
+
+pub(crate) use pace::SendUrgency;
+
+use crate::error::{Error, SessionFailure};
+use crate::session::cluster::{ClusterConnections, BrokerRoute};
+use crate::session::consumer::{SessionConsumer, DeliveryQueue};
+use crate::session::producer::{FrameBudget, PartitionProducer};
+use danube_core::prefetch::CacheLines;
+use danube_wire::stream::{self, BrokerFrame, ClientFrame};
+use futures::Stream;
+use pace::FramePacer;
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::time::{Sleep, sleep_until};
+
+/// Maximum size of an incoming frame in bytes. It must allow for large messages and for responses
+/// to many producers at once.
+const FRAME_LEN_MAX: usize = 64 * 1024 * 1024;
+
+/// How long a session stays open after its last producer or consumer closes, so that short-lived
+/// producers can reuse it.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// A map keyed by the number of a producer, consumer or delivery queue within a session.
+pub(crate) type ByNumber<T> = HashMap<u32, T, foldhash::fast::RandomState>;
+
+/// A bidirectional stream to one broker that multiplexes producers and consumers.
+#[derive(Debug)]
+pub(crate) struct BrokerSession {
+    route: BrokerRoute,
+    state: Mutex<SessionState>,
+    /// Stops the session's task.
+    stop: Notify,
+}
+
+#[derive(Debug)]
+struct SessionState {
+    producers: ByNumber<Arc<PartitionProducer>>,
+    consumers: ByNumber<Arc<SessionConsumer>>,
+    /// The delivery queues of joined topics, by broker-assigned number.
+    queues: ByNumber<Arc<DeliveryQueue>>,
+    last_number: u32,
+    /// Producers and consumers that have data to send, without duplicates.
+    ready: VecDeque<ReadySender>,
+    pacer: FramePacer,
+    /// Linger deadlines of pending acks, each with its consumer number, earliest first.
+    lingering: BinaryHeap<Reverse<(Instant, u32)>>,
+    outbox: Option<Waker>,
+    /// Time at which the idle session closes unless a producer or consumer joins it.
+    idle_deadline: Option<Instant>,
+    is_ended: bool,
+    last_response: Instant,
+}
+
+/// A producer or consumer that has data to send.
+#[derive(Debug)]
+pub(crate) enum ReadySender {
+    Producer(Arc<PartitionProducer>),
+    Consumer(Arc<SessionConsumer>),
+}
+
+impl SessionState {
+    fn take_ready(&mut self, senders: &mut VecDeque<ReadySender>) {
+        senders.append(&mut self.ready);
+        self.pacer.taken();
+    }
+
+    /// Takes the outbox's waker if it is waiting and a frame is due.
+    fn wake_if_due(&mut self) -> Option<Waker> {
+        self.outbox.take_if(|_| self.pacer.is_due(self.ready.len()))
+    }
+
+    fn next_number(&mut self) -> Option<u32> {
+        (self.last_number, self.idle_deadline) = (self.last_number + 1, None);
+        (!self.is_ended).then_some(self.last_number)
+    }
+
+    /// Starts the idle timeout if the session has no producers or consumers.
+    fn wait_if_unused(&mut self) -> Option<Waker> {
+        if !self.producers.is_empty() || !self.consumers.is_empty() {
+            return None;
+        }
+        self.idle_deadline = Some(Instant::now() + IDLE_TIME_MAX);
+        self.outbox.take()
+    }
+
+    /// Ends the session immediately if it is unused. Called after a failure, so that the next
+    /// attempt starts a new session.
+    fn end_if_unused(&mut self) -> Option<Waker> {
+        if !self.producers.is_empty() || !self.consumers.is_empty() {
+            return None;
+        }
+        self.is_ended = true;
+        self.outbox.take()
+    }
+}
+
+impl BrokerSession {
+    /// Opens a session with the broker of `route` in a background task.
+    pub(crate) fn start(cluster: &Arc<ClusterConnections>, route: BrokerRoute) -> Arc<BrokerSession> {
+        let session = BrokerSession::new(route);
+        tokio::spawn(Arc::clone(&session).run(Arc::clone(cluster)));
+        session
+    }
+
+    /// Creates the session state without connecting.
+    pub(crate) fn new(route: BrokerRoute) -> Arc<BrokerSession> {
+        let state = SessionState {
+            producers: ByNumber::default(),
+            consumers: ByNumber::default(),
+            queues: ByNumber::default(),
+            last_number: 0,
+            ready: VecDeque::new(),
+            pacer: FramePacer::default(),
+            lingering: BinaryHeap::new(),
+            outbox: None,
+            idle_deadline: None,
+            is_ended: false,
+            last_response: Instant::now(),
+        };
+        Arc::new(BrokerSession { route, state: Mutex::new(state), stop: Notify::new() })
+    }
+
+    /// Returns whether the session has ended and accepts no more producers or consumers.
+    pub(crate) fn is_ended(&self) -> bool {
+        self.state.lock().is_ended
+    }
+
+    /// Modifies the state, then wakes the returned waker after releasing the lock.
+    fn change<T>(&self, change: impl FnOnce(&mut SessionState) -> (T, Option<Waker>)) -> T {
+        let (changed, waker) = change(&mut self.state.lock());
+        waker.into_iter().for_each(Waker::wake);
+        changed
+    }
+
+    /// Registers a producer and returns its number, or `None` if the session has ended.
+    pub(crate) fn add_producer(&self, producer: &Arc<PartitionProducer>) -> Option<u32> {
+        let mut state = self.state.lock();
+        let number = state.next_number()?;
+        state.producers.insert(number, Arc::clone(producer));
+        Some(number)
+    }
+
+    /// Registers the consumer that `make` builds from its assigned number. Returns `None` if the
+    /// session has ended.
+    pub(crate) fn add_consumer(
+        &self,
+        make: impl FnOnce(u32) -> Arc<SessionConsumer>,
+    ) -> Option<Arc<SessionConsumer>> {
+        let mut state = self.state.lock();
+        let number = state.next_number()?;
+        let consumer = make(number);
+        state.consumers.insert(number, Arc::clone(&consumer));
+        Some(consumer)
+    }
+
+    /// Adds a sender to the ready list. Pass `None` to raise the urgency of a sender that is
+    /// already on it.
+    ///
+    /// The caller must wake the returned waker after releasing its locks.
+    #[must_use]
+    pub(crate) fn mark_ready(&self, sender: Option<ReadySender>, urgency: SendUrgency) -> Option<Waker> {
+        let mut state = self.state.lock();
+        state.ready.extend(sender);
+        state.pacer.sender_ready(urgency);
+        state.wake_if_due()
+    }
+
+    /// Schedules a consumer's pending acks to be sent no later than `until`.
+    pub(crate) fn linger(&self, consumer: u32, until: Instant) {
+        self.change(|state| {
+            let is_first = state.lingering.peek().is_none_or(|Reverse((first, _))| until < *first);
+            state.lingering.push(Reverse((until, consumer)));
+            ((), is_first.then(|| state.outbox.take()).flatten())
+        });
+    }
+
+    /// Removes a producer that timed out. Ends the whole session if the broker has sent nothing for
+    /// `silence_max`.
+    pub(crate) fn leave_producer(&self, producer: u32, silence_max: Duration) {
+        self.state.lock().producers.remove(&producer);
+        self.end_if_silent(silence_max);
+    }
+
+    /// Removes a consumer that timed out. Ends the whole session if the broker has sent nothing for
+    /// `silence_max`.
+    pub(crate) fn leave_consumer(&self, consumer: u32, silence_max: Duration) {
+        self.remove_consumer(consumer);
+        self.end_if_silent(silence_max);
+    }
+
+    fn end_if_silent(&self, silence_max: Duration) {
+        self.change(|state| {
+            if state.last_response.elapsed() < silence_max {
+                return ((), state.end_if_unused());
+            }
+            state.is_ended = true;
+            self.stop.notify_one();
+            ((), state.outbox.take())
+        });
+    }
+
+    async fn run(self: Arc<BrokerSession>, cluster: Arc<ClusterConnections>) {
+        let served = tokio::select! {
+            served = self.serve(&cluster) => served,
+            () = self.stop.notified() => Ok(()),
+        };
+        let failure = match served {
+            Err(error) => SessionFailure::from_error(error),
+            Ok(()) => {
+                let why = "the broker ended the session".to_owned();
+                let url = self.route.broker_url.clone();
+                SessionFailure::Transient { why: Error::Unreachable { url, why }, after: Duration::ZERO }
+            }
+        };
+        cluster.session_ended();
+        self.end(&failure);
+    }
+
+    async fn serve(self: &Arc<BrokerSession>, cluster: &Arc<ClusterConnections>) -> Result<(), Error> {
+        let url = &self.route.connect_url;
+        let mut channel = cluster.channel(url).await?;
+        let doing = format!("a session with the broker at `{url}`");
+        let failed = |status| Error::from_status(url, &doing, &status);
+        let outbox = Outbox::new(self);
+        let opening = stream::open(&mut channel, self.route.request(outbox), FRAME_LEN_MAX);
+        let mut frames = cluster.options.call(opening).await.map_err(failed)?;
+        tracing::debug!(broker = url, "session is open");
+        while let Some(frame) = frames.message().await.map_err(failed)? {
+            self.handle_frame(frame);
+        }
+        Ok(())
+    }
+
+    fn end(&self, failure: &SessionFailure) {
+        let (producers, consumers) = self.change(|state| {
+            state.is_ended = true;
+            state.ready.clear();
+            state.queues.clear();
+            let gone = (std::mem::take(&mut state.producers), std::mem::take(&mut state.consumers));
+            (gone, state.outbox.take())
+        });
+        producers.into_values().for_each(|producer| producer.detached(failure.clone()));
+        consumers.into_values().for_each(|consumer| consumer.detached(failure));
+    }
+
+    fn handle_frame(&self, frame: BrokerFrame) {
+        let (BrokerFrame { deliveries, rest }, now) = (frame, Instant::now());
+        let responses = rest.acks.len() + rest.refusals.len() + rest.settled.len();
+        for opened in rest.producers_opened {
+            if let Some(producer) = self.producer(opened.producer) {
+                producer.opened(&opened, &self.route.broker_url);
+            }
+        }
+        let acks = self.with_recipients(rest.acks, |state, ack| state.producers.get(&ack.producer));
+        acks.iter().for_each(|(producer, _)| producer.prefetch());
+        acks.iter().for_each(|(producer, _)| producer.prefetch_oldest());
+        for (producer, ack) in acks {
+            producer.acked(&ack, now);
+        }
+        for refusal in rest.refusals {
+            let number = refusal.producer;
+            if let Some(producer) = self.producer(number)
+                && producer.refused(refusal)
+            {
+                self.change(|state| (state.producers.remove(&number), state.end_if_unused()));
+            }
+        }
+        for closed in rest.producers_closed {
+            let number = closed.producer;
+            let producer = self.change(|state| (state.producers.remove(&number), state.wait_if_unused()));
+            if let Some(producer) = producer {
+                producer.closed();
+            }
+        }
+        for joined in rest.joined {
+            if let Some(consumer) = self.consumer(joined.consumer)
+                && let Some(queue) = consumer.joined(joined)
+            {
+                self.state.lock().queues.insert(queue.number(), queue);
+            }
+        }
+        for (queue, of_queue) in self.with_recipients(deliveries, |state, item| state.queues.get(&item.queue)) {
+            queue.delivered(of_queue, now);
+        }
+        for (queue, settled) in self.with_recipients(rest.settled, |state, item| state.queues.get(&item.queue)) {
+            queue.settled(settled);
+        }
+        for left in rest.left {
+            self.state.lock().queues.remove(&left.queue);
+            if let Some(consumer) = self.consumer(left.consumer) {
+                consumer.left(left);
+            }
+        }
+        for closed in rest.consumers_closed {
+            if let Some(consumer) = self.remove_consumer(closed.consumer) {
+                consumer.closed();
+            }
+        }
+        // Update the pacer last, so that the senders that got responses have had time to enqueue
+        // more.
+        self.change(|state| {
+            state.last_response = now;
+            state.pacer.responses_received(responses);
+            ((), state.wake_if_due())
+        });
+    }
+
+    fn producer(&self, number: u32) -> Option<Arc<PartitionProducer>> {
+        self.state.lock().producers.get(&number).cloned()
+    }
+
+    fn consumer(&self, number: u32) -> Option<Arc<SessionConsumer>> {
+        self.state.lock().consumers.get(&number).cloned()
+    }
+
+    /// Pairs each response with its recipient under one lock, and drops responses whose recipient
+    /// is gone.
+    fn with_recipients<A, T>(
+        &self,
+        responses: Vec<A>,
+        recipient: impl for<'a> Fn(&'a SessionState, &A) -> Option<&'a Arc<T>>,
+    ) -> Vec<(Arc<T>, A)> {
+        let state = self.state.lock();
+        let each = responses.iter().filter_map(|response| recipient(&state, response));
+        each.for_each(|found| CacheLines::counts(found).prefetch());
+        let found = |response| Some((Arc::clone(recipient(&state, &response)?), response));
+        responses.into_iter().filter_map(found).collect()
+    }
+
+    fn remove_consumer(&self, number: u32) -> Option<Arc<SessionConsumer>> {
+        self.change(|state| {
+            let consumer = state.consumers.remove(&number);
+            if let Some(consumer) = &consumer {
+                consumer.queues().iter().for_each(|queue| drop(state.queues.remove(queue)));
+            }
+            (consumer, state.wait_if_unused())
+        })
+    }
+}
+
+/// The stream of a session's outgoing frames. Each frame is assembled when the connection polls for
+/// it.
+struct Outbox {
+    session: Arc<BrokerSession>,
+    /// Senders taken from the ready list. They are taken in bulk to keep the session lock free for
+    /// application threads.
+    senders: VecDeque<ReadySender>,
+    /// Fires at the earliest pacing, linger or idle deadline.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+/// The next action of the outgoing frame stream.
+enum OutboxAction {
+    Gather,
+    Wait(Option<Instant>),
+    End,
+}
+
+impl Outbox {
+    fn new(session: &Arc<BrokerSession>) -> Outbox {
+        Outbox { session: Arc::clone(session), senders: VecDeque::new(), timer: None }
+    }
+
+    fn next(&mut self, now: Instant, context: &Context<'_>) -> OutboxAction {
+        let mut state = self.session.state.lock();
+        let held_until = state.pacer.deadline(now);
+        while let Some(Reverse((until, consumer))) = state.lingering.peek().copied()
+            && until <= now
+        {
+            state.lingering.pop();
+            // A consumer that has left the session is skipped.
+            self.senders.extend(state.consumers.get(&consumer).cloned().map(ReadySender::Consumer));
+        }
+        if !self.senders.is_empty() || state.pacer.is_due(state.ready.len()) {
+            state.take_ready(&mut self.senders);
+            return OutboxAction::Gather;
+        }
+        state.is_ended |= state.idle_deadline.is_some_and(|until| until <= now);
+        if state.is_ended {
+            return OutboxAction::End;
+        }
+        state.outbox = Some(context.waker().clone());
+        let lingers = state.lingering.peek().map(|Reverse((until, _))| *until);
+        OutboxAction::Wait([held_until, lingers, state.idle_deadline].into_iter().flatten().min())
+    }
+
+    /// Returns the next sender for the current frame, including those that became ready while it
+    /// was being assembled.
+    fn next_sender(&mut self) -> Option<ReadySender> {
+        if self.senders.is_empty() {
+            self.session.state.lock().take_ready(&mut self.senders);
+        }
+        self.senders.pop_front()
+    }
+
+    /// Collects data from the ready senders until the frame is full.
+    fn gather(&mut self, now: Instant) -> ClientFrame {
+        let batches = Vec::with_capacity(self.senders.len());
+        let mut frame = ClientFrame { batches, ..ClientFrame::default() };
+        let (mut budget, mut responses) = (FrameBudget::full(), 0);
+        while !budget.is_used_up()
+            && let Some(sender) = self.next_sender()
+        {
+            match self.senders.get(2) {
+                Some(ReadySender::Producer(producer)) => producer.prefetch(),
+                Some(ReadySender::Consumer(consumer)) => CacheLines::shared(consumer).prefetch(),
+                None => {}
+            }
+            match sender {
+                ReadySender::Producer(producer) => {
+                    let collected = producer.collect(&self.session, now, &mut frame, &mut budget);
+                    responses += usize::from(collected.expects_response);
+                    if collected.has_more {
+                        self.senders.push_back(ReadySender::Producer(producer));
+                    }
+                }
+                ReadySender::Consumer(consumer) => consumer.collect(now, &mut frame),
+            }
+        }
+        self.session.state.lock().pacer.sent(responses + frame.rest.settles.len(), now);
+        frame
+    }
+}
+
+impl Stream for Outbox {
+    type Item = ClientFrame;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ClientFrame>> {
+        loop {
+            let now = Instant::now();
+            match self.next(now, context) {
+                OutboxAction::Gather => {
+                    let frame = self.gather(now);
+                    if !frame.is_empty() {
+                        return Poll::Ready(Some(frame));
+                    }
+                }
+                OutboxAction::End => return Poll::Ready(None),
+                OutboxAction::Wait(None) => return Poll::Pending,
+                OutboxAction::Wait(Some(until)) => {
+                    let timer =
+                        self.timer.get_or_insert_with(|| Box::pin(sleep_until(until.into())));
+                    if timer.deadline() != until.into() {
+                        timer.as_mut().reset(until.into());
+                    }
+                    ready!(timer.as_mut().poll(context));
+                }
+            }
+        }
+    }
+}

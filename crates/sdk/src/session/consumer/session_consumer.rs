@@ -1,0 +1,432 @@
+//! A consumer's state within one broker session: its outgoing requests and the delivery queues of
+//! the topics that it joined.
+//!
+//! Whenever the connection can send, all pending acks, nacks, lease extensions and credit go out in
+//! one frame. Each queue has a limited number of settlements (batches of acks, nacks and
+//! extensions) in flight, and later ones accumulate. Acks that are not awaited linger, so that one
+//! frame carries several.
+//!
+//! Invariant: a delivery can be settled only on the queue that it came from. Lock order:
+//! supervisor, broker session, session consumer, prefetch buffer.
+
+use super::supervisor::ConsumerSupervisor;
+use super::prefetch::{DeliveryChunk, FreedCredit};
+use super::ranges::{Range, DeliveryRanges};
+use super::settle::{SettleReply, ReplySource, SettleOutcome, SettleTicket};
+use crate::error::SessionFailure;
+use crate::message::millis;
+use crate::session::broker_session::{ByNumber, SendUrgency, BrokerSession, ReadySender};
+use danube_wire::proto::stream::{
+    CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
+};
+use danube_wire::stream::{ClientFrame, Deliveries};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+/// Maximum number of settlement requests in flight per delivery queue.
+const SETTLEMENTS_IN_FLIGHT_MAX: usize = 2;
+/// Number of acked messages at which lingering acks are sent immediately.
+const LINGERING_ACKS_MAX: u64 = 100;
+
+/// One consumer's state in the session with one broker.
+#[derive(Debug)]
+pub(crate) struct SessionConsumer {
+    number: u32,
+    session: Arc<BrokerSession>,
+    supervisor: Arc<ConsumerSupervisor>,
+    outgoing: Mutex<ConsumerOutput>,
+}
+
+#[derive(Debug, Default)]
+struct ConsumerOutput {
+    is_opened: bool,
+    /// Topics whose join requests have not been sent yet.
+    joins: Vec<String>,
+    freed: FreedCredit,
+    queues: ByNumber<QueueSettlements>,
+    /// Numbers of the queues that have a settlement ready to send, without duplicates.
+    ready_queues: Vec<u32>,
+    /// Deadline until which the pending settlements may linger, or `None` if they must be sent now.
+    linger_until: Option<Instant>,
+    /// Number of messages covered by the pending acks.
+    acked: u64,
+    last_id: u64,
+    /// Urgency with which this consumer is on the session's ready list, or `None` if it is not on
+    /// it.
+    ready_urgency: Option<SendUrgency>,
+    close: CloseState,
+}
+
+/// The unsent and in-flight settlements of one delivery queue.
+#[derive(Debug, Default)]
+struct QueueSettlements {
+    acks: DeliveryRanges,
+    /// Everything to send except acks: nacks, extensions, progress reports and parks.
+    rest: Settle,
+    reply: Option<Arc<SettleReply>>,
+    /// Whether the queue is in `ready_queues`.
+    is_ready: bool,
+    /// Settlements that await the broker's response, oldest first.
+    in_flight: SmallVec<[InFlightSettlement; SETTLEMENTS_IN_FLIGHT_MAX]>,
+}
+
+#[derive(Debug)]
+struct InFlightSettlement {
+    id: u64,
+    reply: Arc<SettleReply>,
+    deadline: Instant,
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq)]
+enum CloseState {
+    #[default]
+    Open,
+    Requested,
+    Sent,
+    /// The broker confirmed the close, or the session ended.
+    Closed,
+}
+
+/// The stream of deliveries from one topic to one consumer, from its join until it leaves the
+/// topic.
+#[derive(Debug)]
+pub(crate) struct DeliveryQueue {
+    number: u32,
+    topic: Arc<str>,
+    consumer: Arc<SessionConsumer>,
+}
+
+impl ConsumerOutput {
+    /// Returns the urgency of the pending output, or `None` if there is none or it may still
+    /// linger.
+    fn urgency(&self, has_credit: bool) -> Option<SendUrgency> {
+        if matches!(self.close, CloseState::Sent | CloseState::Closed) {
+            return None;
+        }
+        if has_credit || !self.is_opened || !self.joins.is_empty() || self.close == CloseState::Requested {
+            return Some(SendUrgency::Urgent);
+        }
+        (self.linger_until.is_none() && !self.ready_queues.is_empty()).then_some(SendUrgency::Deferrable)
+    }
+
+    /// Adds a queue to `ready_queues` if it has a pending settlement and is below the in-flight
+    /// limit.
+    fn mark_ready(&mut self, queue: u32) {
+        let Some(settlements) = self.queues.get_mut(&queue) else { return };
+        let may_be_sent = settlements.reply.is_some() && settlements.in_flight.len() < SETTLEMENTS_IN_FLIGHT_MAX;
+        if may_be_sent && !std::mem::replace(&mut settlements.is_ready, true) {
+            self.ready_queues.push(queue);
+        }
+    }
+
+    fn end(&mut self) -> Vec<Arc<SettleReply>> {
+        self.close = CloseState::Closed;
+        self.ready_queues.clear();
+        let all = std::mem::take(&mut self.queues);
+        all.into_values().flat_map(QueueSettlements::into_replies).collect()
+    }
+}
+
+impl QueueSettlements {
+    fn into_replies(self) -> impl Iterator<Item = Arc<SettleReply>> {
+        self.in_flight.into_iter().map(|first| first.reply).chain(self.reply)
+    }
+}
+
+/// Fails the given settlements because no response will arrive.
+fn fail_replies(replies: impl IntoIterator<Item = Arc<SettleReply>>) {
+    let lost = SettleOutcome::Lost(
+        "the consumer left the topic, or its session ended, before the broker responded",
+    );
+    replies.into_iter().for_each(|reply| reply.resolve(lost.clone()));
+}
+
+impl SessionConsumer {
+    pub(super) fn new(number: u32, session: &Arc<BrokerSession>, supervisor: &Arc<ConsumerSupervisor>) -> Arc<SessionConsumer> {
+        let (session, supervisor) = (Arc::clone(session), Arc::clone(supervisor));
+        Arc::new(SessionConsumer { number, session, supervisor, outgoing: Mutex::default() })
+    }
+
+    /// Modifies the pending output, then notifies the session if it became ready, more urgent, or
+    /// started to linger.
+    fn change<T>(self: &Arc<SessionConsumer>, change: impl FnOnce(&mut ConsumerOutput) -> T) -> T {
+        let mut outgoing = self.outgoing.lock();
+        let lingered = outgoing.linger_until;
+        let changed = change(&mut outgoing);
+        let urgency = outgoing.urgency(self.supervisor.should_send_credit(outgoing.freed));
+        let raised = urgency.filter(|urgency| outgoing.ready_urgency < Some(*urgency));
+        let is_new = raised.is_some_and(|urgency| outgoing.ready_urgency.replace(urgency).is_none());
+        let lingers = outgoing.linger_until.filter(|until| raised.is_none() && lingered != Some(*until));
+        drop(outgoing);
+        if let Some(urgency) = raised {
+            let sender = is_new.then(|| ReadySender::Consumer(Arc::clone(self)));
+            self.session.mark_ready(sender, urgency).into_iter().for_each(Waker::wake);
+        }
+        if let Some(until) = lingers {
+            self.session.linger(self.number, until);
+        }
+        changed
+    }
+
+    /// Queues a request to join `topic`.
+    pub(super) fn join(self: &Arc<SessionConsumer>, topic: &str) {
+        self.change(|outgoing| outgoing.joins.push(topic.to_owned()));
+    }
+
+    /// Adds freed credit to be sent to the broker.
+    pub(super) fn return_credit(self: &Arc<SessionConsumer>, freed: FreedCredit) {
+        self.change(|outgoing| {
+            outgoing.freed.messages += freed.messages;
+            outgoing.freed.bytes += freed.bytes;
+        });
+    }
+
+    /// Sends the pending settlements without lingering, because a caller awaits the response.
+    pub(super) fn stop_lingering(self: &Arc<SessionConsumer>) {
+        self.change(|outgoing| outgoing.linger_until = None);
+    }
+
+    /// Queues a request to close the consumer, which releases its unacknowledged messages.
+    pub(super) fn close(self: &Arc<SessionConsumer>) {
+        self.change(|outgoing| {
+            if outgoing.close == CloseState::Open {
+                outgoing.close = CloseState::Requested;
+            }
+        });
+    }
+
+    /// Returns whether the consumer is closed or its session has ended.
+    pub(super) fn is_closed(&self) -> bool {
+        self.outgoing.lock().close == CloseState::Closed
+    }
+
+    /// Removes the consumer from its session after a timeout, so that late responses are ignored.
+    pub(super) fn abandon(&self, silence_max: Duration) {
+        let replies = self.outgoing.lock().end();
+        fail_replies(replies);
+        self.session.leave_consumer(self.number, silence_max);
+    }
+
+    /// Returns the earliest response deadline of the settlements in flight.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let outgoing = self.outgoing.lock();
+        let firsts = outgoing.queues.values().filter_map(|settlements| settlements.in_flight.first());
+        firsts.map(|first| first.deadline).min()
+    }
+
+    /// Returns the numbers of the consumer's delivery queues.
+    pub(crate) fn queues(&self) -> Vec<u32> {
+        self.outgoing.lock().queues.keys().copied().collect()
+    }
+
+    /// Moves the consumer's pending requests into `frame`.
+    pub(crate) fn collect(&self, now: Instant, frame: &mut ClientFrame) {
+        let mut outgoing = self.outgoing.lock();
+        let outgoing = &mut *outgoing;
+        outgoing.ready_urgency = None;
+        if matches!(outgoing.close, CloseState::Sent | CloseState::Closed) {
+            return;
+        }
+        let (consumer, rest) = (self.number, &mut frame.rest);
+        if !std::mem::replace(&mut outgoing.is_opened, true) {
+            rest.open_consumers.push(self.supervisor.open(consumer));
+            rest.credits.push(Credit { consumer, ..self.supervisor.credit() });
+        }
+        if !outgoing.joins.is_empty() {
+            let topics = std::mem::take(&mut outgoing.joins);
+            rest.joins.push(Join { consumer, topics });
+        }
+        if self.supervisor.should_send_credit(outgoing.freed) {
+            let FreedCredit { messages, bytes } = std::mem::take(&mut outgoing.freed);
+            rest.credits.push(Credit { consumer, messages, bytes });
+        }
+        let closes = outgoing.close == CloseState::Requested;
+        let deadline = now + self.supervisor.timeout();
+        // A frame is being sent anyway, so include the lingering acks.
+        (outgoing.linger_until, outgoing.acked) = (None, 0);
+        if closes {
+            outgoing.ready_queues = outgoing.queues.keys().copied().collect();
+        }
+        for queue in outgoing.ready_queues.drain(..) {
+            let Some(settlements) = outgoing.queues.get_mut(&queue) else { continue };
+            settlements.is_ready = false;
+            let Some(reply) = settlements.reply.take() else { continue };
+            outgoing.last_id += 1;
+            let id = outgoing.last_id;
+            settlements.in_flight.push(InFlightSettlement { id, reply, deadline });
+            rest.settles.push(Settle {
+                queue,
+                id,
+                acks: std::mem::take(&mut settlements.acks).into_sorted(),
+                ..std::mem::take(&mut settlements.rest)
+            });
+        }
+        if closes {
+            outgoing.close = CloseState::Sent;
+            rest.close_consumers.push(CloseConsumer { consumer });
+        }
+    }
+
+    /// Handles a join confirmation and returns the new delivery queue. The confirmation of a
+    /// pattern has no queue.
+    pub(crate) fn joined(self: &Arc<SessionConsumer>, joined: Joined) -> Option<Arc<DeliveryQueue>> {
+        let Joined { queue: number, topic, .. } = joined;
+        let topic: Arc<str> = topic.into();
+        self.supervisor.joined(self, &topic);
+        (number > 0).then(|| {
+            self.outgoing.lock().queues.insert(number, QueueSettlements::default());
+            let queue = Arc::new(DeliveryQueue { number, topic, consumer: Arc::clone(self) });
+            self.supervisor.leases().inspect(|leases| leases.joined(&queue));
+            queue
+        })
+    }
+
+    pub(crate) fn left(self: &Arc<SessionConsumer>, left: Left) {
+        let settlements = self.outgoing.lock().queues.remove(&left.queue);
+        fail_replies(settlements.into_iter().flat_map(QueueSettlements::into_replies));
+        let freed = self.supervisor.prefetch().discard(|queue| queue.is(self, left.queue));
+        self.return_credit(freed);
+        self.supervisor.leases().inspect(|leases| leases.left(&left));
+        self.supervisor.left(self, left);
+    }
+
+    /// Handles the broker's confirmation of a close request.
+    pub(crate) fn closed(&self) {
+        let replies = self.outgoing.lock().end();
+        fail_replies(replies);
+        self.supervisor.session_consumer_ended(self, None);
+    }
+
+    /// Handles the end of the session.
+    pub(crate) fn detached(&self, trouble: &SessionFailure) {
+        let replies = self.outgoing.lock().end();
+        fail_replies(replies);
+        self.supervisor.session_consumer_ended(self, Some(trouble));
+    }
+}
+
+impl DeliveryQueue {
+    pub(crate) fn number(&self) -> u32 {
+        self.number
+    }
+
+    pub(crate) fn topic(&self) -> &Arc<str> {
+        &self.topic
+    }
+
+    /// Returns whether this queue belongs to the given session consumer.
+    pub(super) fn belongs_to(&self, consumer: &SessionConsumer) -> bool {
+        std::ptr::eq(&*self.consumer, consumer)
+    }
+
+    fn is(&self, consumer: &SessionConsumer, number: u32) -> bool {
+        self.number == number && self.belongs_to(consumer)
+    }
+
+    /// Adds freed credit to be sent to the broker.
+    pub(super) fn return_credit(&self, freed: FreedCredit) {
+        self.consumer.return_credit(freed);
+    }
+
+    /// Returns whether enough credit has been freed to send it to the broker.
+    pub(super) fn should_send_credit(&self, freed: FreedCredit) -> bool {
+        self.consumer.supervisor.should_send_credit(freed)
+    }
+
+    pub(crate) fn delivered(self: &Arc<DeliveryQueue>, deliveries: Deliveries, now: Instant) {
+        let supervisor = &self.consumer.supervisor;
+        match supervisor.leases() {
+            Some(leases) => leases.delivered(self, deliveries),
+            None => supervisor.receive(DeliveryChunk::new(Arc::clone(self), deliveries, now)),
+        }
+    }
+
+    pub(crate) fn settled(self: &Arc<DeliveryQueue>, settled: Settled) {
+        if !settled.failure.is_empty() {
+            let (who, reason) = (self.consumer.supervisor.describe(&self.topic), &settled.failure);
+            tracing::warn!(%reason, "the broker failed to record the acks of {who}");
+        }
+        self.consumer.supervisor.leases().inspect(|leases| leases.settled(&self.topic, &settled));
+        if !settled.stale.is_empty() {
+            let freed = self.consumer.supervisor.prefetch().discard_stale(self, &settled.stale);
+            self.return_credit(freed);
+        }
+        let completed = self.consumer.change(|outgoing| {
+            let settlements = outgoing.queues.get_mut(&self.number)?;
+            let at = settlements.in_flight.iter().position(|sent| sent.id == settled.id);
+            let completed = at.map(|at| settlements.in_flight.remove(at));
+            outgoing.mark_ready(self.number);
+            completed
+        });
+        if let Some(InFlightSettlement { reply, .. }) = completed {
+            reply.resolve(SettleOutcome::Settled(Arc::new(settled)));
+        }
+    }
+
+    /// Adds a request to this queue's next settlement, which is sent after `linger` or with an
+    /// earlier frame.
+    fn enqueue(
+        &self,
+        deliveries: DeliveryRanges,
+        linger: Duration,
+        acked: u64,
+        add: impl FnOnce(&mut QueueSettlements, &DeliveryRanges),
+    ) -> SettleTicket {
+        let consumer = &self.consumer;
+        let queued = consumer.change(|outgoing| {
+            if matches!(outgoing.close, CloseState::Sent | CloseState::Closed) {
+                return None;
+            }
+            let settlements = outgoing.queues.get_mut(&self.number)?;
+            add(settlements, &deliveries);
+            let new = || Arc::new(SettleReply::new(Arc::downgrade(consumer)));
+            let reply = Arc::clone(settlements.reply.get_or_insert_with(new));
+            let nothing_waited = outgoing.ready_queues.is_empty();
+            outgoing.mark_ready(self.number);
+            outgoing.acked += acked;
+            if linger.is_zero() || outgoing.acked >= LINGERING_ACKS_MAX {
+                outgoing.linger_until = None;
+            } else if nothing_waited {
+                outgoing.linger_until = Some(Instant::now() + linger);
+            }
+            Some(reply)
+        });
+        let source = match queued {
+            Some(reply) => ReplySource::Broker(reply),
+            None => ReplySource::Local(Err(
+                "the consumer has left the topic or reconnected since the delivery",
+            )),
+        };
+        SettleTicket::new(Arc::clone(&self.topic), deliveries, source)
+    }
+
+    pub(crate) fn ack(&self, deliveries: DeliveryRanges) -> SettleTicket {
+        let acked = deliveries.iter().map(|range| u64::from(range.count)).sum();
+        self.enqueue(deliveries, self.consumer.supervisor.ack_linger(), acked, |settlements, deliveries| {
+            deliveries.iter().for_each(|range| settlements.acks.push(*range));
+        })
+    }
+
+    /// Adds a request other than an ack to the next settlement, and sends it without lingering.
+    pub(super) fn send_now(&self, of: DeliveryRanges, add: impl FnOnce(&mut Settle)) -> SettleTicket {
+        self.enqueue(of, Duration::ZERO, 0, |settlements, _| add(&mut settlements.rest))
+    }
+
+    pub(crate) fn nack(&self, range: Range, delay: Duration, reason: String) -> SettleTicket {
+        let nack = Nack { range: Some(range), delay_ms: millis(delay), reason };
+        self.send_now(DeliveryRanges::one(range), |settle| settle.nacks.push(nack))
+    }
+
+    pub(crate) fn extend(&self, range: Range, by: Duration) -> SettleTicket {
+        let extension = Extension { range: Some(range), by_ms: millis(by) };
+        self.send_now(DeliveryRanges::one(range), |settle| settle.extensions.push(extension))
+    }
+
+    /// Extends the leases of prefetched messages without waiting for the response.
+    pub(super) fn extend_prefetched(&self, extensions: Vec<Extension>) {
+        drop(self.send_now(DeliveryRanges::default(), |settle| settle.extensions.extend(extensions)));
+    }
+}

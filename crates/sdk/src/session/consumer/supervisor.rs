@@ -1,0 +1,429 @@
+//! The consumer supervisor: a task that looks up a consumer's topics, joins them on their brokers,
+//! rejoins with exponential backoff after failures, and extends the leases of prefetched messages.
+//!
+//! A consumer has one `SessionConsumer` for each broker that serves one of its topics. For a
+//! pattern, the broker finds the matching topics, and the supervisor tracks one of them only after
+//! it has failed. When a delivery queue ends, its prefetched messages are discarded, because the
+//! broker redelivers them.
+
+use super::prefetch::{DeliveryChunk, PrefetchBuffer, FreedCredit};
+use super::leases::WorkerLeases;
+use super::session_consumer::SessionConsumer;
+use crate::error::{Error, SessionFailure};
+use crate::session::cluster::{ClusterConnections, BrokerRoute, is_pattern};
+use danube_core::FaultKind;
+use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, oneshot};
+
+/// The settings of a consumer.
+#[derive(Debug)]
+pub(crate) struct ConsumerSpec {
+    /// Template of the open request. Each session fills in its own consumer number.
+    pub(crate) open: OpenConsumer,
+    pub(crate) credit: Credit,
+    /// How long acks are held back to be batched.
+    pub(crate) ack_linger: Duration,
+    /// Receives the deliveries in place of the prefetch buffer if the consumer belongs to a worker.
+    pub(crate) leases: Option<Arc<WorkerLeases>>,
+}
+
+/// Keeps one consumer joined to its topics across all brokers.
+#[derive(Debug)]
+pub(crate) struct ConsumerSupervisor {
+    spec: ConsumerSpec,
+    cluster: Arc<ClusterConnections>,
+    prefetch: PrefetchBuffer,
+    state: Mutex<SupervisorState>,
+    /// Wakes the supervisor task before its next scheduled run.
+    changed: Notify,
+}
+
+#[derive(Debug)]
+struct SupervisorState {
+    topics: BTreeMap<Arc<str>, TopicEntry>,
+    sessions: Vec<(BrokerRoute, Arc<SessionConsumer>)>,
+    is_closing: bool,
+    /// Next scheduled run of the supervisor task.
+    wakes_at: Instant,
+}
+
+#[derive(Debug)]
+struct TopicEntry {
+    /// Whether the topic was discovered through a pattern. Its failure is not reported to the
+    /// application, and it is dropped with the pattern.
+    is_from_pattern: bool,
+    status: JoinStatus,
+    /// Number of consecutive failures.
+    failures: u32,
+    /// Start of the last join attempt.
+    last_attempt: Instant,
+    /// Sender for the result of the first join, and the deadline until which `subscribe` waits for
+    /// it.
+    first_join: Option<(oneshot::Sender<Result<(), Error>>, Instant)>,
+}
+
+/// The progress of a consumer in joining one topic.
+#[derive(Debug)]
+enum JoinStatus {
+    /// A topic lookup is due at this time.
+    LookupDue(Instant),
+    LookingUp,
+    /// A join request was sent through this session, and times out at this time.
+    Joining(Arc<SessionConsumer>, Instant),
+    Joined(Arc<SessionConsumer>),
+    Ended,
+}
+
+impl TopicEntry {
+    fn due_at(now: Instant) -> TopicEntry {
+        let status = JoinStatus::LookupDue(now);
+        TopicEntry { is_from_pattern: false, status, failures: 0, last_attempt: now, first_join: None }
+    }
+
+    fn is_attached_through(&self, consumer: &SessionConsumer) -> bool {
+        match &self.status {
+            JoinStatus::Joining(with, _) | JoinStatus::Joined(with) => std::ptr::eq(&**with, consumer),
+            _ => false,
+        }
+    }
+}
+
+impl SupervisorState {
+    /// Removes the pattern-discovered topics that have ended, usually because they were deleted.
+    fn remove_ended_pattern_topics(&mut self) {
+        self.topics
+            .retain(|_, entry| !(entry.is_from_pattern && matches!(entry.status, JoinStatus::Ended)));
+    }
+}
+
+impl ConsumerSupervisor {
+    /// Creates a supervisor for `topics`. Also returns, for each topic, a receiver for the result
+    /// of the first join.
+    pub(crate) fn new(
+        cluster: &Arc<ClusterConnections>,
+        spec: ConsumerSpec,
+        topics: impl IntoIterator<Item = String>,
+    ) -> (Arc<ConsumerSupervisor>, Vec<oneshot::Receiver<Result<(), Error>>>) {
+        let now = Instant::now();
+        let (mut entries, mut firsts) = (BTreeMap::new(), Vec::new());
+        for topic in topics {
+            let (first, first_rx) = oneshot::channel();
+            let first = Some((first, now + cluster.options.call_timeout));
+            entries.extend([(topic.into(), TopicEntry { first_join: first, ..TopicEntry::due_at(now) })]);
+            firsts.push(first_rx);
+        }
+        let prefetch = PrefetchBuffer::new(entries.len());
+        let state = SupervisorState { topics: entries, sessions: Vec::new(), is_closing: false, wakes_at: now };
+        let (cluster, state) = (Arc::clone(cluster), Mutex::new(state));
+        let changed = Notify::new();
+        (Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }), firsts)
+    }
+
+    pub(crate) fn prefetch(&self) -> &PrefetchBuffer {
+        &self.prefetch
+    }
+
+    pub(crate) fn open(&self, consumer: u32) -> OpenConsumer {
+        OpenConsumer { consumer, ..self.spec.open.clone() }
+    }
+
+    pub(crate) fn leases(&self) -> Option<&Arc<WorkerLeases>> {
+        self.spec.leases.as_ref()
+    }
+
+    pub(crate) fn credit(&self) -> Credit {
+        self.spec.credit
+    }
+
+    pub(crate) fn ack_linger(&self) -> Duration {
+        self.spec.ack_linger
+    }
+
+    /// Returns the call timeout.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.cluster.options.call_timeout
+    }
+
+    /// Describes this consumer on `topic`, for error messages.
+    pub(crate) fn describe(&self, topic: &str) -> String {
+        let OpenConsumer { consumer_name, subscription, .. } = &self.spec.open;
+        format!("consumer `{consumer_name}` of subscription `{subscription}` on topic `{topic}`")
+    }
+
+    /// Returns whether enough credit has been freed to send it to the broker: a quarter of the
+    /// prefetch limit, or one task for a worker.
+    pub(super) fn should_send_credit(&self, freed: FreedCredit) -> bool {
+        let Credit { messages, bytes, .. } = self.spec.credit;
+        let enough = if self.spec.leases.is_some() { 1 } else { messages.div_ceil(4) };
+        freed.messages >= enough || freed.bytes >= bytes / 4
+    }
+
+    /// Tells the supervisor task to close the consumer and release its messages.
+    pub(crate) fn close(&self) {
+        self.state.lock().is_closing = true;
+        self.changed.notify_one();
+    }
+
+    /// Adds deliveries to the prefetch buffer, and wakes the supervisor task if their leases need
+    /// extending before its next run.
+    pub(super) fn receive(&self, chunk: DeliveryChunk) {
+        let extend_at = chunk.extend_at();
+        let state = self.state.lock();
+        let (is_closing, is_sooner) =
+            (state.is_closing, extend_at.is_some_and(|at| at < state.wakes_at));
+        drop(state);
+        if !is_closing {
+            self.prefetch.push(chunk);
+        }
+        if is_sooner {
+            self.changed.notify_one();
+        }
+    }
+
+    pub(crate) fn joined(&self, consumer: &SessionConsumer, topic: &str) {
+        let mut state = self.state.lock();
+        if !state.topics.contains_key(topic) {
+            // The topic matched a pattern that the broker is still resolving, so extend the join
+            // deadline.
+            let until = Instant::now() + self.timeout();
+            let waiting = state.topics.values_mut().filter(|entry| entry.is_attached_through(consumer));
+            for entry in waiting {
+                if let JoinStatus::Joining(_, at) = &mut entry.status {
+                    *at = until;
+                }
+            }
+            return;
+        }
+        let entry = state.topics.get_mut(topic).filter(|known| known.is_attached_through(consumer));
+        let Some(entry) = entry else { return };
+        entry.status = match std::mem::replace(&mut entry.status, JoinStatus::LookingUp) {
+            JoinStatus::Joining(consumer, _) => JoinStatus::Joined(consumer),
+            other => other,
+        };
+        if let Some((first, _)) = entry.first_join.take() {
+            // The subscribe call may have been cancelled.
+            let _ = first.send(Ok(()));
+        }
+    }
+
+    pub(crate) fn left(&self, consumer: &SessionConsumer, left: Left) {
+        let (why, ms) = (left.why(), left.retry_after_ms);
+        let failure = SessionFailure::from_refusal(&self.describe(&left.topic), why, left.reason, ms);
+        let mut state = self.state.lock();
+        let topic: Arc<str> = left.topic.into();
+        if !state.topics.contains_key(&topic) {
+            let found = TopicEntry { is_from_pattern: true, ..TopicEntry::due_at(Instant::now()) };
+            let entry = state.topics.entry(Arc::clone(&topic)).or_insert(found);
+            self.failed(&topic, entry, &failure);
+        } else if let Some(entry) =
+            state.topics.get_mut(&topic).filter(|entry| entry.is_attached_through(consumer))
+        {
+            self.failed(&topic, entry, &failure);
+        }
+        state.remove_ended_pattern_topics();
+        drop(state);
+        self.changed.notify_one();
+    }
+
+    /// Handles the end of a session consumer: discards its prefetched messages and, after a
+    /// failure, schedules its topics to be rejoined.
+    pub(crate) fn session_consumer_ended(&self, consumer: &SessionConsumer, failure: Option<&SessionFailure>) {
+        self.prefetch.discard(|queue| queue.belongs_to(consumer));
+        let mut state = self.state.lock();
+        state.sessions.retain(|(_, entry)| !std::ptr::eq(&**entry, consumer));
+        if let Some(failure) = failure {
+            let had_pattern = state
+                .topics
+                .iter()
+                .any(|(topic, entry)| is_pattern(topic) && entry.is_attached_through(consumer));
+            let affected = state.topics.iter_mut().filter(|(_, entry)| entry.is_attached_through(consumer));
+            affected.for_each(|(topic, entry)| self.failed(topic, entry, failure));
+            // Rejoining a pattern rediscovers its topics. Keep those that are joined through
+            // another broker, because the pattern will not report them again.
+            let is_joined =
+                |entry: &TopicEntry| matches!(entry.status, JoinStatus::Joining(..) | JoinStatus::Joined(_));
+            state.topics.retain(|_, entry| !(had_pattern && entry.is_from_pattern) || is_joined(entry));
+            state.remove_ended_pattern_topics();
+        }
+        drop(state);
+        self.changed.notify_one();
+    }
+
+    /// Schedules a topic to be rejoined after a backoff, or ends it if the failure is fatal.
+    fn failed(&self, topic: &str, entry: &mut TopicEntry, failure: &SessionFailure) {
+        let (options, now) = (&self.cluster.options, Instant::now());
+        // Reset the backoff only after a long-lived join. Short ones, as when two consumers share a
+        // name, count as consecutive failures.
+        if now.duration_since(entry.last_attempt) > options.backoff_max {
+            entry.failures = 0;
+        }
+        entry.failures += 1;
+        let (who, why) = (self.describe(topic), failure.error().clone());
+        let after = match failure {
+            SessionFailure::Transient { after, .. } => Some(after),
+            // Another consumer holds the subscription. A pattern-discovered topic is retried
+            // anyway.
+            SessionFailure::Fatal(Error::Refused { kind: FaultKind::Precondition, .. })
+                if entry.is_from_pattern =>
+            {
+                Some(&Duration::ZERO)
+            }
+            SessionFailure::Fatal(_) => None,
+        };
+        if let Some(after) = after {
+            let backoff = (*after).max(options.backoff(entry.failures));
+            if entry.first_join.as_ref().is_none_or(|(_, give_up_at)| now + backoff <= *give_up_at) {
+                tracing::warn!(error = %why, ?backoff, "{who} lost its attachment; rejoining");
+                entry.status = JoinStatus::LookupDue(now + backoff);
+                return;
+            }
+        }
+        if !entry.is_from_pattern {
+            tracing::warn!(error = %why, "{who} failed permanently");
+        }
+        self.end_topic(entry, Some(why));
+    }
+
+    /// Marks a topic as ended, and reports the error to the pending subscribe call or to the
+    /// application.
+    fn end_topic(&self, entry: &mut TopicEntry, why: Option<Error>) {
+        if matches!(entry.status, JoinStatus::Ended) {
+            return;
+        }
+        entry.status = JoinStatus::Ended;
+        if entry.is_from_pattern {
+            return;
+        }
+        match entry.first_join.take() {
+            Some((first, _)) => {
+                let closed = || Error::Closed { who: self.spec.open.consumer_name.clone() };
+                let _ = first.send(Err(why.unwrap_or_else(closed)));
+                self.prefetch.end_topic(None);
+            }
+            None => self.prefetch.end_topic(why),
+        }
+    }
+
+    /// Runs the supervisor task until the consumer is closed or all its topics have ended.
+    pub(crate) async fn run(self: Arc<ConsumerSupervisor>) {
+        let mut lookups = FuturesUnordered::new();
+        while let Some(next) = self.run_due_work(Instant::now(), |topic| {
+            let cluster = Arc::clone(&self.cluster);
+            lookups.push(async move {
+                let route = cluster.route(&topic).await;
+                (topic, route)
+            });
+        }) {
+            tokio::select! {
+                Some((topic, route)) = lookups.next() => self.looked_up(&topic, route),
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep_until(next.into()) => {}
+            }
+        }
+        self.leave().await;
+    }
+
+    /// Starts due lookups, extends leases and handles timeouts. Returns the time of the next run,
+    /// or `None` if the consumer is finished.
+    fn run_due_work(&self, now: Instant, mut look_up: impl FnMut(Arc<str>)) -> Option<Instant> {
+        let (due, extend_at) = self.prefetch.due_extensions(now);
+        due.into_iter().for_each(|(queue, extensions)| queue.extend_prefetched(extensions));
+        let limit = self.timeout();
+        let mut state = self.state.lock();
+        let mut next = extend_at.unwrap_or(now + limit);
+        let mut all_ended = true;
+        let mut timed_out = Vec::new();
+        for (topic, entry) in &mut state.topics {
+            all_ended &= entry.is_from_pattern || matches!(entry.status, JoinStatus::Ended);
+            match &entry.status {
+                JoinStatus::LookupDue(at) if *at <= now => {
+                    (entry.status, entry.last_attempt) = (JoinStatus::LookingUp, now);
+                    look_up(Arc::clone(topic));
+                }
+                JoinStatus::Joining(consumer, until) if *until <= now => timed_out.push(Arc::clone(consumer)),
+                JoinStatus::LookupDue(at) | JoinStatus::Joining(_, at) => next = next.min(*at),
+                _ => {}
+            }
+        }
+        for (_, consumer) in &state.sessions {
+            match consumer.deadline() {
+                Some(until) if until <= now => timed_out.push(Arc::clone(consumer)),
+                until => next = until.map_or(next, |until| next.min(until)),
+            }
+        }
+        state.wakes_at = next;
+        if state.is_closing || all_ended {
+            return None;
+        }
+        drop(state);
+        for consumer in timed_out {
+            let doing = format!("request of consumer `{}`", self.spec.open.consumer_name);
+            let why = Error::Timeout { doing, after: limit };
+            consumer.abandon(limit);
+            self.session_consumer_ended(&consumer, Some(&SessionFailure::Transient { why, after: Duration::ZERO }));
+        }
+        Some(next)
+    }
+
+    /// Handles a lookup result by sending a join request to the topic's broker.
+    fn looked_up(self: &Arc<ConsumerSupervisor>, topic: &Arc<str>, route: Result<BrokerRoute, Error>) {
+        let mut state = self.state.lock();
+        let consumer = match route {
+            Ok(route) => Ok(self.session_consumer(&mut state, route)),
+            Err(error) => Err(SessionFailure::from_error(error)),
+        };
+        let Some(entry) = state.topics.get_mut(topic) else { return };
+        match consumer {
+            Ok(consumer) => {
+                let until = Instant::now() + self.timeout();
+                entry.status = JoinStatus::Joining(Arc::clone(&consumer), until);
+                drop(state);
+                consumer.join(topic);
+            }
+            Err(failure) => self.failed(topic, entry, &failure),
+        }
+    }
+
+    /// Returns this consumer's state in the session with the broker of `route`, opening both if
+    /// necessary.
+    fn session_consumer(self: &Arc<ConsumerSupervisor>, state: &mut SupervisorState, route: BrokerRoute) -> Arc<SessionConsumer> {
+        if let Some((_, consumer)) = state.sessions.iter().find(|(entry, _)| *entry == route) {
+            return Arc::clone(consumer);
+        }
+        loop {
+            let session = self.cluster.session(&route);
+            // A session that has just ended rejects new consumers; the next iteration starts a new
+            // one.
+            if let Some(consumer) = session.add_consumer(|number| SessionConsumer::new(number, &session, self)) {
+                state.sessions.push((route, Arc::clone(&consumer)));
+                return consumer;
+            }
+        }
+    }
+
+    /// Closes the consumer in every session, after its pending settlements, and waits for the
+    /// brokers to confirm.
+    async fn leave(&self) {
+        let consumers: Vec<_> =
+            self.state.lock().sessions.iter().map(|(_, m)| Arc::clone(m)).collect();
+        consumers.iter().for_each(SessionConsumer::close);
+        let left = async {
+            while !consumers.iter().all(|consumer| consumer.is_closed()) {
+                self.changed.notified().await;
+            }
+        };
+        // Do not wait for an unresponsive broker; it will notice when the session ends.
+        if tokio::time::timeout(self.timeout(), left).await.is_err() {
+            consumers.iter().for_each(|consumer| consumer.abandon(self.timeout()));
+        }
+        let mut state = self.state.lock();
+        state.sessions.clear();
+        state.topics.values_mut().for_each(|entry| self.end_topic(entry, None));
+    }
+}

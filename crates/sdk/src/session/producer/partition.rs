@@ -1,0 +1,406 @@
+//! A producer on one topic partition: connects its send queue to a broker session. `attach` handles
+//! reconnecting.
+//!
+//! Invariant: the partition producer's lock is taken before the session's, and no task is woken
+//! while either is held.
+
+mod attach;
+
+use super::batch::FrameBudget;
+use super::queue::{BatchLimits, QueueAction, SendQueue};
+use super::receipt::{BatchState, Receipt, Receipts};
+use crate::error::{Error, SessionFailure};
+use crate::message::NewMessage;
+use crate::session::broker_session::{SendUrgency, BrokerSession, ReadySender};
+use danube_core::prefetch::CacheLines;
+use danube_wire::proto::stream::{
+    CloseProducer, Delivery, OpenProducer, ProducerOpened, PublishAck, PublishRefusal,
+    SchemaReference,
+};
+use danube_wire::stream::{ClientFrame, Message};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// The settings that a producer requests when it opens on a partition.
+#[derive(Debug, Clone)]
+pub(crate) struct ProducerSpec {
+    pub(crate) topic: Arc<str>,
+    pub(crate) name: String,
+    pub(crate) exclusive: bool,
+    pub(crate) delivery: Delivery,
+    pub(crate) schema: Option<SchemaReference>,
+}
+
+/// Publishes to one topic partition through the session with its broker.
+#[derive(Debug)]
+pub(crate) struct PartitionProducer {
+    spec: ProducerSpec,
+    description: String,
+    timeout: Duration,
+    inner: Mutex<PartitionState>,
+    /// Notified when a response may have freed capacity in the flow-control window.
+    capacity_freed: Notify,
+    /// Notified when the attachment state changes or the producer is released.
+    changed: Notify,
+    /// Notified when the send queue may have an earlier deadline.
+    deadline_changed: Notify,
+}
+
+#[derive(Debug)]
+struct PartitionState {
+    queue: SendQueue,
+    attachment: ProducerAttachment,
+    /// Urgency with which this producer is on the session's ready list, or `None` if it is not on
+    /// it.
+    ready_urgency: Option<SendUrgency>,
+    /// Whether the application has closed or dropped the producer.
+    is_released: bool,
+    /// Number of tasks that are blocked by backpressure.
+    blocked_tasks: usize,
+}
+
+#[derive(Debug)]
+enum ProducerAttachment {
+    None,
+    Opening { session: Arc<BrokerSession>, number: u32, is_sent: bool },
+    Attached { session: Arc<BrokerSession>, number: u32, is_closing: bool },
+    Ended(SessionFailure),
+    Closed,
+}
+
+/// The result of adding one producer's batches to a frame.
+#[derive(Debug, Default)]
+pub(crate) struct CollectResult {
+    /// Whether the producer went from idle to having a batch in flight, so that one more separate
+    /// response is expected.
+    pub(crate) expects_response: bool,
+    /// Whether the producer has more to send than fitted into the frame.
+    pub(crate) has_more: bool,
+}
+
+impl PartitionState {
+    /// Puts the producer on the session's ready list if it has something to send, or raises its
+    /// urgency. Returns a waker to wake after unlocking.
+    fn mark_ready(&mut self, producer: &Arc<PartitionProducer>, now: impl FnOnce() -> Instant) -> Option<Waker> {
+        let is_leaving = self.is_released && self.queue.is_empty();
+        let (session, urgency) = match &self.attachment {
+            ProducerAttachment::Opening { session, is_sent: false, .. } => (session, SendUrgency::Urgent),
+            ProducerAttachment::Attached { session, is_closing: false, .. } => (
+                session,
+                if is_leaving || self.queue.has_sealed() { SendUrgency::Urgent } else { SendUrgency::Deferrable },
+            ),
+            _ => return None,
+        };
+        let is_opening = matches!(self.attachment, ProducerAttachment::Opening { .. });
+        if self.ready_urgency >= Some(urgency) || !(is_opening || is_leaving || self.queue.may_send(now())) {
+            return None;
+        }
+        let is_new = self.ready_urgency.replace(urgency).is_none();
+        session.mark_ready(is_new.then(|| ReadySender::Producer(Arc::clone(producer))), urgency)
+    }
+}
+
+impl PartitionProducer {
+    pub(crate) fn new(spec: ProducerSpec, limits: BatchLimits) -> Arc<PartitionProducer> {
+        let description = format!("producer `{}` on topic `{}`", spec.name, spec.topic);
+        let timeout = limits.timeout;
+        let queue = SendQueue::new(description.clone(), Arc::clone(&spec.topic), limits);
+        let attachment = ProducerAttachment::None;
+        let inner = PartitionState { queue, attachment, ready_urgency: None, is_released: false, blocked_tasks: 0 };
+        Arc::new(PartitionProducer {
+            spec,
+            description,
+            timeout,
+            inner: Mutex::new(inner),
+            capacity_freed: Notify::new(),
+            changed: Notify::new(),
+            deadline_changed: Notify::new(),
+        })
+    }
+
+    /// Returns the broker's warning from the last attach, if any.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.inner.lock().queue.warning().map(str::to_owned)
+    }
+
+    /// Returns the schema id and version that the broker assigned at the last attach.
+    pub(crate) fn schema(&self) -> Option<(u64, u32)> {
+        self.inner.lock().queue.schema()
+    }
+
+    /// Prefetches the producer's state into the CPU cache.
+    pub(crate) fn prefetch(&self) {
+        CacheLines::of(&self.inner).prefetch();
+    }
+
+    /// Prefetches into the CPU cache the memory that an ack of the oldest batch will touch.
+    pub(crate) fn prefetch_oldest(&self) {
+        self.inner.lock().queue.cache_lines().into_iter().for_each(CacheLines::prefetch);
+    }
+
+    /// Returns the publish timeout.
+    pub(crate) fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Enqueues a message, waiting for capacity in the flow-control window if necessary.
+    ///
+    /// # Errors
+    /// Fails if the message is too large, the producer has failed permanently, or the wait times
+    /// out.
+    pub(crate) async fn put(self: &Arc<PartitionProducer>, message: &Message<'_>) -> Result<Receipt, Error> {
+        if let Some(receipt) = self.try_put(message)? {
+            return Ok(receipt);
+        }
+        self.inner.lock().blocked_tasks += 1;
+        let put = tokio::time::timeout(self.timeout, self.wait_and_put(message)).await;
+        self.inner.lock().blocked_tasks -= 1;
+        put.unwrap_or_else(|_| {
+            let doing = format!("waiting for send buffer capacity of {}", self.description);
+            Err(Error::Timeout { doing, after: self.timeout })
+        })
+    }
+
+    async fn wait_and_put(
+        self: &Arc<PartitionProducer>,
+        message: &Message<'_>,
+    ) -> Result<Receipt, Error> {
+        loop {
+            let mut capacity_freed = std::pin::pin!(self.capacity_freed.notified());
+            capacity_freed.as_mut().enable();
+            if let Some(receipt) = self.try_put(message)? {
+                return Ok(receipt);
+            }
+            capacity_freed.await;
+        }
+    }
+
+    /// Enqueues messages in order, waiting for capacity in the flow-control window if necessary.
+    ///
+    /// # Errors
+    /// Fails like [`put`](Self::put). The messages before the failing one stay enqueued.
+    pub(crate) async fn put_all(
+        self: &Arc<PartitionProducer>,
+        mut messages: &[NewMessage],
+        now_ms: u64,
+        receipts: &mut Receipts,
+    ) -> Result<(), Error> {
+        while !messages.is_empty() {
+            let before = receipts.len();
+            self.with_queue(|queue, now| {
+                for message in messages {
+                    match queue.put(&message.to_wire_at(now_ms), &mut *now)? {
+                        Some(receipt) => receipts.push(receipt),
+                        None => break,
+                    }
+                }
+                Ok::<(), Error>(())
+            })?;
+            messages = &messages[receipts.len() - before..];
+            if let [first, rest @ ..] = messages {
+                receipts.push(self.put(&first.to_wire_at(now_ms)).await?);
+                messages = rest;
+            }
+        }
+        Ok(())
+    }
+
+    fn try_put(self: &Arc<PartitionProducer>, message: &Message<'_>) -> Result<Option<Receipt>, Error> {
+        self.with_queue(|queue, now| queue.put(message, now))
+    }
+
+    /// Runs `add` on the send queue, then wakes the session and the linger timer as needed.
+    fn with_queue<T>(
+        self: &Arc<PartitionProducer>,
+        add: impl FnOnce(&mut SendQueue, &mut dyn FnMut() -> Instant) -> T,
+    ) -> T {
+        self.prefetch();
+        let mut inner = self.inner.lock();
+        let mut begun = None;
+        let added = add(&mut inner.queue, &mut || *begun.insert(Instant::now()));
+        let outbox = inner.mark_ready(self, || begun.unwrap_or_else(Instant::now));
+        let lingers = inner.queue.lingers();
+        drop(inner);
+        if begun.is_some() && lingers {
+            self.deadline_changed.notify_one();
+        }
+        outbox.into_iter().for_each(Waker::wake);
+        added
+    }
+
+    /// Seals the open batch so that it is sent without lingering, and returns all unresolved
+    /// batches.
+    pub(crate) fn flush(self: &Arc<PartitionProducer>) -> Vec<Arc<BatchState>> {
+        let mut inner = self.inner.lock();
+        let batches = inner.queue.flush();
+        let outbox = inner.mark_ready(self, Instant::now);
+        drop(inner);
+        outbox.into_iter().for_each(Waker::wake);
+        batches
+    }
+
+    /// Flushes the producer and closes it once all its messages are resolved.
+    pub(crate) fn release(self: &Arc<PartitionProducer>) {
+        let mut inner = self.inner.lock();
+        inner.is_released = true;
+        inner.queue.flush();
+        let outbox = inner.mark_ready(self, Instant::now);
+        drop(inner);
+        self.changed.notify_one();
+        outbox.into_iter().for_each(Waker::wake);
+    }
+
+    /// Adds the producer's pending requests and batches to a frame of the given session.
+    pub(crate) fn collect(
+        &self,
+        current: &BrokerSession,
+        now: Instant,
+        frame: &mut ClientFrame,
+        budget: &mut FrameBudget,
+    ) -> CollectResult {
+        let mut inner = self.inner.lock();
+        let inner = &mut *inner;
+        // `now` is the start of the frame, which may be earlier than the time at which this
+        // producer became ready.
+        let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
+        let mut collected = CollectResult::default();
+        match &mut inner.attachment {
+            ProducerAttachment::Opening { session, number, is_sent } if std::ptr::eq(&**session, current) => {
+                if !std::mem::replace(is_sent, true) {
+                    frame.rest.open_producers.push(self.spec.open(*number));
+                }
+            }
+            ProducerAttachment::Attached { session, number, is_closing } if std::ptr::eq(&**session, current) => {
+                let was_in_flight = inner.queue.has_in_flight();
+                collected.has_more = inner.queue.take(*number, now, budget, &mut frame.batches);
+                collected.expects_response = !was_in_flight && inner.queue.has_in_flight();
+                if inner.is_released && inner.queue.is_empty() && !*is_closing {
+                    *is_closing = true;
+                    frame.rest.close_producers.push(CloseProducer { producer: *number });
+                }
+            }
+            // The producer has moved to another session and is on that session's ready list.
+            _ => return collected,
+        }
+        inner.ready_urgency = collected.has_more.then_some(SendUrgency::Urgent);
+        collected
+    }
+
+    pub(crate) fn opened(self: &Arc<PartitionProducer>, opened: &ProducerOpened, broker_url: &str) {
+        self.update(|inner| {
+            if let ProducerAttachment::Opening { session, number, .. } = &inner.attachment {
+                let (session, number) = (session.clone(), *number);
+                inner.attachment = ProducerAttachment::Attached { session, number, is_closing: false };
+                inner.queue.attached(opened, broker_url);
+            }
+        });
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn acked(self: &Arc<PartitionProducer>, ack: &PublishAck, now: Instant) {
+        self.update_at(now, |inner| inner.queue.acked(ack));
+    }
+
+    /// Handles a refusal from the broker. Returns whether it detached the producer, which the
+    /// session must then remove.
+    pub(crate) fn refused(self: &Arc<PartitionProducer>, refusal: PublishRefusal) -> bool {
+        let mut is_detached = false;
+        self.update(|inner| {
+            let ended = match &inner.attachment {
+                // The broker refused the `OpenProducer` request.
+                ProducerAttachment::Opening { .. } => {
+                    let ms = refusal.retry_after_ms;
+                    let kind = refusal.refusal();
+                    Some(SessionFailure::from_refusal(&self.description, kind, refusal.reason, ms))
+                }
+                _ => match inner.queue.refused(refusal, Instant::now()) {
+                    QueueAction::Continue => None,
+                    QueueAction::Reopen(failure) => Some(failure),
+                    QueueAction::Fail(error) => Some(SessionFailure::Fatal(error)),
+                },
+            };
+            if let Some(failure) = ended {
+                is_detached = true;
+                inner.end(failure);
+            }
+        });
+        self.deadline_changed.notify_one();
+        if is_detached {
+            self.changed.notify_one();
+        }
+        is_detached
+    }
+
+    /// Handles the broker's confirmation of a close request.
+    pub(crate) fn closed(self: &Arc<PartitionProducer>) {
+        self.inner.lock().attachment = ProducerAttachment::Closed;
+        self.changed.notify_one();
+    }
+
+    /// Handles the end of the session.
+    pub(crate) fn detached(self: &Arc<PartitionProducer>, failure: SessionFailure) {
+        self.inner.lock().end(failure);
+        self.changed.notify_one();
+    }
+
+    /// Modifies the state, then resolves receipts and wakes waiters after releasing the lock.
+    fn update(self: &Arc<PartitionProducer>, change: impl FnOnce(&mut PartitionState)) {
+        self.update_at(Instant::now(), change);
+    }
+
+    fn update_at(self: &Arc<PartitionProducer>, now: Instant, change: impl FnOnce(&mut PartitionState)) {
+        let mut inner = self.inner.lock();
+        change(&mut inner);
+        let resolutions = inner.queue.resolutions();
+        let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
+        let outbox = inner.mark_ready(self, || now);
+        let is_awaited = inner.blocked_tasks > 0;
+        drop(inner);
+        resolutions.into_iter().for_each(|resolution| resolution.deliver());
+        if is_awaited {
+            self.capacity_freed.notify_waiters();
+        }
+        outbox.into_iter().for_each(Waker::wake);
+    }
+
+    /// Fails all pending and future publishes with `error`.
+    fn fail(self: &Arc<PartitionProducer>, error: Error) {
+        self.update(|inner| inner.queue.fail(error));
+    }
+}
+
+impl PartitionState {
+    /// Detaches the producer, and returns the session that it was in with its number there.
+    fn leave(&mut self, failure: SessionFailure) -> Option<(Arc<BrokerSession>, u32)> {
+        let left = match &self.attachment {
+            ProducerAttachment::Opening { session, number, .. } | ProducerAttachment::Attached { session, number, .. } => {
+                Some((session.clone(), *number))
+            }
+            _ => None,
+        };
+        self.end(failure);
+        left
+    }
+
+    fn end(&mut self, failure: SessionFailure) {
+        self.queue.detached();
+        self.ready_urgency = None;
+        self.attachment = ProducerAttachment::Ended(failure);
+    }
+}
+
+impl ProducerSpec {
+    fn open(&self, producer: u32) -> OpenProducer {
+        OpenProducer {
+            producer,
+            topic: self.topic.to_string(),
+            producer_name: self.name.clone(),
+            exclusive: self.exclusive,
+            delivery: self.delivery.into(),
+            schema: self.schema.clone(),
+        }
+    }
+}

@@ -1,0 +1,175 @@
+//! The background task of a partition producer.
+//!
+//! One loop keeps the producer attached to the broker that serves its topic, and retries with
+//! exponential backoff. The other runs the send queue's timers, so that messages time out even
+//! while no broker is reachable.
+
+use super::{PartitionProducer, ProducerAttachment};
+use crate::error::{Error, SessionFailure};
+use crate::session::cluster::ClusterConnections;
+use crate::session::producer::queue::QueueAction;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+impl PartitionProducer {
+    /// Keeps the producer attached until it is closed or fails permanently. `opened` receives the
+    /// result of the first attach.
+    pub(crate) async fn run(
+        self: Arc<PartitionProducer>,
+        cluster: Arc<ClusterConnections>,
+        opened: oneshot::Sender<Result<(), Error>>,
+    ) {
+        tokio::select! {
+            () = self.stay_attached(&cluster, opened) => {}
+            () = self.run_timers() => {}
+        }
+        self.fail(Error::Closed { who: self.description.clone() });
+    }
+
+    async fn stay_attached(
+        self: &Arc<PartitionProducer>,
+        cluster: &Arc<ClusterConnections>,
+        opened: oneshot::Sender<Result<(), Error>>,
+    ) {
+        let mut opened = Some(opened);
+        let give_up_at = Instant::now() + self.timeout;
+        let mut failures = 0;
+        loop {
+            let failure = match self.attach(cluster).await {
+                Err(failure) => failure,
+                Ok(()) => {
+                    if let Some(opened) = opened.take() {
+                        // The open call may have been cancelled.
+                        let _ = opened.send(Ok(()));
+                    }
+                    let began = Instant::now();
+                    let Some(failure) = self.wait_until_detached().await else { return };
+                    // Reset the backoff only after a long-lived attachment. Short ones count as
+                    // consecutive failures.
+                    if began.elapsed() > cluster.options.backoff_max {
+                        failures = 0;
+                    }
+                    failure
+                }
+            };
+            failures += 1;
+            let (mut why, mut after) = (failure.error().clone(), None);
+            if let SessionFailure::Transient { after: least, .. } = failure {
+                after = Some(least.max(cluster.options.backoff(failures)));
+            }
+            if opened.is_some() && after.is_some_and(|after| Instant::now() + after > give_up_at) {
+                (why, after) = (failure.error().clone(), None);
+            }
+            let Some(backoff) = after else {
+                tracing::warn!(error = %why, "{} failed permanently", self.description);
+                self.fail(why.clone());
+                if let Some(opened) = opened.take() {
+                    let _ = opened.send(Err(why));
+                }
+                return;
+            };
+            tracing::warn!(error = %why, ?backoff, "{} is not attached; retrying", self.description);
+            if self.is_done() {
+                return;
+            }
+            tokio::time::sleep(backoff).await;
+        }
+    }
+
+    /// Returns whether the producer was released and has nothing left to send.
+    fn is_done(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.is_released && inner.queue.is_empty()
+    }
+
+    async fn attach(self: &Arc<PartitionProducer>, cluster: &Arc<ClusterConnections>) -> Result<(), SessionFailure> {
+        let attach = async {
+            let route = cluster.route(&self.spec.topic).await.map_err(SessionFailure::from_error)?;
+            let session = cluster.session(&route);
+            let outbox = {
+                let mut inner = self.inner.lock();
+                let Some(number) = session.add_producer(self) else {
+                    let why = Error::Unreachable {
+                        url: route.broker_url,
+                        why: "the session just ended".to_owned(),
+                    };
+                    return Err(SessionFailure::Transient { why, after: Duration::ZERO });
+                };
+                inner.attachment = ProducerAttachment::Opening { session, number, is_sent: false };
+                inner.mark_ready(self, Instant::now)
+            };
+            outbox.into_iter().for_each(Waker::wake);
+            self.wait_until_opened().await
+        };
+        match tokio::time::timeout(self.timeout, attach).await {
+            Ok(attached) => attached,
+            Err(_) => {
+                let doing = format!("attaching {}", self.description);
+                let why = Error::Timeout { doing, after: self.timeout };
+                let failure = SessionFailure::Transient { why, after: Duration::ZERO };
+                self.leave_session(&failure);
+                Err(failure)
+            }
+        }
+    }
+
+    /// Removes the producer from its session after a timeout, so that late responses are ignored.
+    fn leave_session(self: &Arc<PartitionProducer>, failure: &SessionFailure) {
+        let left = self.inner.lock().leave(failure.clone());
+        if let Some((session, number)) = left {
+            session.leave_producer(number, self.timeout);
+        }
+    }
+
+    async fn wait_until_opened(&self) -> Result<(), SessionFailure> {
+        loop {
+            let changed = self.changed.notified();
+            match &self.inner.lock().attachment {
+                ProducerAttachment::Attached { .. } => return Ok(()),
+                ProducerAttachment::Ended(failure) => return Err(failure.clone()),
+                _ => {}
+            }
+            changed.await;
+        }
+    }
+
+    /// Waits until the producer is detached and returns the cause, or `None` if it was closed.
+    async fn wait_until_detached(&self) -> Option<SessionFailure> {
+        loop {
+            let changed = self.changed.notified();
+            match &self.inner.lock().attachment {
+                ProducerAttachment::Ended(failure) => return Some(failure.clone()),
+                ProducerAttachment::Closed => return None,
+                _ => {}
+            }
+            changed.await;
+        }
+    }
+
+    /// Runs the timers for lingering, resend backoff and publish timeouts. Never returns.
+    async fn run_timers(self: &Arc<PartitionProducer>) {
+        loop {
+            let now = Instant::now();
+            let (mut next, mut left) = (None, None);
+            self.update(|inner| {
+                if let QueueAction::Reopen(failure) = inner.queue.expire(now) {
+                    left = inner.leave(failure);
+                }
+                next = inner.queue.next_deadline(now);
+            });
+            if let Some((session, number)) = left {
+                session.leave_producer(number, self.timeout);
+                self.changed.notify_one();
+            }
+            // A message enqueued from now on cannot time out earlier than this, so enqueueing need
+            // not wake the loop.
+            let next = next.unwrap_or(now + self.timeout);
+            tokio::select! {
+                () = tokio::time::sleep_until(next.into()) => {}
+                () = self.deadline_changed.notified() => {}
+            }
+        }
+    }
+}

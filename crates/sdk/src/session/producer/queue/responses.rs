@@ -1,0 +1,134 @@
+//! Applies the broker's acks and refusals to the send queue.
+//!
+//! Invariant: after a refusal only one batch is in flight until it is resolved, so a response to an
+//! earlier send cannot be mistaken for a response to the resend.
+
+use super::{ResendBackoff, QueueAction, SendQueue, RESEND_BACKOFF_MIN};
+use crate::error::{Error, SessionFailure};
+use crate::session::producer::batch::SealedBatch;
+use crate::session::producer::receipt::PublishOutcome;
+use danube_core::FaultKind;
+use danube_wire::proto::stream::{PublishAck, PublishRefusal, Refusal};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+impl SendQueue {
+    /// Resolves the acknowledged messages with their offsets.
+    pub(in crate::session::producer) fn acked(&mut self, ack: &PublishAck) {
+        let origin = Arc::clone(&self.origin);
+        self.refusal = None;
+        self.resolve(ack.first_sequence, ack.count, |sequence| {
+            let offset = ack.first_offset + (sequence - ack.first_sequence);
+            PublishOutcome::Stored(Arc::clone(&origin), offset)
+        });
+    }
+
+    /// Handles a publish refusal by failing the messages, scheduling a resend, or asking to reopen
+    /// or fail the producer.
+    pub(in crate::session::producer) fn refused(
+        &mut self,
+        refusal: PublishRefusal,
+        now: Instant,
+    ) -> QueueAction {
+        let after = Duration::from_millis(refusal.retry_after_ms).max(RESEND_BACKOFF_MIN);
+        match refusal.refusal() {
+            Refusal::Invalid => {
+                let kind = FaultKind::Invalid;
+                let error = Error::refused(kind, &self.description, refusal.reason);
+                self.resolve(refusal.first_sequence, refusal.count, |_| {
+                    PublishOutcome::Failed(Box::new(error.clone()))
+                });
+                QueueAction::Continue
+            }
+            Refusal::Retry | Refusal::Overloaded => {
+                self.refusal = Some(refusal.reason);
+                self.rewind(refusal.first_sequence, now + after)
+            }
+            Refusal::OutOfOrder => self.out_of_order(refusal, now + after),
+            kind => {
+                let ms = refusal.retry_after_ms;
+                match SessionFailure::from_refusal(&self.description, kind, refusal.reason, ms) {
+                    SessionFailure::Fatal(error) => QueueAction::Fail(error),
+                    transient => QueueAction::Reopen(transient),
+                }
+            }
+        }
+    }
+
+    /// Handles a sequence gap reported by the broker. During a resend backoff it is a consequence
+    /// of the earlier refusal and is ignored. Otherwise the queue resends from its oldest batch, or
+    /// reopens the producer if that cannot close the gap.
+    fn out_of_order(&mut self, refusal: PublishRefusal, until: Instant) -> QueueAction {
+        let first = self.batches.front().map_or(0, |batch| batch.first_sequence);
+        match &self.backoff {
+            Some(backoff) if !backoff.is_probe(refusal.first_sequence) => QueueAction::Continue,
+            None if first < refusal.first_sequence && first > 0 => self.rewind(first, until),
+            _ => QueueAction::Reopen(SessionFailure::from_refusal(
+                &self.description,
+                Refusal::OutOfOrder,
+                refusal.reason,
+                refusal.retry_after_ms,
+            )),
+        }
+    }
+
+    /// Schedules all messages from `sequence` on, which the broker has not stored, to be resent at
+    /// `until`.
+    fn rewind(&mut self, sequence: u64, until: Instant) -> QueueAction {
+        match &mut self.backoff {
+            // This responds to a batch that was sent before the refusal that started the backoff.
+            Some(backoff) if backoff.probe.is_some() && !backoff.is_probe(sequence) => return QueueAction::Continue,
+            Some(backoff) if backoff.probe.is_none() => {
+                backoff.until = backoff.until.max(until);
+                return QueueAction::Continue;
+            }
+            _ => {}
+        }
+        let sent = self.batches.range(..self.in_flight);
+        let at = sent.take_while(|batch| batch.end_sequence() <= sequence).count();
+        if at == self.in_flight || self.batches[at].first_sequence > sequence {
+            return QueueAction::Reopen(self.sequence_gap_failure());
+        }
+        if let Some(rest) = self.batches[at].split_off_unresolved(sequence) {
+            self.batches.insert(at + 1, rest);
+            self.in_flight += 1;
+            self.remove(at);
+        }
+        self.next_sequence = self.batches[at].first_sequence;
+        self.renumber(at, self.next_sequence);
+        self.in_flight = at;
+        self.in_flight_bytes = self.batches.range(..at).map(SealedBatch::len).sum();
+        self.backoff = Some(ResendBackoff { until, probe: None });
+        QueueAction::Continue
+    }
+
+    /// Returns the failure that reopens the producer after a timed-out batch left a sequence gap.
+    /// Its numbers cannot be reused while responses to them may still arrive.
+    pub(super) fn sequence_gap_failure(&self) -> SessionFailure {
+        let doing = format!("resending messages of {}", self.description);
+        let why = Error::Timeout { doing, after: self.limits.timeout };
+        SessionFailure::Transient { why, after: Duration::ZERO }
+    }
+
+    /// Resolves the in-flight messages with the `count` sequence numbers from `first` on.
+    fn resolve(&mut self, first: u64, count: u32, outcome: impl Fn(u64) -> PublishOutcome) {
+        let end = first + u64::from(count);
+        let mut at = 0;
+        while at < self.in_flight {
+            let batch = &mut self.batches[at];
+            if batch.first_sequence >= end {
+                break;
+            }
+            if batch.end_sequence() <= first {
+                at += 1;
+                continue;
+            }
+            batch.resolve(first..end, &outcome, &mut self.resolved);
+            if !batch.is_resolved() {
+                at += 1;
+                continue;
+            }
+            self.remove(at);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Evaluates which offsets of a topic retention keeps at one point in time.
+//!
+//! Invariant: nothing is deleted until the topic's retention policy and its subscriptions are
+//! known.
+
+use super::trim::{AckedOffsets, RetentionSpan, is_fully_acked, is_sparse, keep_from};
+use crate::format::extent::{BatchLocation, Extent};
+use crate::topic::{Topic, TopicState};
+use danube_core::delivery::Progress;
+use danube_core::small_map::SmallMap;
+use danube_core::{Retention, WallMs};
+
+/// The offsets of one topic that retention keeps at one point in time.
+pub(super) struct RetainedOffsets {
+    /// All offsets below this one are dropped because of age, size or a purge.
+    keep_from: u64,
+    retention: Retention,
+    finished: AckedOffsets,
+    /// Whether any message may be dropped. False until the policy and subscriptions are known, and
+    /// for a damaged topic.
+    trims: bool,
+}
+
+impl RetainedOffsets {
+    /// Evaluates the topic's retention policy at time `now`.
+    pub(super) fn of(state: &TopicState, now: WallMs) -> RetainedOffsets {
+        let trims =
+            state.retention.is_some() && state.subscriptions.is_some() && state.damage.is_none();
+        let retention = state.retention.filter(|_| trims).unwrap_or(Retention::FOREVER);
+        let finished = AckedOffsets::new(if trims { progress(state) } else { Vec::new() });
+        let by_policy = || keep_from(&retention, &spans(state), &finished, now);
+        let keep_from = if trims { by_policy().max(state.purged()) } else { 0 };
+        RetainedOffsets { keep_from, retention, finished, trims }
+    }
+
+    /// Returns whether all messages of `extent` can be dropped.
+    pub(super) fn can_drop(&self, extent: &Extent) -> bool {
+        let is_done = || is_fully_acked(&self.retention, &RetentionSpan::of(extent), &self.finished);
+        extent.end <= self.keep_from || (self.trims && is_done())
+    }
+
+    /// Returns whether so few messages of `extent` are retained that rewriting it is worthwhile.
+    pub(super) fn is_sparse(&self, extent: &Extent) -> bool {
+        self.trims && is_sparse(&self.retention, &RetentionSpan::of(extent), extent.records, &self.finished)
+    }
+
+    /// Returns the first retained offset at or after `offset`.
+    pub(super) fn next(&self, offset: u64) -> u64 {
+        let offset = offset.max(self.keep_from);
+        if self.drops_finished() { self.finished.next_unfinished(offset) } else { offset }
+    }
+
+    /// Returns the end of the run of retained offsets that starts at `offset`, capped at `end`.
+    pub(super) fn until(&self, offset: u64, end: u64) -> u64 {
+        if !self.drops_finished() {
+            return end;
+        }
+        (offset..end).find(|candidate| self.next(*candidate) != *candidate).unwrap_or(end)
+    }
+
+    fn drops_finished(&self) -> bool {
+        self.trims && self.retention.drop_finished
+    }
+}
+
+fn progress(state: &TopicState) -> Vec<Progress> {
+    let subscriptions = state.subscriptions.iter().flat_map(SmallMap::iter);
+    subscriptions.map(|(id, start)| state.subscription(*id, *start)).collect()
+}
+
+/// Returns the topic's units of retention, oldest first: its extents, then its data in each
+/// unsealed journal file.
+fn spans(state: &TopicState) -> Vec<RetentionSpan> {
+    let mut spans: Vec<RetentionSpan> = state.extents.iter().map(RetentionSpan::of).collect();
+    let mut file = None;
+    for batch in &state.index {
+        let BatchLocation { first: base, time: last_time, .. } = *batch;
+        let (end, bytes) = (batch.end(), u64::from(batch.payload_len));
+        match spans.last_mut() {
+            Some(last) if file == Some(batch.file) => {
+                (last.end, last.last_time) = (end, last_time);
+                last.bytes += bytes;
+            }
+            _ => spans.push(RetentionSpan { base, end, bytes, last_time }),
+        }
+        file = Some(batch.file);
+    }
+    spans
+}
+
+/// Returns the message bytes of `topic` in journal file `file`, and how many of them are
+/// acknowledged and can be dropped once the file is sealed.
+pub(super) fn reclaimable_bytes(topic: &Topic, file: u64) -> (u64, u64) {
+    let state = topic.state.lock();
+    let drops = state.retention.is_some_and(|retention| retention.drop_finished)
+        && state.subscriptions.as_ref().is_some_and(|subscriptions| !subscriptions.is_empty())
+        && state.damage.is_none();
+    let finished = AckedOffsets::new(if drops { progress(&state) } else { Vec::new() });
+    let here = state.index.iter().rev().take_while(|batch| batch.file >= file);
+    here.fold((0, 0), |(all, gone), batch| {
+        let bytes = u64::from(batch.payload_len);
+        let goes = drops && finished.next_unfinished(batch.first) >= batch.end();
+        (all + bytes, gone + if goes { bytes } else { 0 })
+    })
+}

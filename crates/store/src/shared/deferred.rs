@@ -1,0 +1,148 @@
+//! Acknowledgements that are deferred until their frames are in the object store or the write
+//! buffer. Each is completed exactly once, in journal order.
+
+use crate::error::AppendError;
+use danube_core::intent::Persistence;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::fmt;
+
+/// Maximum number of deferred acknowledgements per destination; further writes fail as if the queue
+/// were full.
+const DEFERRED_ACKS_MAX: usize = 256 << 10;
+
+/// The callback that completes one deferred acknowledgement.
+pub(crate) type AckCallback = Box<dyn FnOnce(Result<(), AppendError>) + Send>;
+/// A callback that tells the uploader that an acknowledgement is waiting.
+pub(crate) type WaiterNotifier = Box<dyn Fn() + Send + Sync>;
+
+/// The deferred acknowledgements of the log, by remote destination.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredAcks {
+    /// Acknowledgements that wait for the object store.
+    pub object_store: DeferredAckQueue,
+    /// Acknowledgements that wait for the write buffer. An upload to the object store completes
+    /// them too.
+    pub buffer: DeferredAckQueue,
+}
+
+impl DeferredAcks {
+    /// Returns the queue in which writes with persistence `level` wait, or `None` if they are
+    /// acknowledged locally.
+    pub(crate) fn queue_for(&self, level: Persistence) -> Option<&DeferredAckQueue> {
+        match level {
+            Persistence::None | Persistence::Wal | Persistence::WalShipped => None,
+            Persistence::WalBuffered => Some(&self.buffer),
+            Persistence::Tier => Some(&self.object_store),
+        }
+    }
+
+    /// Fails all pending and future deferred acknowledgements.
+    pub(crate) fn close(&self) {
+        self.object_store.close();
+        self.buffer.close();
+    }
+}
+
+/// The acknowledgements that wait for one remote destination.
+#[derive(Default)]
+pub(crate) struct DeferredAckQueue(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Pending acknowledgements, in ascending order of log sequence number.
+    pending: VecDeque<(u64, AckCallback)>,
+    /// All frames below this log sequence number are stored remotely.
+    stored_below: u64,
+    notifier: Option<WaiterNotifier>,
+    /// If set, new writes complete at once with this result instead of waiting.
+    outcome: Option<Result<(), AppendError>>,
+}
+
+impl State {
+    fn is_closed(&self) -> bool {
+        matches!(self.outcome, Some(Err(AppendError::Closed)))
+    }
+}
+
+impl DeferredAckQueue {
+    /// Calls `callback` once frame `lsn` and all earlier frames are stored remotely.
+    pub(crate) fn push(&self, lsn: u64, callback: AckCallback) {
+        let mut state = self.0.lock();
+        let outcome = match &state.outcome {
+            _ if lsn < state.stored_below => Ok(()),
+            Some(outcome) => outcome.clone(),
+            None if state.pending.len() >= DEFERRED_ACKS_MAX => Err(AppendError::Full),
+            None => {
+                state.pending.push_back((lsn, callback));
+                if let Some(notifier) = &state.notifier {
+                    notifier();
+                }
+                return;
+            }
+        };
+        drop(state);
+        callback(outcome);
+    }
+
+    /// Sets or clears the callback that runs whenever an acknowledgement starts waiting. It runs at
+    /// once if one already is.
+    pub(crate) fn set_notifier(&self, notifier: Option<WaiterNotifier>) {
+        let mut state = self.0.lock();
+        if let Some(notifier) = notifier.as_ref().filter(|_| !state.pending.is_empty()) {
+            notifier();
+        }
+        state.notifier = notifier;
+    }
+
+    /// Completes the acknowledgements of all frames below log sequence number `end`.
+    pub(crate) fn mark_stored(&self, end: u64) {
+        let mut state = self.0.lock();
+        state.stored_below = state.stored_below.max(end);
+        let due = state.pending.partition_point(|(lsn, _)| *lsn < end);
+        let due: Vec<_> = state.pending.drain(..due).collect();
+        drop(state);
+        due.into_iter().for_each(|(_, callback)| callback(Ok(())));
+    }
+
+    /// Fails all pending acknowledgements, because uploads have stopped.
+    pub(crate) fn fail_pending(&self) {
+        self.complete_all(&Err(AppendError::NotUploaded));
+    }
+
+    /// Completes all pending acknowledgements with `outcome`, and future ones too until
+    /// [`resume`](Self::resume) is called.
+    pub(crate) fn bypass(&self, outcome: &Result<(), AppendError>) {
+        let mut state = self.0.lock();
+        if !state.is_closed() {
+            state.outcome = Some(outcome.clone());
+        }
+        drop(state);
+        self.complete_all(outcome);
+    }
+
+    /// Makes new acknowledgements wait for the remote destination again.
+    pub(crate) fn resume(&self) {
+        let mut state = self.0.lock();
+        if !state.is_closed() {
+            state.outcome = None;
+        }
+    }
+
+    /// Fails all pending and future acknowledgements, permanently.
+    pub(crate) fn close(&self) {
+        self.0.lock().outcome = Some(Err(AppendError::Closed));
+        self.fail_pending();
+    }
+
+    fn complete_all(&self, outcome: &Result<(), AppendError>) {
+        let answers = std::mem::take(&mut self.0.lock().pending);
+        answers.into_iter().for_each(|(_, callback)| callback(outcome.clone()));
+    }
+}
+
+impl fmt::Debug for DeferredAckQueue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DeferredAckQueue").finish_non_exhaustive()
+    }
+}

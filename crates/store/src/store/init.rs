@@ -1,0 +1,55 @@
+//! Builds the log's shared state from the result of recovery.
+
+use crate::disk::Disk;
+use crate::options::StoreOptions;
+use crate::options::tuning::EffectiveTuning;
+use crate::recover::RecoveredLog;
+use crate::shared::health::DiskHealth;
+use crate::shared::queue::Queue;
+use crate::shared::deferred::DeferredAcks;
+use crate::shared::wake::WakeSignal;
+use crate::shared::{LogCounters, SharedLog};
+use crate::topic::Topic;
+use parking_lot::{Mutex, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+pub(super) fn init_shared(disk: Arc<dyn Disk>, options: StoreOptions, found: RecoveredLog) -> SharedLog {
+    let topics = found.topics.into_iter();
+    let topics = topics.map(|(id, state)| (id, Arc::new(Topic::new(id, state)))).collect();
+    let counters = LogCounters::default();
+    counters.checkpoint.store(found.checkpoint, Relaxed);
+    SharedLog {
+        tuned: EffectiveTuning::new(&options),
+        topics: RwLock::new(topics),
+        commands: Queue::new(options.queue_count_max, options.queue_bytes_max),
+        reads: Queue::new(options.read_queue_max, usize::MAX),
+        files: Mutex::new(found.files),
+        full_below: AtomicU64::new(found.next_sequence),
+        uploaded_below: AtomicU64::new(u64::MAX),
+        wal_reader_counts: Default::default(),
+        written_lsn: AtomicU64::new(found.tip.lsn),
+        deferred_acks: DeferredAcks::default(),
+        pinned_segments: Mutex::default(),
+        disk_full: AtomicBool::new(false),
+        can_defer_sync: disk.boot_id().is_some(),
+        unnamed: AtomicU64::new(u64::MAX),
+        rewrites: AtomicU64::new(0),
+        sync_failed_from: AtomicU64::new(u64::MAX),
+        unsynced: AtomicBool::new(false),
+        waits_for_syncs: AtomicBool::new(false),
+        spares: Mutex::new(found.spares),
+        reserve: AtomicU64::new(0),
+        obsolete: Mutex::new(found.obsolete),
+        has_deleted: AtomicBool::new(false),
+        tail_lost: found.tail_lost,
+        unattributed_damage: found.unattributed_damage,
+        lost_progress: found.lost_progress,
+        wake: WakeSignal::default(),
+        counters,
+        health: DiskHealth::default(),
+        disk,
+        options,
+    }
+}

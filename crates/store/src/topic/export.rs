@@ -1,0 +1,118 @@
+//! The format in which a topic is exported to another log: ordinary journal frames of that topic
+//! alone.
+//!
+//! Offsets, timestamps and record bytes are preserved. Frame extras are omitted; producer state and
+//! subscription progress follow in one final state frame.
+
+use crate::format::batch::RecordBatch;
+use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
+use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind, NO_TOPIC};
+use bytes::Bytes;
+use danube_core::{Offset, TopicId};
+
+/// The placeholder file number that seeds the checksums of exported frames.
+const NO_FILE: u64 = u64::MAX;
+
+/// A run of a topic's messages, encoded for import into another log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ExportedFrames {
+    /// The encoded frames; empty if there were no messages.
+    pub frames: Vec<u8>,
+    /// The offset from which to continue the export.
+    pub next: Offset,
+}
+
+/// One decoded frame of an exported topic.
+#[derive(Debug)]
+pub(crate) enum ImportedFrame {
+    /// The first offset, the timestamp and the records.
+    Messages(u64, u64, RecordBatch),
+    /// The topic's metadata, decoded and in its original encoding.
+    State(Box<TopicSnapshot>, Vec<u8>),
+}
+
+impl ExportedFrames {
+    pub(crate) fn begin(from: u64) -> ExportedFrames {
+        ExportedFrames { frames: Vec::new(), next: Offset(from) }
+    }
+
+    /// Adds `batch` with its first offset and timestamp. Returns `false`, without adding it, if it
+    /// would exceed `bytes_max`; the first batch is always added.
+    pub(crate) fn take(
+        &mut self,
+        topic: TopicId,
+        (first, time): (u64, u64),
+        batch: &RecordBatch,
+        bytes_max: usize,
+    ) -> bool {
+        let payload = batch.encoded_range(0..batch.len());
+        if !self.frames.is_empty() && self.frames.len() + payload.len() > bytes_max {
+            return false;
+        }
+        let count = batch.len() as u32;
+        let kind = FrameKind::Messages;
+        self.frames.extend(frame(topic, kind, (first, time, count), &payload));
+        self.next = Offset(first + u64::from(count));
+        true
+    }
+}
+
+/// Encodes a topic's metadata as the final frame of an export.
+pub(crate) fn encode_state(topic: TopicId, point: TopicSnapshot) -> Vec<u8> {
+    let time = point.time;
+    let payload = directory::encode(&TopicDirectory::from([(topic, point)]));
+    frame(topic, FrameKind::State, (0, time, 1), &payload)
+}
+
+fn frame(
+    topic: TopicId,
+    kind: FrameKind,
+    (first, time, count): (u64, u64, u32),
+    payload: &[u8],
+) -> Vec<u8> {
+    let header = FrameHeader {
+        payload_crc: crc32c::crc32c(payload),
+        // The payload came from a journal frame, so it is far below 4 GiB.
+        payload_len: payload.len() as u32,
+        lsn: 0,
+        first,
+        topic: topic.0,
+        epoch: 0,
+        count,
+        previous: NO_TOPIC,
+        kind,
+        offset_gap: false,
+        synced_mode: false,
+        extras: false,
+        previous_extras: false,
+        unsynced: 0,
+        time,
+    };
+    [&header.encode(NO_FILE), payload].concat()
+}
+
+/// Decodes exported frames. Returns `None` if any is corrupt or does not belong to `topic`.
+pub(crate) fn decode_frames(topic: TopicId, frames: &Bytes) -> Option<Vec<ImportedFrame>> {
+    let (mut decoded, mut at) = (Vec::new(), 0);
+    while at < frames.len() {
+        let header = FrameHeader::decode(frames[at..].first_chunk()?, NO_FILE)?;
+        let begin = at + FRAME_HEADER_LEN;
+        at = begin.checked_add(header.payload_len as usize).filter(|end| *end <= frames.len())?;
+        let payload = frames.slice(begin..at);
+        if header.topic != topic.0 || header.extras || !header.matches_payload(&payload) {
+            return None;
+        }
+        decoded.push(match header.kind {
+            FrameKind::Messages => {
+                let batch = RecordBatch::parse(payload, 0, header.count, header.payload_crc)?;
+                ImportedFrame::Messages(header.first, header.time, batch)
+            }
+            FrameKind::State => {
+                let (_, point) = directory::decode(&payload, 1)?.pop_first()?;
+                ImportedFrame::State(Box::new(point), payload.to_vec())
+            }
+            _ => return None,
+        });
+    }
+    Some(decoded)
+}

@@ -1,0 +1,281 @@
+//! Uploads remote checkpoints and garbage-collects the objects that they make obsolete.
+//!
+//! A remote checkpoint is the starting point of a restore: it lists the log's sealed files.
+//!
+//! Invariant: a checkpoint is uploaded only after every file that it references. Unreferenced
+//! objects are deleted only after a grace period, because a reader may still be using an older
+//! checkpoint.
+
+use crate::tiered_disk::retention::UploadedSegment;
+use crate::objects::{
+    DATA, ObjectKind, LOGS, PACKS, RETRY_DELAY, CHECKPOINTS, RemoteCheckpoint, segment_path, log_object_path, decode_object, create_with_retry, random_write_id, encode_object, checkpoint_path,
+    parse_checkpoint_path,
+};
+use crate::pack;
+use crate::location::RemoteStore;
+use danube_core::WallMs;
+use danube_store::{LogSnapshot, SnapshotSegment};
+use futures::{StreamExt, TryStreamExt};
+use object_store::path::Path;
+use object_store::{Error, MultipartUpload, ObjectMeta, ObjectStoreExt};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Segments uploaded concurrently.
+const CONCURRENT_UPLOADS: usize = 2;
+/// Part size of a multipart upload.
+const PART_BYTES: usize = 8 << 20;
+/// How long an unreferenced object is kept before garbage collection deletes it.
+pub(crate) const GC_GRACE_PERIOD: Duration = Duration::from_hours(1);
+
+/// Result of uploading a remote checkpoint.
+pub(crate) struct UploadedCheckpoint {
+    /// Object names of all segments that the checkpoint references.
+    pub objects: BTreeSet<Path>,
+    /// Bytes uploaded for the checkpoint and its new segments.
+    pub bytes: u64,
+    /// Log sequence number of the first frame that the checkpoint's segments do not contain.
+    pub lsn: u64,
+    pub files: Vec<UploadedSegment>,
+}
+
+/// Uploads the segments of `base` that the object store lacks, then the remote checkpoint, named
+/// after `generation` and its next object number. Retries until it succeeds.
+///
+/// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
+/// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.
+pub(crate) async fn upload_checkpoint(
+    store: &RemoteStore,
+    (generation, next): (u64, u64),
+    from: u64,
+    catalog_snapshot: Vec<u8>,
+    base: LogSnapshot,
+    uploaded: Option<BTreeSet<Path>>,
+    mut journal_end: watch::Receiver<u64>,
+) -> UploadedCheckpoint {
+    let has_adopted = |uploaded: &BTreeSet<Path>| {
+        base.files.iter().any(|file| file.is_adopted() && !uploaded.contains(&segment_path(file)))
+    };
+    let uploaded = match uploaded.filter(|uploaded| !has_adopted(uploaded)) {
+        Some(uploaded) => uploaded,
+        None => list_uploaded(store, &base.files).await,
+    };
+    let missing = base.files.iter().filter(|file| !uploaded.contains(&segment_path(file))).cloned();
+    let missing: Vec<SnapshotSegment> = missing.collect();
+    let mut bytes = missing.iter().map(|file| file.len).sum();
+    let files = futures::stream::iter(missing).map(|file| async move {
+        while let Err(error) = upload_segment(store, &file).await {
+            tracing::warn!(at = %segment_path(&file), %error, "failed to upload a segment; retrying");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    });
+    files.buffer_unordered(CONCURRENT_UPLOADS).collect::<()>().await;
+    let files = base.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
+    let referenced: BTreeSet<Path> = base.files.iter().map(segment_path).collect();
+    let state =
+        RemoteCheckpoint { from, files, checkpoint: base.checkpoint.clone().into(), catalog_snapshot: catalog_snapshot.into() };
+    let (lsn, end) = (base.lsn, base.end);
+    let stored = |file: &SnapshotSegment| UploadedSegment {
+        path: file.path.clone(),
+        object: segment_path(file).to_string(),
+        len: file.len,
+        newest: base.newest.get(&file.number).copied().unwrap_or(WallMs(0)),
+    };
+    let segments = base.files.iter().map(stored).collect();
+    drop(base);
+    // A restore uses the newest checkpoint and ignores earlier generations. Uploading the
+    // checkpoint before the journal that follows it would hide writes that an earlier generation
+    // acknowledged.
+    let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
+    let (id, at) = (random_write_id(), self::checkpoint_path(generation, next));
+    let state = encode_object(ObjectKind::Checkpoint, id, &state.encode());
+    bytes += state.len() as u64;
+    // The name is unique: it holds this generation and a number above those of its earlier
+    // checkpoints.
+    create_with_retry(store, &at, id, state.into()).await;
+    UploadedCheckpoint { objects: referenced, bytes, lsn, files: segments }
+}
+
+/// Returns the object names of those `files` that are stored at their full length. Retries until
+/// listing succeeds.
+async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeSet<Path> {
+    let expected_lens: BTreeMap<Path, u64> = files.iter().map(|file| (segment_path(file), file.len)).collect();
+    loop {
+        let listed = store.list(Some(&Path::from(DATA))).try_filter_map(|object| {
+            let is_whole = expected_lens.get(&object.location) == Some(&object.size);
+            std::future::ready(Ok(is_whole.then_some(object.location)))
+        });
+        match listed.try_collect().await {
+            Ok(uploaded) => return uploaded,
+            Err(error) => {
+                tracing::warn!(%error, "failed to list segments in the object store; retrying")
+            }
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Uploads one segment. Idempotent, because the object name is derived from the file's number and
+/// checksum.
+pub(crate) async fn upload_segment(store: &RemoteStore, file: &SnapshotSegment) -> Result<(), Error> {
+    let at = segment_path(file);
+    let mut parts = store.put_multipart(&at).await?;
+    let uploaded = async {
+        for begin in (0..file.len).step_by(PART_BYTES) {
+            let file = file.clone();
+            let read = tokio::task::spawn_blocking(move || file.read(begin, PART_BYTES)).await;
+            let read = read.map_err(std::io::Error::other).and_then(|read| read);
+            let bytes =
+                read.map_err(|error| Error::Generic { store: "disk", source: error.into() })?;
+            parts.put_part(bytes.into()).await?;
+        }
+        parts.complete().await
+    };
+    let uploaded = uploaded.await;
+    if uploaded.is_err() {
+        let _ = parts.abort().await;
+    }
+    uploaded.map(drop)
+}
+
+/// Runs garbage collection on the object store and logs the result. A failure is left for the next
+/// run.
+pub(crate) async fn run_gc(store: &RemoteStore) {
+    match collect_garbage(store, GC_GRACE_PERIOD).await {
+        Ok(0) => {}
+        Ok(gone) => tracing::debug!(gone, "deleted unreferenced objects"),
+        Err(error) => {
+            tracing::warn!(%error, "garbage collection of the object store failed; the next run will retry")
+        }
+    }
+}
+
+/// Returns whether a log object is a fence (header only) or an ownership claim. These are never
+/// deleted, because they keep former owners from writing.
+pub(crate) fn is_fence_or_claim(object: &ObjectMeta) -> bool {
+    object.size <= crate::objects::HEADER_BYTES as u64
+        || object.location.filename() == log_object_path(1, 0).filename()
+}
+
+/// Deletes objects that no live checkpoint needs and that are older than `grace`, and returns their
+/// number. Age is measured against the newest checkpoint's timestamp, so only the object store's
+/// clock is used.
+pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Result<usize, Error> {
+    let list =
+        |prefix: &str| store.list(Some(&Path::from(prefix))).try_collect::<Vec<ObjectMeta>>();
+    let mut states = list(CHECKPOINTS).await?;
+    states.sort_by(|a, b| a.location.cmp(&b.location));
+    let Some(newest) = states.last() else { return Ok(0) };
+    let now = newest.last_modified;
+    let is_old = |object: &ObjectMeta| {
+        (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
+    };
+    // A checkpoint stays live until its successor is older than the grace period.
+    let superseded = states.windows(2).filter(|pair| is_old(&pair[1])).count();
+    let gone = states.drain(..superseded).map(|state| state.location).collect::<Vec<Path>>();
+    let (mut referenced, mut begin) = (BTreeSet::new(), None);
+    for state in &states {
+        let bytes = store.get(&state.location).await?.bytes().await?;
+        let (Some((_, body)), Some((generation, _))) = (decode_object(&bytes), parse_checkpoint_path(&state.location)) else {
+            // An unreadable checkpoint could reference any object, so delete nothing.
+            return Ok(0);
+        };
+        let Some(state) = RemoteCheckpoint::decode(&body) else { return Ok(0) };
+        referenced.extend(state.files.into_values().map(Path::from));
+        begin.get_or_insert((generation, state.from));
+    }
+    let Some((generation, from)) = begin else { return Ok(0) };
+    let files =
+        list(DATA).await?.into_iter().filter(|object| is_old(object) && !referenced.contains(&object.location));
+    let is_obsolete = |object: &ObjectMeta| {
+        is_old(object) && !is_fence_or_claim(object) && object.location < log_object_path(generation, from)
+    };
+    let entries = list(LOGS).await?.into_iter().filter(is_obsolete);
+    let packs = list(PACKS)
+        .await?
+        .into_iter()
+        .filter(|object| is_old(object) && object.location < pack::listing_offset(generation, from));
+    let others = files.chain(entries).chain(packs).map(|object| object.location);
+    let all: Vec<Path> = gone.into_iter().chain(others).collect();
+    for path in &all {
+        match store.delete(path).await {
+            Ok(()) | Err(Error::NotFound { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(all.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::{HEADER_BYTES, generation_prefix};
+    use danube_core::upload::WriteId;
+    use object_store::memory::InMemory;
+    use std::sync::Arc;
+
+    async fn objects(store: &RemoteStore) -> BTreeSet<String> {
+        let listed = store.list(None).map_ok(|object| object.location.to_string());
+        listed.try_collect().await.expect("lists")
+    }
+
+    async fn write(store: &RemoteStore, at: &Path, len: usize) {
+        store.put(at, vec![0; len].into()).await.expect("writes");
+    }
+
+    async fn write_state(store: &RemoteStore, (generation, next): (u64, u64), from: u64, files: [u64; 2]) {
+        let files = files.map(|file| (file, format!("{DATA}/{file}"))).into();
+        let state = RemoteCheckpoint { from, files, checkpoint: b"c".as_slice().into(), catalog_snapshot: "{}".into() };
+        let bytes = encode_object(ObjectKind::Checkpoint, WriteId(1), &state.encode());
+        store.put(&state_name(generation, next), bytes.into()).await.expect("writes");
+    }
+
+    fn state_name(generation: u64, next: u64) -> Path {
+        crate::objects::checkpoint_path(generation, next)
+    }
+
+    #[tokio::test]
+    async fn gc_deletes_unreferenced_objects_after_the_grace_period_but_keeps_fences_and_claims() {
+        let store: RemoteStore = Arc::new(InMemory::new());
+        for file in 1..=4 {
+            write(&store, &Path::from(format!("{DATA}/{file}")), 100).await;
+        }
+        // Generation 1 is fenced at object 3; generation 2 is still open.
+        for (generation, number, len) in [
+            (1, 0, 90),
+            (1, 1, 200),
+            (1, 2, 200),
+            (1, 3, HEADER_BYTES),
+            (2, 0, 90),
+            (2, 1, 200),
+            (2, 2, 200),
+        ] {
+            write(&store, &log_object_path(generation, number), len).await;
+        }
+        let packs = [pack::listing_offset(2, 1), pack::listing_offset(2, 2)];
+        for at in &packs {
+            write(&store, at, 100).await;
+        }
+        write_state(&store, (1, 1), 1, [1, 2]).await;
+        write_state(&store, (2, 1), 1, [2, 3]).await;
+        write_state(&store, (2, 3), 2, [3, 4]).await;
+        let before = objects(&store).await;
+        assert_eq!(collect_garbage(&store, GC_GRACE_PERIOD).await.expect("cleans"), 0, "all was just written");
+        assert_eq!(objects(&store).await, before);
+        let gone = collect_garbage(&store, Duration::ZERO).await.expect("cleans");
+        let after = objects(&store).await;
+        let missing: Vec<&String> = before.difference(&after).collect();
+        let at = |generation, number| log_object_path(generation, number).to_string();
+        let expected =
+            [format!("{DATA}/1"), format!("{DATA}/2"), at(1, 1), at(1, 2), at(2, 1)].into_iter();
+        let expected = expected
+            .chain([packs[0].clone(), state_name(1, 1), state_name(2, 1)].map(String::from));
+        assert_eq!(missing, expected.collect::<Vec<String>>().iter().collect::<Vec<_>>());
+        assert_eq!(gone, missing.len());
+        assert!(after.iter().any(|name| name.starts_with(generation_prefix(1).as_ref())), "the fence is kept");
+        // An unreadable checkpoint could reference any object, so nothing is deleted.
+        store.put(&state_name(2, 3), "damaged".into()).await.expect("writes");
+        assert_eq!(collect_garbage(&store, Duration::ZERO).await.expect("cleans"), 0);
+    }
+}

@@ -1,0 +1,480 @@
+//! A disk that reads offloaded segments from the object store as if they were local files.
+//!
+//! An offloaded segment is replaced on disk by a small stub file that names its object. Reads fetch
+//! fixed-size blocks, with read-ahead for sequential access and bounded caches in memory and on
+//! disk.
+//!
+//! Invariant: a local file is deleted only after its stub is durable. An object store outage is
+//! reported as an I/O error, never as corruption.
+
+mod cache;
+pub(crate) mod retention;
+
+use crate::location::RemoteStore;
+use bytes::Bytes;
+use cache::DiskBlockCache;
+use danube_store::disk::{Disk, DiskFile, UncachedFile};
+use object_store::ObjectStoreExt;
+use object_store::path::Path as Name;
+use parking_lot::{Condvar, Mutex};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::io::{self, ErrorKind, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Size in bytes of one ranged read from the object store.
+const BLOCK_BYTES: u64 = 1 << 20;
+/// Blocks to prefetch during sequential reads.
+const READ_AHEAD_BLOCKS: u64 = 4;
+/// Blocks kept in the in-memory cache.
+const CACHED_BLOCKS_MAX: usize = 64;
+/// How long a read of an offloaded segment waits for the object store.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes from each end of a segment that its stub keeps, so that reading the header and footer
+/// needs no request.
+const STUB_EDGE_BYTES: usize = 64;
+/// File extension of the stub of an offloaded segment.
+const STUB_EXTENSION: &str = "away";
+
+/// Cache key: object name and block index.
+type BlockKey = (String, u64);
+
+/// Content of the file that replaces an offloaded segment: its object name, length, and first and
+/// last bytes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct SegmentStub {
+    object: String,
+    len: u64,
+    begin: Vec<u8>,
+    end: Vec<u8>,
+}
+
+/// Builds the content of a stub file for a segment that is fully stored as `object`.
+pub(crate) async fn build_stub(store: &RemoteStore, object: &Name) -> Result<Vec<u8>, object_store::Error> {
+    let len = store.head(object).await?.size;
+    let edge = len.min(STUB_EDGE_BYTES as u64);
+    let (begin, end) = tokio::try_join!(
+        store.get_range(object, 0..edge),
+        store.get_range(object, len - edge..len)
+    )?;
+    let stub = SegmentStub { object: object.to_string(), len, begin: begin.into(), end: end.into() };
+    Ok(serde_json::to_vec(&stub).expect("a stub serializes to JSON"))
+}
+
+/// A [`Disk`] whose sealed files can be offloaded to the object store and still be opened and read.
+pub struct TieredDisk {
+    disk: Arc<dyn Disk>,
+    blocks: Arc<BlockReader>,
+    /// Held while a file is offloaded, fetched back, renamed or removed, so that either the file or
+    /// its stub always exists.
+    moving: Mutex<()>,
+    /// Held while local retention is applied. Two concurrent passes would download a segment to the
+    /// same temporary file.
+    applying_retention: Mutex<()>,
+}
+
+/// Returns the path of the stub file for the segment at `path`.
+pub(crate) fn stub_path(path: &Path) -> PathBuf {
+    path.with_added_extension(STUB_EXTENSION)
+}
+
+impl TieredDisk {
+    /// Wraps `disk`. Reads from the object store run as tasks on `runtime`.
+    pub fn new(disk: Arc<dyn Disk>, runtime: Handle) -> TieredDisk {
+        let blocks = BlockReader {
+            runtime,
+            store: Mutex::default(),
+            memory_cache: Mutex::default(),
+            cache: OnceLock::new(),
+        };
+        TieredDisk {
+            disk,
+            blocks: Arc::new(blocks),
+            moving: Mutex::default(),
+            applying_retention: Mutex::default(),
+        }
+    }
+
+    /// Enables an on-disk cache of up to `bytes_max` bytes at `path` for blocks read from the
+    /// object store.
+    pub fn enable_disk_cache(&self, path: PathBuf, bytes_max: u64) {
+        if let Some(cache) = DiskBlockCache::new(Arc::clone(&self.disk), path, bytes_max) {
+            self.blocks.cache.get_or_init(|| Arc::new(cache));
+        }
+    }
+
+    /// Sets the object store that holds offloaded segments. Reading them fails until this is
+    /// called.
+    pub fn set_remote_store(&self, store: RemoteStore) {
+        *self.blocks.store.lock() = Some(store);
+    }
+
+    /// Replaces the local file at `path` with a stub that points to `object`, which must already
+    /// hold the whole file. Returns `false` if there was no local file.
+    ///
+    /// # Errors
+    /// On a disk error the local file is kept.
+    pub fn offload(&self, path: &Path, object: &str) -> io::Result<bool> {
+        let _moving = self.moving.lock();
+        let file = match self.disk.open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            opened => opened?,
+        };
+        let len = file.len()?;
+        let edge = |at: u64| file.read_new(at, STUB_EDGE_BYTES);
+        let (begin, end) = (edge(0)?, edge(len.saturating_sub(STUB_EDGE_BYTES as u64))?);
+        let stub = SegmentStub { object: object.to_owned(), len, begin, end };
+        let bytes = serde_json::to_vec(&stub).expect("a stub serializes to JSON");
+        let (stub_file, temporary) = (stub_path(path), stub_path(path).with_added_extension("new"));
+        let _ = self.disk.remove(&temporary);
+        let new = self.disk.create(&temporary)?;
+        new.write_at(0, &mut [IoSlice::new(&bytes)])?;
+        new.sync_data()?;
+        self.disk.rename(&temporary, &stub_file)?;
+        self.disk.sync_dir(path.parent().unwrap_or(path))?;
+        self.disk.remove(path).map(|()| true)
+    }
+
+    /// Returns the number of offloaded segments in `dir`.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    pub fn count_offloaded(&self, dir: &Path) -> io::Result<usize> {
+        let names = self.disk.list(dir)?;
+        Ok(names.iter().filter(|path| path.extension().is_some_and(|end| end == STUB_EXTENSION)).count())
+    }
+
+    /// Downloads the offloaded segment at `path` back to the local disk. Returns `false` if it was
+    /// not offloaded.
+    ///
+    /// # Errors
+    /// On a disk or object store error the segment stays offloaded.
+    pub fn fetch_back(&self, path: &Path) -> io::Result<bool> {
+        let offloaded = match self.open_offloaded(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            offloaded => offloaded?,
+        };
+        let temporary = path.with_added_extension("new");
+        let _ = self.disk.remove(&temporary);
+        let new = self.disk.create(&temporary)?;
+        for at in (0..offloaded.stub.len).step_by(BLOCK_BYTES as usize) {
+            let bytes = offloaded.read_new(at, BLOCK_BYTES as usize)?;
+            new.write_at(at, &mut [IoSlice::new(&bytes)])?;
+        }
+        new.sync_data()?;
+        // If the stub is gone, the segment was deleted during the download and must not reappear.
+        let _moving = self.moving.lock();
+        if self.disk.open(&stub_path(path)).is_err() {
+            return self.disk.remove(&temporary).map(|()| false);
+        }
+        self.disk.rename(&temporary, path)?;
+        self.disk.sync_dir(path.parent().unwrap_or(path))?;
+        self.disk.remove(&stub_path(path)).map(|()| true)
+    }
+
+    fn read_stub(&self, path: &Path) -> io::Result<SegmentStub> {
+        let file = self.disk.open(&stub_path(path))?;
+        let bytes = file.read_new(0, usize::try_from(file.len()?).map_err(io::Error::other)?)?;
+        serde_json::from_slice(&bytes).map_err(io::Error::other)
+    }
+
+    fn open_offloaded(&self, path: &Path) -> io::Result<OffloadedFile> {
+        Ok(OffloadedFile { stub: self.read_stub(path)?, blocks: Arc::clone(&self.blocks) })
+    }
+}
+
+impl Disk for TieredDisk {
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.create(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        match self.disk.open(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => match self.open_offloaded(path) {
+                Err(none) if none.kind() == ErrorKind::NotFound => Err(error),
+                offloaded => Ok(Arc::new(offloaded?)),
+            },
+            local => local,
+        }
+    }
+
+    fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
+        self.disk.open_uncached(path)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        let _moving = self.moving.lock();
+        match (self.disk.remove(path), self.disk.remove(&stub_path(path))) {
+            (Err(local), Err(_)) => Err(local),
+            _ => Ok(()),
+        }
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.remove_dir(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let is_stub = |path: &PathBuf| path.extension().is_some_and(|end| end == STUB_EXTENSION);
+        let (stubs, local): (Vec<_>, Vec<_>) = self.disk.list(dir)?.into_iter().partition(is_stub);
+        let offloaded = stubs.into_iter().map(|stub| stub.with_extension(""));
+        let all: BTreeSet<PathBuf> = local.into_iter().chain(offloaded).collect();
+        Ok(all.into_iter().collect())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let _moving = self.moving.lock();
+        self.disk.rename(from, to)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.sync_dir(dir)
+    }
+
+    fn make_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.make_dir(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        self.disk.lock(path)
+    }
+
+    fn boot_id(&self) -> Option<[u8; 16]> {
+        self.disk.boot_id()
+    }
+}
+
+struct OffloadedFile {
+    stub: SegmentStub,
+    blocks: Arc<BlockReader>,
+}
+
+/// Returns the error for an attempt to modify an offloaded segment.
+fn read_only_error<T>() -> io::Result<T> {
+    Err(io::Error::new(
+        ErrorKind::Unsupported,
+        "the segment is offloaded to the object store and is read-only",
+    ))
+}
+
+impl DiskFile for OffloadedFile {
+    fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let SegmentStub { object, len, begin, end } = &self.stub;
+        let until = (at + buffer.len() as u64).min(*len);
+        let edges = [(0, begin), (len.saturating_sub(end.len() as u64), end)];
+        for (from, edge_bytes) in edges {
+            if at >= from && until <= from + edge_bytes.len() as u64 && at < until {
+                let edge_bytes = &edge_bytes[(at - from) as usize..(until - from) as usize];
+                buffer[..edge_bytes.len()].copy_from_slice(edge_bytes);
+                return Ok(edge_bytes.len());
+            }
+        }
+        let mut filled = 0;
+        while at + (filled as u64) < until {
+            let from = at + filled as u64;
+            let block = self.blocks.get(object, from / BLOCK_BYTES, *len)?;
+            let skip = (from % BLOCK_BYTES) as usize;
+            let part = block.get(skip..).filter(|part| !part.is_empty());
+            let part = part.ok_or_else(|| {
+                io::Error::other("the segment in the object store is shorter than expected")
+            })?;
+            let part = &part[..part.len().min((until - from) as usize)];
+            buffer[filled..filled + part.len()].copy_from_slice(part);
+            filled += part.len();
+        }
+        Ok(filled)
+    }
+
+    fn write_at(&self, _: u64, _: &mut [IoSlice<'_>]) -> io::Result<()> {
+        read_only_error()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn set_len(&self, _: u64) -> io::Result<()> {
+        read_only_error()
+    }
+
+    fn preallocate(&self, _: u64) -> io::Result<()> {
+        read_only_error()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.stub.len)
+    }
+}
+
+/// Fetches and caches blocks of offloaded segments.
+struct BlockReader {
+    runtime: Handle,
+    store: Mutex<Option<RemoteStore>>,
+    memory_cache: Mutex<MemoryCache>,
+    cache: OnceLock<Arc<DiskBlockCache>>,
+}
+
+#[derive(Default)]
+struct MemoryCache {
+    blocks: HashMap<BlockKey, Arc<CachedBlock>>,
+    /// Cached blocks from least to most recently used.
+    order: VecDeque<BlockKey>,
+}
+
+/// One block of an offloaded segment, either loaded or still being fetched.
+#[derive(Default)]
+struct CachedBlock {
+    read: Mutex<Option<Result<Bytes, String>>>,
+    loaded: Condvar,
+}
+
+impl BlockReader {
+    /// Returns block `number` of an object of `len` bytes, blocking until it is loaded. Prefetches
+    /// the following blocks if the previous one is cached.
+    fn get(&self, object: &str, number: u64, len: u64) -> io::Result<Bytes> {
+        let key = |number: u64| (object.to_owned(), number);
+        let is_sequential = number > 0 && self.memory_cache.lock().blocks.contains_key(&key(number - 1));
+        let block = self.get_or_fetch(key(number), len)?;
+        let ahead = if is_sequential { READ_AHEAD_BLOCKS } else { 0 };
+        for next in (number + 1..=number + ahead).take_while(|next| next * BLOCK_BYTES < len) {
+            self.get_or_fetch(key(next), len)?;
+        }
+        let mut read = block.read.lock();
+        while read.is_none() {
+            if block.loaded.wait_for(&mut read, READ_TIMEOUT).timed_out() {
+                return Err(io::Error::new(
+                    ErrorKind::TimedOut,
+                    "timed out reading an offloaded segment from the object store",
+                ));
+            }
+        }
+        match read.as_ref().expect("the wait loop ends only with a result") {
+            Ok(bytes) => Ok(bytes.clone()),
+            Err(why) => {
+                // Evict the failure so that the next read retries.
+                self.memory_cache.lock().blocks.remove(&key(number));
+                Err(io::Error::other(format!(
+                    "failed to read an offloaded segment from the object store: {why}"
+                )))
+            }
+        }
+    }
+
+    /// Returns the cache entry for a block, and starts fetching the block if it is not cached.
+    fn get_or_fetch(&self, key: BlockKey, len: u64) -> io::Result<Arc<CachedBlock>> {
+        let store = self.store.lock().clone();
+        let store = store.ok_or_else(|| {
+            io::Error::other("the segment is offloaded and the object store is not open")
+        })?;
+        let mut memory = self.memory_cache.lock();
+        memory.order.retain(|other| *other != key);
+        memory.order.push_back(key.clone());
+        while memory.order.len() > CACHED_BLOCKS_MAX {
+            let oldest = memory.order.pop_front();
+            oldest.and_then(|oldest| memory.blocks.remove(&oldest));
+        }
+        if let Some(block) = memory.blocks.get(&key) {
+            return Ok(Arc::clone(block));
+        }
+        let block = Arc::new(CachedBlock::default());
+        memory.blocks.insert(key.clone(), Arc::clone(&block));
+        drop(memory);
+        let (pending, cache) = (Arc::clone(&block), self.cache.get().cloned());
+        let complete = move |read| {
+            *pending.read.lock() = Some(read);
+            pending.loaded.notify_all();
+        };
+        if let Some(bytes) = cache.as_ref().and_then(|cache| cache.get(&key)) {
+            complete(Ok(bytes));
+            return Ok(block);
+        }
+        self.runtime.spawn(async move {
+            let range = key.1 * BLOCK_BYTES..((key.1 + 1) * BLOCK_BYTES).min(len);
+            let read = store
+                .get_range(&Name::from(&*key.0), range)
+                .await
+                .map_err(|error| error.to_string());
+            complete(read.clone());
+            if let (Some(cache), Ok(bytes)) = (cache, read) {
+                tokio::task::spawn_blocking(move || cache.put(key, &bytes));
+            }
+        });
+        Ok(block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_store::disk::OsDisk;
+    use object_store::memory::InMemory;
+    use std::fs;
+
+    fn bytes(len: usize) -> Vec<u8> {
+        (0..len).map(|at| (at * 31 / 7) as u8).collect()
+    }
+
+    #[test]
+    fn block_evicted_from_memory_is_read_from_the_disk_cache() {
+        let (dir, runtime) = (
+            tempfile::tempdir().expect("a directory"),
+            tokio::runtime::Runtime::new().expect("threads"),
+        );
+        let (disk, store) =
+            (TieredDisk::new(Arc::new(OsDisk), runtime.handle().clone()), InMemory::new());
+        disk.enable_disk_cache(dir.path().join("cache"), BLOCK_BYTES);
+        runtime.block_on(store.put(&Name::from("data/1"), bytes(99).into())).expect("stored");
+        disk.set_remote_store(Arc::new(store));
+        assert_eq!(disk.blocks.get("data/1", 0, 99).expect("read"), bytes(99));
+        disk.set_remote_store(Arc::new(InMemory::new()));
+        // The disk cache is filled asynchronously, so retry until it has the block.
+        let again = (0..1_000_000).find_map(|_| {
+            *disk.blocks.memory_cache.lock() = MemoryCache::default();
+            disk.blocks.get("data/1", 0, 99).ok()
+        });
+        assert_eq!(again.expect("read without the store"), bytes(99));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn offloaded_segment_reads_like_a_local_file() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("journal-1.log");
+        let disk = TieredDisk::new(Arc::new(OsDisk), Handle::current());
+        let content = bytes(5 * BLOCK_BYTES as usize + 1234);
+        fs::write(&path, &content).expect("written");
+        let store: RemoteStore = Arc::new(InMemory::new());
+        store.put(&Name::from("data/1"), content.clone().into()).await.expect("stored");
+        assert!(disk.offload(&path, "data/1").expect("it leaves"));
+        assert!(!path.exists(), "the local file is deleted");
+        assert!(!disk.offload(&path, "data/1").expect("it has left already"));
+        assert_eq!(disk.list(dir.path()).expect("lists"), std::slice::from_ref(&path));
+        let (file, len) = tokio::task::spawn_blocking(move || {
+            let file = disk.open(&path).expect("opens");
+            assert_eq!(file.len().expect("known"), content.len() as u64);
+            assert_eq!(file.read_new(0, 64).expect("known without a store"), content[..64]);
+            assert!(file.read_new(0, 65).is_err(), "no object store is set yet");
+            disk.set_remote_store(store);
+            for (at, len) in
+                [(0, 65), (BLOCK_BYTES as usize - 3, 7), (7, content.len()), (content.len() - 9, 99)]
+            {
+                let end = (at + len).min(content.len());
+                assert!(
+                    file.read_new(at as u64, len).expect("reads") == content[at..end],
+                    "{at} {len}"
+                );
+            }
+            assert!(disk.fetch_back(&path).expect("it comes back") && path.exists());
+            assert!(fs::read(&path).expect("here") == content);
+            assert!(disk.offload(&path, "data/1").expect("it leaves again"));
+            disk.remove(&path).expect("removed");
+            assert!(disk.open(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound));
+            (disk.list(dir.path()).expect("lists"), content.len())
+        })
+        .await
+        .expect("no panic");
+        assert!(file.is_empty() && len > 0);
+    }
+}

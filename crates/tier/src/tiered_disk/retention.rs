@@ -1,0 +1,126 @@
+//! Local retention: decides which uploaded segments stay on the local disk.
+//!
+//! Invariant: only segments referenced by the newest remote checkpoint are offloaded.
+
+use super::TieredDisk;
+use danube_core::WallMs;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Delay between a new remote checkpoint and downloading its offloaded segments. The checkpoint may
+/// come from a failover, which needs the disk and network bandwidth first.
+const FETCH_BACK_DELAY: Duration = Duration::from_secs(5);
+
+/// Limits on the uploaded segments that are kept on the local disk. With no limit set, all are kept
+/// and offloaded segments are downloaded again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LocalRetention {
+    /// Maximum total size of uploaded segments kept on the local disk.
+    pub bytes_max: Option<u64>,
+    /// Segments whose newest message is older than this time are offloaded.
+    pub since: Option<WallMs>,
+}
+
+impl LocalRetention {
+    /// Returns whether a size or age limit is set.
+    pub fn is_limited(&self) -> bool {
+        *self != LocalRetention::default()
+    }
+
+    /// Selects the local segments to offload: first those past the age limit, then others until the
+    /// size limit is met. Compacted segments go before journal files because they are older.
+    fn select_for_offload(self, mut local: Vec<UploadedSegment>) -> Vec<UploadedSegment> {
+        let is_old = |file: &UploadedSegment| self.since.is_some_and(|since| file.newest < since);
+        local.sort_by(|a, b| (!is_old(a), &a.path).cmp(&(!is_old(b), &b.path)));
+        let mut bytes: u64 = local.iter().map(|file| file.len).sum();
+        local.retain(|file| {
+            let offloads = is_old(file) || self.bytes_max.is_some_and(|limit| bytes > limit);
+            bytes -= file.len;
+            offloads
+        });
+        local
+    }
+}
+
+/// A sealed log file that is fully uploaded to the object store.
+#[derive(Debug, Clone)]
+pub(crate) struct UploadedSegment {
+    pub path: PathBuf,
+    /// Name of the segment's object in the object store.
+    pub object: String,
+    pub len: u64,
+    /// Write time of the newest message in the segment.
+    pub newest: WallMs,
+}
+
+impl TieredDisk {
+    /// Applies local retention each time `files` or `retention` changes. Returns when either sender
+    /// is dropped.
+    pub(crate) async fn run_retention(
+        self: Arc<Self>,
+        mut files: watch::Receiver<Vec<UploadedSegment>>,
+        mut retention: watch::Receiver<LocalRetention>,
+    ) {
+        loop {
+            let changed = tokio::select! {
+                changed = files.changed() => changed.map(|()| !retention.borrow().is_limited()),
+                changed = retention.changed() => changed.map(|()| false),
+            };
+            let Ok(should_delay) = changed else { return };
+            if should_delay {
+                let _ = tokio::time::timeout(FETCH_BACK_DELAY, retention.changed()).await;
+            }
+            let (disk, files, retention) = (
+                Arc::clone(&self),
+                files.borrow_and_update().clone(),
+                *retention.borrow_and_update(),
+            );
+            let result = tokio::task::spawn_blocking(move || disk.apply_retention(files, retention)).await;
+            if let Ok(Err(error)) = result {
+                tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
+            }
+        }
+    }
+
+    fn apply_retention(&self, mut files: Vec<UploadedSegment>, retention: LocalRetention) -> io::Result<()> {
+        let Some(_guard) = self.applying_retention.try_lock() else { return Ok(()) };
+        if !retention.is_limited() {
+            return files.iter().try_for_each(|file| self.fetch_back(&file.path).map(drop));
+        }
+        files.retain(|file| self.disk.open(&file.path).is_ok());
+        let to_offload = retention.select_for_offload(files);
+        to_offload.iter().try_for_each(|file| self.offload(&file.path, &file.object).map(drop))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offloads_by_age_first_and_then_by_size() {
+        let file = |(name, newest): (&str, u64)| UploadedSegment {
+            path: name.into(),
+            object: name.into(),
+            len: 10,
+            newest: WallMs(newest),
+        };
+        let local = [("d", 40), ("a", 30), ("c", 10), ("b", 20)].map(file);
+        for (bytes_max, since, leave) in [
+            (Some(40), None, ""),
+            (Some(39), None, "a"),
+            (Some(10), None, "abc"),
+            (None, Some(20), "c"),
+            (None, Some(41), "abcd"),
+            (Some(30), Some(20), "c"),
+            (Some(20), Some(20), "ca"),
+        ] {
+            let retention = LocalRetention { bytes_max, since: since.map(WallMs) };
+            let left = retention.select_for_offload(local.to_vec()).into_iter().map(|file| file.object);
+            assert_eq!(left.collect::<String>(), leave, "{retention:?}");
+        }
+    }
+}

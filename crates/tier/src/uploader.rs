@@ -1,0 +1,519 @@
+//! Uploads the journal to the object store as a sequence of numbered objects, each created once.
+//!
+//! This module does the I/O; a state machine in `danube-core` decides which objects are committed
+//! and when the log is fenced. Remote checkpoints are uploaded periodically, and a restore replays
+//! the objects after the newest one.
+//!
+//! Invariant: the journal releases only data that is in the object store, and a write reported as
+//! durable can be restored from there.
+
+use crate::tiered_disk::TieredDisk;
+use crate::tiered_disk::retention::{LocalRetention, UploadedSegment};
+use crate::remote_checkpoint::{self, UploadedCheckpoint};
+use crate::cost::StorageCosts;
+use crate::adopt::RemoteCheckpoints;
+use crate::objects::{ObjectKind, RETRY_DELAY, create, log_object_path, generation_prefix, identify_object, random_write_id, encode_object};
+use crate::pack::Packer;
+use crate::location::RemoteStore;
+use crate::progress::{CatalogSnapshotFn, UploadProgress};
+use danube_core::upload::{ObjectRequest, CreateOutcome, UploadStop, ObjectContent, UploadTracker, WriteId};
+use danube_store::{LogSnapshot, LogSnapshotter, WalChunk, WalReader, MaintenanceError};
+use futures::future::BoxFuture;
+use object_store::PutPayload;
+use object_store::path::Path;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+/// Size limit of one uploaded WAL chunk.
+const CHUNK_BYTES: usize = 4 << 20;
+/// How often new journal data is uploaded when no producer waits for it.
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter upload interval, used under heavy load and when a producer waits while other uploads are
+/// in flight.
+const URGENT_UPLOAD_INTERVAL: Duration = Duration::from_millis(100);
+/// Uploaded bytes after which a new remote checkpoint is taken.
+const CHECKPOINT_INTERVAL_BYTES: u64 = 256 << 20;
+/// Age at which the newest remote checkpoint is replaced, however little was written.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_hours(1);
+/// Bytes beyond one journal file that may follow the newest remote checkpoint before writers get
+/// backpressure. This bounds failover time: a successor replays 100 MB in about 0.4 s.
+const REPLAY_SLACK_BYTES: u64 = 32 << 20;
+/// Hourly checkpoints to upload after the last write. Garbage collection measures age against the
+/// newest checkpoint, so an idle log needs them to expire old objects.
+const IDLE_CHECKPOINTS: u8 = 2;
+/// Minimum time between garbage collection runs. Each run reads all remote checkpoints of the last
+/// hour.
+const GC_INTERVAL: Duration = Duration::from_mins(10);
+
+/// Why the uploader has stopped.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadError {
+    #[error("log `{0}` was fenced by another broker; uploads have stopped")]
+    Fenced(Path),
+    #[error(
+        "object `{0}` already exists and was not written by this broker; either two brokers \
+         write to the same log or the object store is faulty"
+    )]
+    Foreign(Path),
+    #[error("failed to read the journal for upload: {0}")]
+    Journal(#[from] MaintenanceError),
+}
+
+/// Response to an object store request, with the number of the object concerned.
+enum UploadResponse {
+    Created(u64, CreateOutcome),
+    Found(u64, Option<ObjectContent>),
+}
+
+/// A completed step of taking a remote checkpoint.
+enum CheckpointStep {
+    /// The local checkpoint was captured, followed by a catalog snapshot.
+    Taken(LogSnapshot, Vec<u8>),
+    Uploaded(UploadedCheckpoint),
+}
+
+/// A log object whose upload has not started yet.
+struct QueuedObject {
+    id: WriteId,
+    payload: PutPayload,
+    /// For a WAL chunk: its first log sequence number, its exclusive end, and the total bytes
+    /// journaled before it.
+    frames: Option<(u64, u64, u64)>,
+    /// Once this object is committed, everything written before this instant is in the object
+    /// store.
+    covers_until: Option<Instant>,
+}
+
+/// A log object whose upload has started but is not yet committed.
+struct InFlightObject {
+    payload: PutPayload,
+    /// For a WAL chunk: the log sequence number of the first frame after it.
+    end: Option<u64>,
+    covers_until: Option<Instant>,
+}
+
+/// Uploads one log generation to the object store: WAL chunks, catalog snapshots and remote
+/// checkpoints.
+pub struct LogUploader {
+    store: RemoteStore,
+    generation: u64,
+    catalog_snapshot: CatalogSnapshotFn,
+    sequencer: UploadTracker,
+    packer: Packer,
+    queue: VecDeque<QueuedObject>,
+    in_flight: BTreeMap<u64, InFlightObject>,
+    /// Object store requests in flight. They run as tasks, so that they proceed while the next WAL
+    /// chunk is read.
+    requests: JoinSet<UploadResponse>,
+    /// For each recent WAL chunk: its object number, its first log sequence number, and the total
+    /// bytes journaled before it.
+    chunk_starts: VecDeque<(u64, u64, u64)>,
+    /// Approximate number of journaled bytes that have been read into WAL chunks.
+    bytes_chunked: u64,
+    /// Total bytes journaled before the point where replay starts for the newest uploaded
+    /// checkpoint.
+    replay_from: u64,
+    /// The value that `replay_from` takes when the checkpoint in progress is uploaded.
+    pending_replay_from: u64,
+    /// Segments known to be in the object store. `None` before the first checkpoint and while one
+    /// is being uploaded.
+    uploaded_segments: Option<BTreeSet<Path>>,
+    /// Number of the first object written after this generation's first checkpoint. No write is
+    /// acknowledged until that object is stored, because a successor that missed the checkpoint
+    /// would have fenced the log before it.
+    confirmed_by: Option<u64>,
+    /// Whether a checkpoint has been uploaded and the object that confirms it (`confirmed_by`) is
+    /// still to be queued.
+    is_confirming: bool,
+    /// Time of the last garbage collection run.
+    last_gc: Instant,
+    /// Log sequence number at which the next WAL chunk should start. A later start means that the
+    /// journal dropped frames before they were uploaded.
+    chunk_end: Option<u64>,
+    /// Log sequence number after a gap in the uploaded frames. The log is not restorable until a
+    /// checkpoint covers the gap.
+    gap_end: Option<u64>,
+    /// Bytes uploaded since the last remote checkpoint, and the time of that checkpoint.
+    since_checkpoint: (u64, Option<Instant>),
+    checkpoint_interval_bytes: u64,
+    /// Count of sealed journal files at the last checkpoint. `None` unless each sealed file
+    /// triggers a checkpoint.
+    sealed: Option<u64>,
+    /// Consecutive remote checkpoints with no write between them.
+    idle_checkpoints: u8,
+    /// Number in the object name of the last remote checkpoint.
+    last_checkpoint_number: u64,
+    checkpoints: RemoteCheckpoints,
+    checkpoint_requests: mpsc::Receiver<oneshot::Sender<()>>,
+    /// Notified when the requested remote checkpoint has been uploaded.
+    checkpoint_waiter: Option<oneshot::Sender<()>>,
+    /// Segments referenced by the newest remote checkpoint, published for local retention.
+    files: watch::Sender<Vec<UploadedSegment>>,
+    /// Log sequence number up to which WAL chunks are committed. Updated even while the log is not
+    /// yet restorable.
+    journal_end: watch::Sender<u64>,
+    progress: UploadProgress,
+    progress_tx: watch::Sender<UploadProgress>,
+    /// Notified when a producer waits for its write to be uploaded.
+    flush_requested: Arc<Notify>,
+    costs: Arc<StorageCosts>,
+}
+
+impl LogUploader {
+    /// Creates the uploader for a log generation that this broker has
+    /// [begun](crate::begin_generation). Progress is published on `progress_tx`.
+    pub fn new(store: RemoteStore, generation: u64, catalog_snapshot: CatalogSnapshotFn, progress_tx: watch::Sender<UploadProgress>) -> LogUploader {
+        let (requests, checkpoint_requests) = mpsc::channel(1);
+        LogUploader {
+            checkpoints: RemoteCheckpoints { store: store.clone(), requests, gc_lock: Arc::default() },
+            packer: Packer::new(store.clone(), generation),
+            checkpoint_requests,
+            checkpoint_waiter: None,
+            last_checkpoint_number: 0,
+            idle_checkpoints: 0,
+            store,
+            generation,
+            catalog_snapshot,
+            sequencer: UploadTracker::default(),
+            queue: VecDeque::new(),
+            in_flight: BTreeMap::new(),
+            requests: JoinSet::new(),
+            chunk_starts: VecDeque::new(),
+            bytes_chunked: 0,
+            replay_from: 0,
+            pending_replay_from: 0,
+            uploaded_segments: None,
+            confirmed_by: None,
+            is_confirming: false,
+            last_gc: Instant::now(),
+            chunk_end: None,
+            gap_end: None,
+            since_checkpoint: (0, None),
+            checkpoint_interval_bytes: CHECKPOINT_INTERVAL_BYTES,
+            sealed: None,
+            files: watch::Sender::default(),
+            journal_end: watch::Sender::new(0),
+            progress: UploadProgress::default(),
+            progress_tx,
+            flush_requested: Arc::new(Notify::new()),
+            costs: Arc::default(),
+        }
+    }
+
+    /// Sets the number of uploaded bytes between remote checkpoints.
+    #[must_use]
+    pub fn with_checkpoint_interval_bytes(self, bytes: u64) -> LogUploader {
+        LogUploader { checkpoint_interval_bytes: bytes, ..self }
+    }
+
+    /// Takes a remote checkpoint whenever a journal file is sealed, and signals
+    /// [backpressure](UploadProgress::backpressure_at) when checkpoints lag. This bounds the data
+    /// that a failover must replay.
+    #[must_use]
+    pub fn with_checkpoint_per_file(self) -> LogUploader {
+        LogUploader { sealed: Some(0), ..self }
+    }
+
+    /// Offloads uploaded segments from `disk` according to `retention`. Offloaded segments are then
+    /// read from the object store.
+    #[must_use]
+    pub fn with_offloading(
+        self,
+        disk: Arc<TieredDisk>,
+        retention: watch::Receiver<LocalRetention>,
+    ) -> LogUploader {
+        disk.set_remote_store(self.store.clone());
+        // The task ends when the uploader is dropped.
+        tokio::spawn(disk.run_retention(self.files.subscribe(), retention));
+        self
+    }
+
+    /// Returns the handle that a caller notifies to request an immediate upload.
+    pub fn flush_notifier(&self) -> Arc<Notify> {
+        Arc::clone(&self.flush_requested)
+    }
+
+    /// Returns a handle for requesting remote checkpoints and adopting another broker's segments.
+    pub fn checkpoints(&self) -> RemoteCheckpoints {
+        self.checkpoints.clone()
+    }
+
+    /// Returns the per-topic counters of object store usage.
+    pub fn costs(&self) -> Arc<StorageCosts> {
+        Arc::clone(&self.costs)
+    }
+
+    /// Uploads the journal continuously until the future is dropped or a fatal error occurs.
+    ///
+    /// # Errors
+    /// See [`UploadError`]. After [`Fenced`](UploadError::Fenced), writes that wait for an upload
+    /// stay pending and are handed to the next WAL reader.
+    pub async fn run(mut self, mut wal_reader: WalReader, bases: LogSnapshotter) -> Result<(), UploadError> {
+        let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
+        let (bases, flush_requested) = (Arc::new(bases), Arc::clone(&self.flush_requested));
+        let notifier = Arc::clone(&flush_requested);
+        wal_reader.on_waiter(move || notifier.notify_one());
+        let (mut is_due, mut is_flush_requested, mut last) = (true, false, Instant::now());
+        let mut busy_until = last;
+        self.bytes_chunked = wal_reader.bytes_journaled();
+        let mut work: Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> = None;
+        loop {
+            // If a producer waits, upload at once when nothing is in flight; otherwise batch the
+            // writes for a short interval.
+            let is_urgent = is_flush_requested && (self.in_flight.is_empty() || last.elapsed() >= URGENT_UPLOAD_INTERVAL);
+            if (is_due || is_urgent) && self.queue.is_empty() && self.sequencer.has_capacity() {
+                let is_soon = last.elapsed() < 2 * URGENT_UPLOAD_INTERVAL;
+                (is_flush_requested, last) = (false, Instant::now());
+                let len;
+                (wal_reader, len) = self.queue_next_chunk(wal_reader).await?;
+                is_due = len >= CHUNK_BYTES;
+                // Under heavy load keep the short interval: uploading once a second would cause
+                // bursts, and their transfer time adds to the lag.
+                if is_soon && len >= CHUNK_BYTES / 2 {
+                    busy_until = Instant::now() + UPLOAD_INTERVAL;
+                }
+            }
+            while self.sequencer.has_capacity()
+                && let Some(next) = self.queue.pop_front()
+            {
+                self.start_upload(next);
+            }
+            let tail_max = wal_reader.file_bytes_max().saturating_add(REPLAY_SLACK_BYTES);
+            let backed_up_at = self.sealed.map(|_| self.replay_from.saturating_add(tail_max));
+            if std::mem::replace(&mut self.progress.backpressure_at, backed_up_at) != backed_up_at {
+                self.publish_progress();
+            }
+            let sealed = self.sealed.map(|_| wal_reader.files_sealed());
+            if work.is_none() && (self.is_checkpoint_due() || sealed != self.sealed) {
+                self.sealed = sealed;
+                let (bases, catalog_snapshot) = (Arc::clone(&bases), Arc::clone(&self.catalog_snapshot));
+                work = Some(Box::pin(async move {
+                    // Snapshot the catalog second, so that it covers every topic in the checkpoint.
+                    let take = move || bases.take().map(|base| (base, catalog_snapshot(true)));
+                    let taken = tokio::task::spawn_blocking(take).await;
+                    // A panic in the task is a bug, so propagate it.
+                    let (base, catalog_snapshot) = taken.expect("the checkpoint task does not panic")?;
+                    Ok(CheckpointStep::Taken(base, catalog_snapshot.unwrap_or_default()))
+                }));
+            }
+            let (is_idle, may_read_chunk) =
+                (work.is_none(), self.queue.is_empty() && self.sequencer.has_capacity());
+            let working = async {
+                match &mut work {
+                    Some(work) => work.await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                Some(response) = self.requests.join_next() => match self.handle_response(response.expect("an object store request task does not panic"), &wal_reader) {
+                    Err(fenced @ UploadError::Fenced(_)) => {
+                        wal_reader.hand_over();
+                        return Err(fenced);
+                    }
+                    result => result?,
+                },
+                done = working => {
+                    work = self.advance_checkpoint(done?);
+                    is_due |= self.is_confirming || work.is_some();
+                }
+                Some(waiter) = self.checkpoint_requests.recv(), if is_idle => self.checkpoint_waiter = Some(waiter),
+                () = std::future::ready(()), if is_due && may_read_chunk => {}
+                () = flush_requested.notified() => is_flush_requested = true,
+                () = tokio::time::sleep_until(last + URGENT_UPLOAD_INTERVAL), if is_flush_requested && last.elapsed() < URGENT_UPLOAD_INTERVAL => {}
+                _ = interval.tick() => is_due = true,
+                () = tokio::time::sleep_until(last + URGENT_UPLOAD_INTERVAL), if last < busy_until && !is_due => is_due = true,
+            }
+        }
+    }
+
+    /// Queues the next WAL chunk for upload, preceded by a catalog snapshot if one is due. Returns
+    /// the reader and the chunk's size in bytes.
+    async fn queue_next_chunk(&mut self, mut wal_reader: WalReader) -> Result<(WalReader, usize), UploadError> {
+        let (number, id, now) = (self.sequencer.next(), random_write_id(), Instant::now());
+        let (confirms, catalog_snapshot) = (self.is_confirming, Arc::clone(&self.catalog_snapshot));
+        let (before, journaled) = (self.bytes_chunked, wal_reader.bytes_journaled());
+        let chunk = tokio::task::spawn_blocking(move || {
+            let chunk = wal_reader.next_chunk(number, id.0, CHUNK_BYTES);
+            // Take the catalog snapshot after reading the chunk and store it before the chunk, so
+            // that it covers every topic in the chunk.
+            (wal_reader, chunk, catalog_snapshot(confirms))
+        });
+        // The blocking task is never cancelled.
+        let (wal_reader, chunk, catalog_snapshot) = chunk.await.expect("the WAL reader task does not panic");
+        let chunk = chunk?;
+        if let Some(catalog_snapshot) = catalog_snapshot {
+            self.queue_catalog_snapshot(&catalog_snapshot);
+        }
+        if std::mem::take(&mut self.is_confirming) {
+            self.confirmed_by = Some(number);
+        }
+        let Some(WalChunk { bytes, begin, end, topics: shares }) = chunk else {
+            self.mark_caught_up(now);
+            return Ok((wal_reader, 0));
+        };
+        if self.chunk_end.is_some_and(|end| end < begin) {
+            (self.gap_end, self.confirmed_by) = (Some(begin), None);
+        }
+        self.chunk_end = Some(end);
+        self.costs.add(&shares);
+        let len = bytes.len();
+        let covers_until = (len < CHUNK_BYTES).then_some(now);
+        // Chunks may include frames from before this process started, which `journaled` does not
+        // count.
+        self.bytes_chunked =
+            if len < CHUNK_BYTES { journaled } else { journaled.min(before + len as u64) };
+        let frames = Some((begin, end, before));
+        self.queue.push_back(QueuedObject { id, payload: bytes.into(), frames, covers_until });
+        Ok((wal_reader, len))
+    }
+
+    /// Queues a catalog snapshot for upload.
+    fn queue_catalog_snapshot(&mut self, catalog_snapshot: &[u8]) {
+        let id = random_write_id();
+        let payload = encode_object(ObjectKind::CatalogSnapshot, id, catalog_snapshot).into();
+        self.queue.push_back(QueuedObject { id, payload, frames: None, covers_until: None });
+    }
+
+    /// Records that the journal had no new data at `now`: the log is durable up to then once all
+    /// queued and in-flight objects are committed.
+    fn mark_caught_up(&mut self, now: Instant) {
+        let last_in_flight = self.in_flight.values_mut().next_back().map(|last| &mut last.covers_until);
+        match self.queue.back_mut().map(|next| &mut next.covers_until).or(last_in_flight) {
+            Some(covers_until) => *covers_until = Some(now),
+            None => {
+                self.progress.safe_at = Some(now);
+                self.publish_progress();
+            }
+        }
+    }
+
+    /// Publishes upload progress, but only once the log can be restored from a confirmed
+    /// checkpoint.
+    fn publish_progress(&self) {
+        if self.confirmed_by.is_some_and(|number| number <= self.sequencer.stored()) {
+            self.progress_tx.send_replace(self.progress);
+        }
+    }
+
+    fn start_upload(&mut self, QueuedObject { id, payload, frames, covers_until }: QueuedObject) {
+        let number = self.sequencer.next();
+        self.since_checkpoint.0 += payload.content_length() as u64;
+        if let Some((begin, _, bytes)) = frames {
+            self.chunk_starts.push_back((number, begin, bytes));
+        }
+        let end = frames.map(|(_, end, _)| end);
+        self.in_flight.insert(number, InFlightObject { payload, end, covers_until });
+        let request = self.sequencer.start_upload(id);
+        self.spawn_request(request, Duration::ZERO);
+    }
+
+    fn spawn_request(&mut self, request: Option<ObjectRequest>, after: Duration) {
+        let Some(request) = request else { return };
+        let (ObjectRequest::Create(number) | ObjectRequest::Read(number)) = request;
+        let Some(InFlightObject { payload, .. }) = self.in_flight.get(&number) else { return };
+        let (store, at, payload) = (self.store.clone(), log_object_path(self.generation, number), payload.clone());
+        self.requests.spawn(async move {
+            // Even a zero sleep would wait for the timer's next millisecond tick.
+            if !after.is_zero() {
+                tokio::time::sleep(after).await;
+            }
+            match request {
+                ObjectRequest::Create(_) => UploadResponse::Created(number, create(&store, &at, payload).await),
+                ObjectRequest::Read(_) => UploadResponse::Found(number, identify_object(&store, &at).await),
+            }
+        });
+    }
+
+    fn handle_response(&mut self, response: UploadResponse, wal_reader: &WalReader) -> Result<(), UploadError> {
+        let (request, pause) = match response {
+            UploadResponse::Created(number, response) => (self.sequencer.on_create(number, response), Duration::ZERO),
+            UploadResponse::Found(number, found) => {
+                let pause = if found.is_none() { RETRY_DELAY } else { Duration::ZERO };
+                (self.sequencer.on_read(number, found), pause)
+            }
+        };
+        self.spawn_request(request, pause);
+        match self.sequencer.stop_reason() {
+            Some(UploadStop::Fenced) => return Err(UploadError::Fenced(generation_prefix(self.generation))),
+            Some(UploadStop::Foreign(number)) => return Err(UploadError::Foreign(log_object_path(self.generation, number))),
+            None => {}
+        }
+        let stored = self.sequencer.stored();
+        let left = self.in_flight.split_off(&(stored + 1));
+        for (number, object) in std::mem::replace(&mut self.in_flight, left) {
+            let InFlightObject { payload, end, covers_until } = object;
+            self.progress.objects += 1;
+            self.progress.bytes +=
+                payload.content_length() as u64 + self.packer.add(number, &payload);
+            self.progress.end = end.unwrap_or(self.progress.end);
+            self.progress.safe_at = covers_until.or(self.progress.safe_at);
+        }
+        wal_reader.mark_uploaded(self.progress.end);
+        self.journal_end.send_replace(self.progress.end);
+        if self.confirmed_by.is_some_and(|number| number <= stored) {
+            wal_reader.mark_restorable(self.progress.end);
+        }
+        self.publish_progress();
+        Ok(())
+    }
+
+    fn is_checkpoint_due(&self) -> bool {
+        let (bytes, at) = self.since_checkpoint;
+        self.gap_end.is_some()
+            || self.checkpoint_waiter.is_some()
+            || at.is_none_or(|at| {
+                let needs_checkpoint = bytes > 0 || self.idle_checkpoints < IDLE_CHECKPOINTS;
+                bytes >= self.checkpoint_interval_bytes || (needs_checkpoint && at.elapsed() >= CHECKPOINT_INTERVAL)
+            })
+    }
+
+    /// Handles a completed checkpoint step and returns the next step, if any.
+    fn advance_checkpoint(&mut self, done: CheckpointStep) -> Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> {
+        match done {
+            CheckpointStep::Taken(base, catalog_snapshot) => {
+                while self.chunk_starts.get(1).is_some_and(|(_, begin, _)| *begin <= base.lsn) {
+                    self.chunk_starts.pop_front();
+                }
+                let next = self.sequencer.next();
+                let (from, _, bytes) = *self.chunk_starts.front().unwrap_or(&(next, 0, self.bytes_chunked));
+                self.pending_replay_from = bytes;
+                self.idle_checkpoints =
+                    if self.since_checkpoint.0 == 0 { self.idle_checkpoints.saturating_add(1) } else { 0 };
+                self.since_checkpoint = (0, Some(Instant::now()));
+                let uploaded_segments = self.uploaded_segments.take();
+                self.last_checkpoint_number = next.max(self.last_checkpoint_number + 1);
+                let (name, gc_lock) =
+                    ((self.generation, self.last_checkpoint_number), Arc::clone(&self.checkpoints.gc_lock));
+                let store = self.store.clone();
+                let journal_end = self.journal_end.subscribe();
+                let runs_gc = self.last_gc.elapsed() >= GC_INTERVAL;
+                self.last_gc = if runs_gc { Instant::now() } else { self.last_gc };
+                Some(Box::pin(async move {
+                    let stored =
+                        remote_checkpoint::upload_checkpoint(&store, name, from, catalog_snapshot, base, uploaded_segments, journal_end).await;
+                    if runs_gc && let Ok(_guard) = gc_lock.try_write() {
+                        remote_checkpoint::run_gc(&store).await;
+                    }
+                    Ok(CheckpointStep::Uploaded(stored))
+                }))
+            }
+            CheckpointStep::Uploaded(UploadedCheckpoint { objects: uploaded_segments, bytes, lsn, files }) => {
+                self.replay_from = self.pending_replay_from;
+                self.files.send_replace(files);
+                self.uploaded_segments = Some(uploaded_segments);
+                self.checkpoint_waiter.take().map(|waiter| waiter.send(()));
+                // Frames sealed before this generation began are covered by the checkpoint but by
+                // no WAL chunk.
+                self.progress.end = self.progress.end.max(lsn);
+                self.progress.bytes += bytes;
+                self.gap_end = self.gap_end.filter(|begin| *begin > lsn);
+                self.is_confirming = self.confirmed_by.is_none() && self.gap_end.is_none();
+                None
+            }
+        }
+    }
+}
