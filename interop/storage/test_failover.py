@@ -54,7 +54,7 @@ class TopicsFailOver(unittest.TestCase):
             owner.kill()
             self.assertTrue(asked.messages() == wanted, level)
             owner.start(*self.flags)
-        self.assertIn("sealed files are inherited", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
+        self.assertIn("adopted sealed segments of the failed broker", "".join(log.read_text() for log in self.home.glob("*/broker.log")))
 
 
 if __name__ == "__main__":

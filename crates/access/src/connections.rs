@@ -10,10 +10,10 @@
 
 mod handshakes;
 
-use crate::peer::{Peer, Peers, PeerRegistration};
-use danube_broker_telemetry::metrics::{LISTENER_LABELS, HANDSHAKE_FAILURE_LABELS};
+use crate::peer::{Peer, PeerRegistration, Peers};
+use danube_broker_telemetry::metrics::{HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS};
 use futures::{Stream, StreamExt, stream};
-use handshakes::{HandshakeFailure, Failures, Handshakes};
+use handshakes::{Failures, HandshakeFailure, Handshakes};
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
 use std::collections::HashMap;
@@ -161,7 +161,11 @@ impl ConnectionSlots {
             free: Arc::new(Semaphore::new(BROKERS_MAX)),
             refused: AtomicU64::new(0),
             wants_token: is_secured,
-            unauthenticated_max: if is_secured { BROKERS_MAX / UNAUTHENTICATED_DIVISOR } else { BROKERS_MAX },
+            unauthenticated_max: if is_secured {
+                BROKERS_MAX / UNAUTHENTICATED_DIVISOR
+            } else {
+                BROKERS_MAX
+            },
             unauthenticated: Mutex::default(),
             failures: Failures::default(),
             peers: Arc::default(),
@@ -185,7 +189,10 @@ impl ConnectionSlots {
 
     /// Counts a new unauthenticated connection against its network. Returns `None` if that network
     /// is at its limit.
-    fn admit_unauthenticated(self: &Arc<ConnectionSlots>, from: IpAddr) -> Option<UnauthenticatedGuard> {
+    fn admit_unauthenticated(
+        self: &Arc<ConnectionSlots>,
+        from: IpAddr,
+    ) -> Option<UnauthenticatedGuard> {
         let network = network(from);
         let mut unauthenticated = self.unauthenticated.lock();
         let count = unauthenticated.entry(network).or_default();
@@ -234,7 +241,11 @@ pub struct LimitedListener {
 }
 
 impl LimitedListener {
-    pub fn new(listener: TcpListener, slots: &Arc<ConnectionSlots>, tls: Option<Arc<ServerConfig>>) -> LimitedListener {
+    pub fn new(
+        listener: TcpListener,
+        slots: &Arc<ConnectionSlots>,
+        tls: Option<Arc<ServerConfig>>,
+    ) -> LimitedListener {
         let incoming = TcpIncoming::from(listener);
         let incoming = incoming.with_nodelay(Some(true)).with_keepalive(Some(KEEPALIVE));
         let handshakes = tls.map(|tls| Handshakes::new(tls, slots));
@@ -244,7 +255,8 @@ impl LimitedListener {
     async fn next(&mut self) -> AcceptedConnection {
         let LimitedListener { incoming, slots, handshakes } = self;
         let Some(handshakes) = handshakes else {
-            let PendingConnection { stream, from, unauthenticated, slot } = accept(incoming, slots).await;
+            let PendingConnection { stream, from, unauthenticated, slot } =
+                accept(incoming, slots).await;
             return AcceptedConnection::new(
                 Either::Left(stream),
                 Peer::new(from, false, Vec::new()),
@@ -324,14 +336,24 @@ struct ConnectionSetup {
 }
 
 impl AcceptedConnection {
-    fn new(stream: Pipe, peer: Peer, unauthenticated: UnauthenticatedGuard, slot: OwnedSemaphorePermit) -> AcceptedConnection {
+    fn new(
+        stream: Pipe,
+        peer: Peer,
+        unauthenticated: UnauthenticatedGuard,
+        slot: OwnedSemaphorePermit,
+    ) -> AcceptedConnection {
         let slots = Arc::clone(&unauthenticated.slots);
         let newcomer = ConnectionSetup {
             missing: PREFACE_LEN,
             unauthenticated: Some(unauthenticated).filter(|_| slots.wants_token),
             until: Box::pin(tokio::time::sleep(PREFACE_TIMEOUT)),
         };
-        AcceptedConnection { stream, setup: Some(newcomer), present: slots.peers.enter(peer), _slot: slot }
+        AcceptedConnection {
+            stream,
+            setup: Some(newcomer),
+            present: slots.peers.enter(peer),
+            _slot: slot,
+        }
     }
 }
 
@@ -438,7 +460,8 @@ mod tests {
     fn unauthenticated_limit_is_per_network() {
         let Connections([slots, _, http]) = Connections::new(false, true);
         let [one, other] = ["10.0.0.1", "10.0.0.2"].map(|text| text.parse().expect("an address"));
-        let mut unauthenticated: Vec<_> = std::iter::from_fn(|| slots.admit_unauthenticated(one)).collect();
+        let mut unauthenticated: Vec<_> =
+            std::iter::from_fn(|| slots.admit_unauthenticated(one)).collect();
         assert_eq!(unauthenticated.len(), slots.max / UNAUTHENTICATED_DIVISOR);
         assert!(slots.admit_unauthenticated(other).is_some());
         unauthenticated.pop();

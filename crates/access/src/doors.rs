@@ -84,7 +84,9 @@ pub fn reject_plaintext(
         async move {
             let peer = request.extensions().get::<Peer>();
             match peer {
-                Some(peer) if !peer.is_exposed() || allows_plaintext(peer, request.uri().path()) => {
+                Some(peer)
+                    if !peer.is_exposed() || allows_plaintext(peer, request.uri().path()) =>
+                {
                     next.run(request).await
                 }
                 _ if is_grpc(request.headers()) => refused(Status::unauthenticated(&*sentence)),

@@ -50,7 +50,10 @@ impl Quotas {
     ///
     /// # Errors
     /// `Exhausted` if the principal is at its connection limit.
-    pub(crate) fn connect(self: &Arc<Quotas>, who: &Principal) -> Result<ConnectionQuotaGuard, Fault> {
+    pub(crate) fn connect(
+        self: &Arc<Quotas>,
+        who: &Principal,
+    ) -> Result<ConnectionQuotaGuard, Fault> {
         let max = self.quota.max_connections;
         self.with(who, |used| {
             if max > 0 && used.connections >= max {
@@ -62,7 +65,11 @@ impl Quotas {
             used.connections += 1;
             Ok(())
         })?;
-        Ok(ConnectionQuotaGuard { quotas: Arc::clone(self), who: who.clone(), name: who.to_string() })
+        Ok(ConnectionQuotaGuard {
+            quotas: Arc::clone(self),
+            who: who.clone(),
+            name: who.to_string(),
+        })
     }
 
     /// Charges `count` messages to the publish quota of `who`.

@@ -32,7 +32,8 @@ pub fn principal(kind: &str, name: &str) -> Result<Principal, Fault> {
 
 pub fn binding(definition: Option<&proto::BindingDefinition>) -> Result<Binding, Fault> {
     let definition = definition.ok_or_else(|| Fault::invalid("the request has no binding"))?;
-    let BindingKey { scope, id } = key(&definition.scope, &definition.resource_name, &definition.id)?;
+    let BindingKey { scope, id } =
+        key(&definition.scope, &definition.resource_name, &definition.id)?;
     // One role over the limit is enough for validation to reject the binding.
     let roles = definition.role_names.iter().take(BINDING_ROLES_MAX + 1);
     Ok(Binding {

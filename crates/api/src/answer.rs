@@ -92,7 +92,7 @@ macro_rules! gathered {
         crate::answer::method!($method, $request => $reply, |this, request| Box::pin(async move {
             const ACCESS: danube_catalog::access::Access =
                 danube_catalog::access::of_method($service, stringify!($method));
-            let here = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::Answer<'_, $reply> {
+            let here = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
                 crate::answer::admitted!(this, $service, $method, request, |admitted| {
                     let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
                     $call(&this.deps, caller, request.into_inner())
@@ -115,7 +115,7 @@ macro_rules! method {
         fn $method<'a, 'b>(
             &'a self,
             given: tonic::Request<$request>,
-        ) -> danube_broker_cluster::gateway::Answer<'b, $reply>
+        ) -> danube_broker_cluster::gateway::ResponseFuture<'b, $reply>
         where
             'a: 'b,
             Self: 'b,
@@ -123,7 +123,7 @@ macro_rules! method {
             fn answer(
                 $this: &This,
                 $given: tonic::Request<$request>,
-            ) -> danube_broker_cluster::gateway::Answer<'_, $reply> {
+            ) -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
                 $body
             }
             answer(self, given)

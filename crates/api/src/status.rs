@@ -5,7 +5,9 @@ use danube_broker_node::Availability;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
-use danube_broker_telemetry::metrics::{BrokerWideStats, HISTORY_PAUSE, ProcessUsage, Selector, SeriesHistory};
+use danube_broker_telemetry::metrics::{
+    BrokerWideStats, HISTORY_PAUSE, ProcessUsage, Selector, SeriesHistory,
+};
 use danube_broker_topics::Topics;
 use danube_core::WallMs;
 use danube_core::position::Rfc3339;
@@ -40,7 +42,11 @@ impl BrokerStatus {
                 let Some(status) = status.upgrade() else { return };
                 // Sampling is slow with many loaded topics, so keep it off the async workers.
                 let keep = move || {
-                    status.metrics.record_history(status.broker_stats(), status.clock.elapsed(), Clock::wall());
+                    status.metrics.record_history(
+                        status.broker_stats(),
+                        status.clock.elapsed(),
+                        Clock::wall(),
+                    );
                 };
                 if let Err(error) = tokio::task::spawn_blocking(keep).await {
                     tracing::error!(%error, "statistics collection has stopped");
@@ -87,8 +93,17 @@ impl BrokerStatus {
 
     /// Returns the current value of each metric series that `selectors` match, with its samples
     /// since `since`.
-    pub(crate) fn history(&self, selectors: &[Selector], now: WallMs, since: WallMs) -> Vec<SeriesHistory> {
-        self.metrics.query_history((self.broker_stats(), self.clock.elapsed(), now), selectors, since)
+    pub(crate) fn history(
+        &self,
+        selectors: &[Selector],
+        now: WallMs,
+        since: WallMs,
+    ) -> Vec<SeriesHistory> {
+        self.metrics.query_history(
+            (self.broker_stats(), self.clock.elapsed(), now),
+            selectors,
+            since,
+        )
     }
 
     /// Returns why the broker is not ready, or `None` if it is.

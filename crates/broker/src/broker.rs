@@ -130,7 +130,8 @@ impl Broker {
             broker_url,
         };
         let parts = Parts::start(&options, opened);
-        crate::restore::wait_for_first_upload(&log_dir, &parts.catalog, &parts.storage, progress).await;
+        crate::restore::wait_for_first_upload(&log_dir, &parts.catalog, &parts.storage, progress)
+            .await;
         crate::cluster_tasks::start(&options, &parts);
 
         let (mut servers, stop) = (JoinSet::new(), CancellationToken::new());
@@ -199,7 +200,8 @@ fn validate_options(options: &BrokerOptions) -> Result<(), StartError> {
     if options.policies.max_message_size == 0 {
         return Err(StartError::Options(
             "policies.max_message_size is 0, so no message could be published; set a size in \
-             bytes".into(),
+             bytes"
+                .into(),
         ));
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use crate::error::StartError;
 use crate::options::BrokerOptions;
-use danube_broker_cluster::{ClusterOptions, JoinError, ClusterJoin, PeerConnections, PeerGuard};
+use danube_broker_cluster::{ClusterJoin, ClusterOptions, JoinError, PeerConnections, PeerGuard};
 use danube_broker_node::Addresses;
 use danube_catalog::BrokerAddresses;
 use danube_meta::Meta;
@@ -31,7 +31,8 @@ pub(crate) async fn join(
         || cluster.raft_addr.ip().to_string(),
         |host| host.trim_matches(['[', ']']).to_owned(),
     );
-    let links = Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
+    let links =
+        Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()));
     let joining = ClusterJoin {
         cluster,

@@ -279,16 +279,18 @@ impl Parts {
         if let Some(disk) = disk {
             // Older messages may exist only in remote storage, and a consumer may read them at once.
             let view = self.catalog.view();
-            let remote = view
-                .storage()
-                .and_then(|storage| storage::log_location(storage, self.catalog.node()).ok()?.open().ok());
+            let remote = view.storage().and_then(|storage| {
+                storage::log_location(storage, self.catalog.node()).ok()?.open().ok()
+            });
             remote.into_iter().for_each(|remote| disk.set_remote_store(remote));
             self.storage.set_disk(disk);
         }
         let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
         let topics = Arc::downgrade(&self.topics);
         let shipper = UploadSupervisor {
-            open_buffer_reader: Box::new(move |from| Some(buffered.upgrade()?.buffer_wal_reader(from))),
+            open_buffer_reader: Box::new(move |from| {
+                Some(buffered.upgrade()?.buffer_wal_reader(from))
+            }),
             fence: Box::new(move || topics.upgrade().iter().for_each(Topics::fence)),
             shared: Arc::clone(&self.storage),
             meta: self.catalog.meta().clone(),

@@ -21,7 +21,9 @@ use danube_meta::MetaError;
 use danube_store::OpenError;
 use danube_store::disk::OsDisk;
 use danube_store::started::StartMarker;
-use danube_tier::{RemoteBackend, RestoreMode, StorageLocation, StorageLocationError, RestoreError, RestoredLog};
+use danube_tier::{
+    RemoteBackend, RestoreError, RestoreMode, RestoredLog, StorageLocation, StorageLocationError,
+};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -109,7 +111,8 @@ pub async fn restore(
     }
     let store = place.open_with_unlimited_retries()?;
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
-    let is_first = options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
+    let is_first =
+        options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
     if !brokers.is_empty() && (!is_first || owner == RestoreMode::Copy) {
         return Err(RestoreFailed::Cluster(place.to_string()));
     }
@@ -134,7 +137,8 @@ pub async fn restore(
         }
     };
     let mut catalog = Catalog::decode(&found.catalog_snapshot)?;
-    let configured = catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
+    let configured =
+        catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
         let change = ConfigureStorage { storage, force: true };
         catalog.apply(&Command::new(change.into(), Clock::wall()))
@@ -155,7 +159,8 @@ pub async fn restore(
     }
     // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
     // does so.
-    StartMarker { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
+    StartMarker { incarnation: found.last_start, accepted: node.is_alone() }
+        .write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
 }
 
@@ -173,7 +178,11 @@ async fn catalog_of_cluster(
     }
     let snapshot = danube_tier::newest_catalog_snapshot(&logs, owner).await?;
     let snapshot = snapshot.ok_or_else(|| RestoreError::NoLog(root.to_string()))?;
-    Ok(RestoredLog { bytes: snapshot.len() as u64, catalog_snapshot: snapshot, last_start: Incarnation(0) })
+    Ok(RestoredLog {
+        bytes: snapshot.len() as u64,
+        catalog_snapshot: snapshot,
+        last_start: Incarnation(0),
+    })
 }
 
 /// Waits, after a restore, until the restored log has been uploaded to remote storage. Before that,

@@ -4,7 +4,7 @@ use crate::inside::InProcessIncoming;
 use crate::listeners::Listeners;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_access::connections::{Connections, LimitedListener, ConnectionSlots};
+use danube_broker_access::connections::{ConnectionSlots, Connections, LimitedListener};
 use danube_broker_access::doors;
 use danube_broker_access::health;
 use danube_broker_access::peer::{self, Peer};
@@ -46,7 +46,12 @@ pub(crate) struct Servers<'a> {
 }
 
 impl Servers<'_> {
-    pub(crate) fn serve(&mut self, listeners: Listeners, in_process: InProcessIncoming, pages: axum::Router) {
+    pub(crate) fn serve(
+        &mut self,
+        listeners: Listeners,
+        in_process: InProcessIncoming,
+        pages: axum::Router,
+    ) {
         let parts = self.parts;
         let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
         let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
@@ -123,8 +128,11 @@ impl Servers<'_> {
         slots: &Arc<ConnectionSlots>,
         local_addr: SocketAddr,
     ) {
-        let router =
-            doors::with_wrong_port_fallback(services.into_routes(&self.parts.status), local_addr, self.addresses);
+        let router = doors::with_wrong_port_fallback(
+            services.into_routes(&self.parts.status),
+            local_addr,
+            self.addresses,
+        );
         let router = self.options.browser_guard(local_addr).protect_grpc(router);
         let tls = if self.parts.catalog.in_cluster() {
             TlsServer::mutual_config
@@ -147,7 +155,9 @@ impl Servers<'_> {
         let security = &self.options.security;
         let tls = security.tls.as_ref().map(tls);
         let router = match &tls {
-            Some(_) => doors::reject_plaintext(router, security.authority.as_deref(), plaintext_allowed),
+            Some(_) => {
+                doors::reject_plaintext(router, security.authority.as_deref(), plaintext_allowed)
+            }
             None => router,
         };
         let door = LimitedListener::new(listener, slots, tls);

@@ -119,15 +119,22 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, BrokerLoadReport>) -> [
     let [topics, cpu, memory] = match catalog.load_manager().rules().assignment_strategy {
         "fair" => return [1.0, 0.0, 0.0, 0.0],
         "weighted_load" => {
-            let most = |of: fn(&BrokerLoadReport) -> f64| reports.values().map(of).fold(0.0, f64::max);
+            let most =
+                |of: fn(&BrokerLoadReport) -> f64| reports.values().map(of).fold(0.0, f64::max);
             let [topics, cpu, memory] = match (most(|report| report.cpu), most(|it| it.memory)) {
                 (cpu, memory) if cpu.max(memory) <= SCARCE_PERCENT => [1.0 / 3.0; 3],
                 (cpu, memory) if cpu >= memory => [0.25, 0.5, 0.25],
                 _ => [0.25, 0.25, 0.5],
             };
-            let activity: f64 = reports.values().flat_map(BrokerLoadReport::shares).map(|share| share.1).sum();
+            let activity: f64 =
+                reports.values().flat_map(BrokerLoadReport::shares).map(|share| share.1).sum();
             // Normalize to a percentage of the cluster's total topic load.
-            [topics * 100.0 / (activity + TOPIC_BASE_WEIGHT * catalog.topics.size().max(1) as f64), cpu, memory]
+            [
+                topics * 100.0
+                    / (activity + TOPIC_BASE_WEIGHT * catalog.topics.size().max(1) as f64),
+                cpu,
+                memory,
+            ]
         }
         _ => [0.3, 0.35, 0.35],
     };
@@ -137,7 +144,11 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, BrokerLoadReport>) -> [
 /// Returns the index of the placement group whose move best evens out a load `difference` between
 /// two brokers. `movable` must be sorted by weight; groups of more than `topics_max` topics are
 /// skipped.
-fn best_fit(movable: &[(f64, PlacementGroup<'_>)], difference: f64, topics_max: usize) -> Option<usize> {
+fn best_fit(
+    movable: &[(f64, PlacementGroup<'_>)],
+    difference: f64,
+    topics_max: usize,
+) -> Option<usize> {
     let up_to = |part: f64| movable.partition_point(|(weight, _)| *weight <= part * difference);
     let is_allowed = |at: &usize| movable[*at].1.len() <= topics_max;
     let lighter = (0..up_to(0.5)).rfind(is_allowed);
@@ -148,7 +159,10 @@ fn best_fit(movable: &[(f64, PlacementGroup<'_>)], difference: f64, topics_max: 
 
 impl<'a> LoadModel<'a> {
     /// Computes the load scores from the brokers' reports. Brokers without a report are left out.
-    pub fn new(catalog: &'a Catalog, reports: &BTreeMap<NodeId, BrokerLoadReport>) -> LoadModel<'a> {
+    pub fn new(
+        catalog: &'a Catalog,
+        reports: &BTreeMap<NodeId, BrokerLoadReport>,
+    ) -> LoadModel<'a> {
         let [idle, activity, cpu, memory] = factors(catalog, reports);
         let eligible = catalog.brokers().filter(|(_, broker)| broker.accepts_topics());
         let loads = eligible.filter_map(|(node, _)| {
@@ -156,8 +170,9 @@ impl<'a> LoadModel<'a> {
             Some((node, LoadScore { score, topics: 0 }))
         });
         let shares = reports.values().flat_map(BrokerLoadReport::shares);
-        let active =
-            shares.map(|(id, topic_activity, percent)| (id, activity * topic_activity + cpu * percent)).collect();
+        let active = shares
+            .map(|(id, topic_activity, percent)| (id, activity * topic_activity + cpu * percent))
+            .collect();
         let mut model = LoadModel { catalog, loads: loads.collect(), idle, active };
         for (_, topic) in catalog.topics() {
             model.add(topic.eventual_owner(), model.weight(topic), 1);
@@ -206,14 +221,19 @@ impl<'a> LoadModel<'a> {
 
     /// Plans moves that balance the load, moving at most `topics_max` topics and only those that
     /// `may_move` accepts. Updates the scores in `self` as if the moves were done.
-    pub fn plan(&mut self, mut topics_max: usize, may_move: impl Fn(&Topic) -> bool) -> Vec<PlannedMove> {
+    pub fn plan(
+        &mut self,
+        mut topics_max: usize,
+        may_move: impl Fn(&Topic) -> bool,
+    ) -> Vec<PlannedMove> {
         let (mut movable, mut moves) = (self.movable(may_move), Vec::new());
         loop {
             let mut ranked: Vec<_> =
                 self.loads.iter().map(|(node, load)| (*node, load.score)).collect();
             ranked.sort_by(|a, b| b.1.total_cmp(&a.1));
             let Some((to, least)) = ranked.pop() else { return moves };
-            let mut heavier = ranked.into_iter().filter(|(_, most)| most - least > BALANCE_TOLERANCE * most);
+            let mut heavier =
+                ranked.into_iter().filter(|(_, most)| most - least > BALANCE_TOLERANCE * most);
             let found = heavier.find_map(|(from, most)| {
                 let candidates = movable.get_mut(&from)?;
                 let at = best_fit(candidates, most - least, topics_max)?;
@@ -224,7 +244,10 @@ impl<'a> LoadModel<'a> {
             self.add(from, -weight, -(group.len() as i64));
             self.add(to, weight, group.len() as i64);
             let topics = group.into_iter().map(|(name, topic)| {
-                (name.clone(), AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
+                (
+                    name.clone(),
+                    AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false },
+                )
             });
             let reason = format!(
                 "the brokers' loads are {most:.2} and {least:.2}, and the topic's load is \
@@ -248,8 +271,8 @@ impl<'a> LoadModel<'a> {
         };
         let groups_of = |node: &NodeId| {
             let movable = catalog.placement_groups(*node).filter(|group| !group.iter().any(stays));
-            let weighed =
-                movable.map(|group| (group.iter().map(|(_, topic)| self.weight(topic)).sum(), group));
+            let weighed = movable
+                .map(|group| (group.iter().map(|(_, topic)| self.weight(topic)).sum(), group));
             let mut weighed: Vec<(f64, PlacementGroup<'a>)> = weighed.collect();
             weighed.sort_by(|a, b| a.0.total_cmp(&b.0));
             (*node, weighed)

@@ -179,7 +179,8 @@ impl Catalog {
 
     /// Returns the brokers other than `from` that accept topics, each with its topic count.
     pub(crate) fn eligible_brokers(&self, from: NodeId) -> BTreeMap<NodeId, u64> {
-        let eligible = self.brokers().filter(|(node, broker)| broker.accepts_topics() && *node != from);
+        let eligible =
+            self.brokers().filter(|(node, broker)| broker.accepts_topics() && *node != from);
         eligible.map(|(node, _)| (node, self.topics_owned(node))).collect()
     }
 
@@ -210,9 +211,12 @@ impl Catalog {
     /// Returns the broker with the fewest topics among those that accept topics, excluding
     /// `excluded`. A busy broker is chosen only if all are busy.
     pub(crate) fn least_loaded(&self, excluded: Option<NodeId>) -> Option<NodeId> {
-        let eligible =
-            self.brokers().filter(|(node, broker)| broker.accepts_topics() && Some(*node) != excluded);
-        eligible.min_by_key(|(node, broker)| (broker.is_busy, self.topics_owned(*node))).map(|(node, _)| node)
+        let eligible = self
+            .brokers()
+            .filter(|(node, broker)| broker.accepts_topics() && Some(*node) != excluded);
+        eligible
+            .min_by_key(|(node, broker)| (broker.is_busy, self.topics_owned(*node)))
+            .map(|(node, _)| node)
     }
 
     /// Makes `owner` the topic's owner, increments the topic's epoch and clears any pending move or
@@ -245,7 +249,10 @@ impl Catalog {
         let seconds = now.0.saturating_sub(since.0) / 1000;
         let why = match (topic.failover, topic.persistence()) {
             (Some(failover), _) => {
-                format!("broker {} is taking the topic over from shared storage", failover.successor)
+                format!(
+                    "broker {} is taking the topic over from shared storage",
+                    failover.successor
+                )
             }
             (None, Persistence::Wal) => "its disk has the only copy".to_owned(),
             (None, _) => "no other broker can take the topic at the moment".to_owned(),

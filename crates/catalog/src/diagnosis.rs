@@ -65,7 +65,8 @@ impl Catalog {
             let next = "for a cluster, start it with --mode cluster, and others with --join";
             return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
         }
-        let mut findings: Vec<_> = members.iter().filter_map(|member| self.broker_finding(member, now)).collect();
+        let mut findings: Vec<_> =
+            members.iter().filter_map(|member| self.broker_finding(member, now)).collect();
         findings.extend(
             checks.iter().filter_map(|(node, check)| folder_finding(*node, check.as_ref()?)),
         );
@@ -85,9 +86,9 @@ impl Catalog {
         }));
         let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
         findings.extend(self.durability_finding(is_usable));
-        let idle = self
-            .brokers()
-            .filter(|(_, broker)| broker.state != BrokerState::Active && broker.unreachable_since.is_none());
+        let idle = self.brokers().filter(|(_, broker)| {
+            broker.state != BrokerState::Active && broker.unreachable_since.is_none()
+        });
         findings.extend(idle.map(|(node, _)| {
             let next = format!("danube ctl brokers activate --broker-id {node}");
             finding(format!("Broker {node} accepts no new topics."), next)
@@ -194,7 +195,9 @@ fn quorum_finding(members: &[RaftMemberStatus]) -> (bool, Finding) {
         Some(0) => {
             let next = match learner {
                 _ if alive < voters => String::new(),
-                Some(member) => format!("danube ctl cluster promote-node --node-id {}", member.node),
+                Some(member) => {
+                    format!("danube ctl cluster promote-node --node-id {}", member.node)
+                }
                 None => {
                     "start another broker with --join; three survive the loss of one".to_owned()
                 }

@@ -73,7 +73,8 @@ impl Catalog {
 
     fn template_documents(&self, found: &mut Vec<(String, Value)>) {
         let keyed = |pattern: &TopicPattern| format!("/templates/{}", escape(pattern.as_str()));
-        found.extend(self.templates().map(|(pattern, template)| (keyed(pattern), render(template))));
+        found
+            .extend(self.templates().map(|(pattern, template)| (keyed(pattern), render(template))));
     }
 
     fn security_documents(&self, found: &mut Vec<(String, Value)>) {
@@ -180,7 +181,8 @@ fn subject_documents(name: &SubjectName, record: &Subject, found: &mut Vec<(Stri
             "tags": version.tags,
         });
         found.push((format!("{root}/metadata"), metadata));
-        let compatibility = CompatibilitySettings { mode: record.compatibility, levels: record.levels };
+        let compatibility =
+            CompatibilitySettings { mode: record.compatibility, levels: record.levels };
         found.push((format!("{root}/compatibility"), render(&compatibility)));
     }
     for (number, version) in record.versions.iter() {

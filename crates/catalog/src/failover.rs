@@ -8,7 +8,7 @@
 //! Invariant: a cancelled or reassigned failover never completes, because each attempt has its own
 //! number.
 
-use crate::{Broker, Catalog, Failover, UnreplicatedSuffix, Topic, is_audit_topic};
+use crate::{Broker, Catalog, Failover, Topic, UnreplicatedSuffix, is_audit_topic};
 use danube_core::ids::{NodeId, TopicId};
 use danube_core::name::TopicName;
 use std::collections::BTreeMap;
@@ -22,8 +22,9 @@ pub(crate) type PlacementGroup<'a> = Vec<(&'a TopicName, &'a Topic)>;
 pub(crate) fn fails_over(group: &PlacementGroup<'_>) -> bool {
     let deciding = group.iter().find(|(name, _)| !name.is_dead_letter()).or(group.first());
     // An audit log never fails over: its broker continues it after returning.
-    deciding.is_some_and(|(name, topic)| topic.persistence().needs_object_store() && !is_audit_topic(name))
-        || group.iter().any(|(_, topic)| topic.failover.is_some())
+    deciding.is_some_and(|(name, topic)| {
+        topic.persistence().needs_object_store() && !is_audit_topic(name)
+    }) || group.iter().any(|(_, topic)| topic.failover.is_some())
 }
 
 impl Catalog {
@@ -45,14 +46,19 @@ impl Catalog {
 
     /// Returns the unreplicated suffix that `broker` may still have on disk for a topic that failed
     /// over from it.
-    pub fn unreplicated_suffix(&self, broker: NodeId, topic: TopicId) -> Option<UnreplicatedSuffix> {
+    pub fn unreplicated_suffix(
+        &self,
+        broker: NodeId,
+        topic: TopicId,
+    ) -> Option<UnreplicatedSuffix> {
         self.broker(broker)?.unreplicated_suffixes.get(&topic).copied()
     }
 
     /// Returns whether a former owner may still hold acknowledged messages of the topic, even if
     /// the topic appears empty.
     pub fn awaits_recovery(&self, topic: TopicId) -> bool {
-        let mut suffixes = self.brokers().filter_map(|(node, _)| self.unreplicated_suffix(node, topic));
+        let mut suffixes =
+            self.brokers().filter_map(|(node, _)| self.unreplicated_suffix(node, topic));
         suffixes.any(|suffix| suffix.unshipped_from.is_some())
     }
 
@@ -65,7 +71,10 @@ impl Catalog {
     }
 
     /// Returns all topics of `broker`, grouped into placement groups.
-    pub(crate) fn placement_groups(&self, broker: NodeId) -> impl Iterator<Item = PlacementGroup<'_>> {
+    pub(crate) fn placement_groups(
+        &self,
+        broker: NodeId,
+    ) -> impl Iterator<Item = PlacementGroup<'_>> {
         let mut groups: BTreeMap<TopicName, PlacementGroup<'_>> = BTreeMap::new();
         for (name, topic) in self.topics() {
             if topic.owner == broker {
@@ -96,11 +105,16 @@ impl Catalog {
             }
             // Skip brokers with an unrecovered suffix of these topics: copying the topic there
             // would overwrite it.
-            let has_suffix = |node| group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some());
+            let has_suffix = |node| {
+                group.iter().any(|(_, topic)| self.unreplicated_suffix(node, topic.id).is_some())
+            };
             let candidates = loads.iter_mut().filter(|(node, _)| !has_suffix(**node));
-            let Some((successor, load)) = candidates.min_by_key(|(_, load)| **load) else { continue };
+            let Some((successor, load)) = candidates.min_by_key(|(_, load)| **load) else {
+                continue;
+            };
             *load += group.len() as u64;
-            let accepts_loss = accepts_loss || failovers().flatten().any(|failover| failover.accepts_loss);
+            let accepts_loss =
+                accepts_loss || failovers().flatten().any(|failover| failover.accepts_loss);
             let failover = Failover { successor: *successor, attempt, accepts_loss };
             plan.extend(group.iter().map(|(name, _)| ((*name).clone(), failover)));
         }
@@ -108,7 +122,11 @@ impl Catalog {
     }
 
     /// Records the planned failovers on their topics and returns the number of topics.
-    pub(crate) fn start_failovers(&mut self, broker: NodeId, plan: &[(TopicName, Failover)]) -> u32 {
+    pub(crate) fn start_failovers(
+        &mut self,
+        broker: NodeId,
+        plan: &[(TopicName, Failover)],
+    ) -> u32 {
         if let Some(record) = self.brokers.get_mut(&broker).filter(|_| !plan.is_empty()) {
             record.failovers += 1;
         }
@@ -123,7 +141,8 @@ impl Catalog {
     /// Cancels the pending failovers from `broker`, so that it keeps every topic that has not been
     /// taken over yet.
     pub(crate) fn cancel_failovers(&mut self, broker: NodeId) {
-        let pending = self.topics().filter(|(_, topic)| topic.owner == broker && topic.failover.is_some());
+        let pending =
+            self.topics().filter(|(_, topic)| topic.owner == broker && topic.failover.is_some());
         for name in pending.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.topic_mut(&name).into_iter().for_each(|topic| topic.failover = None);
         }

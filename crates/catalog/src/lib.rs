@@ -33,6 +33,7 @@ mod load_manager;
 mod namespace;
 mod object_fields;
 mod overrides;
+mod recent_changes;
 mod retained_limits;
 mod schedule;
 mod snapshot;
@@ -44,24 +45,23 @@ mod template;
 mod tests;
 mod tombstones;
 mod topic;
-mod recent_changes;
 mod wal;
 mod write_buffer;
 
 pub use applied::{
-    AppliedRecord, Fields, OBJECT_KINDS, OBJECTS_MAX, OWNER_LEN_MAX, OWNERS_MAX, ObjectKey,
-    DeclaredObjects, TRAIL_LEN_MAX, TrailEntry,
+    AppliedRecord, DeclaredObjects, Fields, OBJECT_KINDS, OBJECTS_MAX, OWNER_LEN_MAX, OWNERS_MAX,
+    ObjectKey, TRAIL_LEN_MAX, TrailEntry,
 };
 pub use broker::{BROKER_TEXT_LEN_MAX, Broker, BrokerAddresses, BrokerState, UnreplicatedSuffix};
 pub use diagnosis::{Diagnosis, Finding, RaftMemberStatus};
-pub use load_manager::{LoadManager, PROFILES, LoadManagerRules, STRATEGIES};
+pub use load_manager::{LoadManager, LoadManagerRules, PROFILES, STRATEGIES};
 pub use namespace::Namespace;
 pub use overrides::{LABELS_MAX, TOPIC_LABEL_LEN_MAX, TopicOverrides};
 pub use schedule::Schedule;
 pub use storage::{Storage, StorageMode};
 pub use subject::{
-    DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, CompatibilitySettings, SUBJECTS_MAX, SchemaVersion, Subject,
-    SubjectEvent, SubjectRecord, VERSIONS_MAX,
+    CompatibilitySettings, DEFINITIONS_LEN_MAX, HISTORY_LEN_MAX, SUBJECTS_MAX, SchemaVersion,
+    Subject, SubjectEvent, SubjectRecord, VERSIONS_MAX,
 };
 pub use template::{TEMPLATES_MAX, Template};
 pub use tombstones::{TOMBSTONES_MAX, Tombstone, Tombstones};
@@ -78,6 +78,7 @@ use danube_core::ids::{Incarnation, NodeId, SchemaId, TopicId, WallMs};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
+use recent_changes::RecentTopicChanges;
 use retained_limits::RetainedLimits;
 use security::Security;
 use std::collections::BTreeSet;
@@ -85,7 +86,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use subject_uses::SubjectUses;
 use topic::TopicRef;
-use recent_changes::RecentTopicChanges;
 
 /// An ordered map with structural sharing: clones are cheap, and a write copies only the path that
 /// it changes.

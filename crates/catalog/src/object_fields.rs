@@ -34,7 +34,9 @@ pub fn fields(catalog: &Catalog, key: &ObjectKey) -> Option<Fields> {
         }
         ObjectKey::Template(pattern) => catalog.template(pattern).map(template),
         ObjectKey::Topic(name) => topic(catalog, name),
-        ObjectKey::Subscription(name, subscription) => subscription_fields(catalog, name, subscription),
+        ObjectKey::Subscription(name, subscription) => {
+            subscription_fields(catalog, name, subscription)
+        }
         ObjectKey::Role(name) => {
             let role = catalog.role(name)?;
             Some(Fields::from([("permissions".to_owned(), json!(role.permissions))]))

@@ -34,7 +34,10 @@ impl RecentTopicChanges {
 
     /// Returns the topics changed since the earlier state `before`, or `None` if the retained
     /// history does not reach back to it.
-    pub(super) fn since(&self, before: &RecentTopicChanges) -> Option<impl Iterator<Item = TopicId>> {
+    pub(super) fn since(
+        &self,
+        before: &RecentTopicChanges,
+    ) -> Option<impl Iterator<Item = TopicId>> {
         let count = self.count.checked_sub(before.count)?;
         let count = usize::try_from(count).ok()?;
         let retained = self.newest.len() + self.older.len();

@@ -63,7 +63,8 @@ impl Schedule {
     pub fn check(&self, name: &str) -> Result<(), Fault> {
         let refuse =
             |why: String| Fault::invalid(format!("schedule `{}`: {why}", name.escape_debug()));
-        let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        let is_word =
+            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
         if !is_word || !(1..=NAME_LEN_MAX).contains(&name.len()) {
             return Err(refuse(format!(
                 "the name must consist of 1 to {NAME_LEN_MAX} letters, digits, `-` and `_`"
@@ -78,7 +79,9 @@ impl Schedule {
             )));
         }
         for (name, value) in &self.attributes {
-            TaskOptions::default().apply_attribute(name, value).map_err(|fault| refuse(fault.message))?;
+            TaskOptions::default()
+                .apply_attribute(name, value)
+                .map_err(|fault| refuse(fault.message))?;
         }
         let first = self.timing(VALIDATION_RULE).map_err(refuse)?.after(WallMs(0));
         first.map(drop).ok_or_else(|| refuse("the cron expression matches no date".to_owned()))

@@ -7,9 +7,9 @@
 
 use super::applied::Applied;
 use super::namespace::limits_before_level_4;
+use super::recent_changes::RecentTopicChanges;
 use super::retained_limits::RetainedLimits;
 use super::subject_uses::SubjectUses;
-use super::recent_changes::RecentTopicChanges;
 use super::{
     Broker, Catalog, LoadManager, Map, Namespace, Storage, Subject, Template, Topic, Wal,
     WriteBuffer,

@@ -71,8 +71,9 @@ pub struct Storage {
 impl Storage {
     /// Returns the storage options with all possible secrets redacted.
     pub fn redacted_options(&self) -> BTreeMap<String, String> {
-        let shown =
-            |(name, value): (&String, &String)| (name.clone(), Storage::redacted_option(name, value));
+        let shown = |(name, value): (&String, &String)| {
+            (name.clone(), Storage::redacted_option(name, value))
+        };
         self.options.iter().map(shown).collect()
     }
 
@@ -110,7 +111,8 @@ impl Storage {
     /// Returns the default persistence level for new topics with an intent: the `persistence`
     /// option, else `wal_shipped`.
     pub fn default_persistence(&self) -> Persistence {
-        let configured = self.options.get(PERSISTENCE_OPTION).and_then(|text| Persistence::parse(text).ok());
+        let configured =
+            self.options.get(PERSISTENCE_OPTION).and_then(|text| Persistence::parse(text).ok());
         configured.unwrap_or(Persistence::WalShipped)
     }
 
@@ -131,7 +133,12 @@ impl Storage {
                  {OPTION_LEN_MAX} bytes each"
             )));
         }
-        match self.options.get(PERSISTENCE_OPTION).map(|text| Persistence::parse(text)).transpose()? {
+        match self
+            .options
+            .get(PERSISTENCE_OPTION)
+            .map(|text| Persistence::parse(text))
+            .transpose()?
+        {
             Some(Persistence::WalBuffered) => Err(Fault::invalid(
                 "wal_buffered cannot be the default persistence of new topics, because the \
                  write buffer can be disabled; use wal, wal_shipped or tier",

@@ -437,7 +437,10 @@ fn affected_since_falls_back_to_a_full_comparison() {
     assert!(now.recent_changes.since(&start.recent_changes).is_some());
     apply(&mut now, 2, create("/default/b", Some(1_000), None));
     apply(&mut now, 3, create("/default/c", Some(1_000), None));
-    assert!(now.recent_changes.since(&first.recent_changes).is_none(), "so many are not remembered");
+    assert!(
+        now.recent_changes.since(&first.recent_changes).is_none(),
+        "so many are not remembered"
+    );
     assert_eq!(now.affected_since(&first), ids(1_001..=3_000));
     assert_eq!(now.affected_since(&start), ids(1..=3_000));
     assert_eq!(now.affected_since(&now), BTreeSet::new());

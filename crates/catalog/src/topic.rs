@@ -307,10 +307,9 @@ impl Catalog {
         let receives_dead_letters = || {
             self.topics().any(|(of, topic)| {
                 topic.dead_letter_topic(&of.base()).as_ref() == Some(name)
-                    || topic
-                        .subscriptions
-                        .keys()
-                        .any(|subscription| dead_letter_target(topic, subscription).as_ref() == Some(name))
+                    || topic.subscriptions.keys().any(|subscription| {
+                        dead_letter_target(topic, subscription).as_ref() == Some(name)
+                    })
             })
         };
         if name.is_dead_letter() || receives_dead_letters() {
@@ -319,7 +318,8 @@ impl Catalog {
         let partitions = self.partitions(name);
         let mut topics = partitions.iter().filter_map(|partition| self.topic(partition));
         let own = topics.find_map(|topic| {
-            let sent = subscription.and_then(|subscription| dead_letter_target(topic, subscription));
+            let sent =
+                subscription.and_then(|subscription| dead_letter_target(topic, subscription));
             sent.or_else(|| topic.dead_letter_topic(&name.base()))
         });
         own.unwrap_or_else(|| name.clone())

@@ -37,16 +37,23 @@ pub fn plan(
     broker: NodeId,
     is_selected: impl Fn(&TopicName) -> bool,
 ) -> Result<Vec<AssignTopic>, Fault> {
-    let selected = || view.topics().filter(|(name, topic)| topic.owner == broker && is_selected(name));
-    let targets = view.choose_successors(broker, selected().map(|(name, _)| name)).ok_or_else(|| {
-        Fault::precondition(format!(
-            "cannot move the topics of broker {broker}: no other broker accepts topics; \
+    let selected =
+        || view.topics().filter(|(name, topic)| topic.owner == broker && is_selected(name));
+    let targets =
+        view.choose_successors(broker, selected().map(|(name, _)| name)).ok_or_else(|| {
+            Fault::precondition(format!(
+                "cannot move the topics of broker {broker}: no other broker accepts topics; \
              activate one: danube ctl brokers activate"
-        ))
-    })?;
+            ))
+        })?;
     let moves = selected().zip(targets);
     Ok(moves
-        .map(|((_, topic), to)| AssignTopic { topic: topic.id, epoch: topic.epoch, to, is_free: false })
+        .map(|((_, topic), to)| AssignTopic {
+            topic: topic.id,
+            epoch: topic.epoch,
+            to,
+            is_free: false,
+        })
         .collect())
 }
 
@@ -75,7 +82,8 @@ async fn move_one(
         // Ignore a rejection: a topic that has already moved or been deleted counts as done.
         let _ = catalog.commit(assign).await;
         let is_moving = |view: &Catalog| {
-            view.topic_by_id(assign.topic).is_some_and(|(_, topic)| topic.moving_to == Some(assign.to))
+            view.topic_by_id(assign.topic)
+                .is_some_and(|(_, topic)| topic.moving_to == Some(assign.to))
         };
         catalog.until(|view| !is_moving(view)).await;
     };

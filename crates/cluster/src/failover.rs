@@ -9,7 +9,7 @@
 //! failover includes every write whose acknowledgement waited for remote storage.
 
 use crate::background::{RETRY_DELAY, blocking};
-use crate::transfer::{Transfers, read_frames, append_frames};
+use crate::transfer::{Transfers, append_frames, read_frames};
 use danube_broker_node::CatalogClient;
 use danube_broker_node::data_dir;
 use danube_broker_node::storage;
@@ -21,7 +21,7 @@ use danube_core::intent::Persistence;
 use danube_core::{Fault, FaultKind, NodeId, TopicName};
 use danube_store::disk::ScratchDisk;
 use danube_store::{ExportedFrames, Store, StoreOptions, TopicLog};
-use danube_tier::{TieredDisk, SegmentAdoption, RestoreMode, StorageLocation, RestoreError};
+use danube_tier::{RestoreError, RestoreMode, SegmentAdoption, StorageLocation, TieredDisk};
 use futures::StreamExt;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -160,20 +160,21 @@ impl RestoredLog {
         };
         let threshold = failovers.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR;
         let should_adopt = failovers.catalog.view().level() >= ADOPTION_LEVEL;
-        let unsealed =
-            |it| self.source_log(it).unsealed_bytes(failovers.transfers.first_needed(&self.source_log(it)));
+        let unsealed = |it| {
+            self.source_log(it)
+                .unsealed_bytes(failovers.transfers.first_needed(&self.source_log(it)))
+        };
         let unsealed: u64 = orphans.values().flatten().map(unsealed).sum();
         if should_adopt && unsealed >= threshold.max(self.journal_bytes / SEAL_THRESHOLD_DIVISOR) {
             let this = Arc::clone(self);
             blocking(move || this.log.seal()).await?.map_err(|it| Fault::retry(it.to_string()))?;
         }
-        let should_adopt = should_adopt && orphans.values().map(adoptable_bytes).sum::<u64>() >= threshold;
+        let should_adopt =
+            should_adopt && orphans.values().map(adoptable_bytes).sum::<u64>() >= threshold;
         let (long, short): (Vec<_>, Vec<_>) =
             orphans.values().partition(|it| should_adopt && adoptable_bytes(it) > 0);
-        let (short, long) = tokio::join!(
-            self.copy_all(failovers, &short),
-            self.adopt_all(failovers, owner, &long)
-        );
+        let (short, long) =
+            tokio::join!(self.copy_all(failovers, &short), self.adopt_all(failovers, owner, &long));
         short.and(long)
     }
 
@@ -198,10 +199,12 @@ impl RestoredLog {
         };
         let inheritance = failovers.storage.states().ok_or_else(unshipped)?.begin_adoption().await;
         let prepared: Vec<_> = orphans.iter().map(|it| self.prepare_group(failovers, it)).collect();
-        let logs = prepared.iter().flatten().flatten().map(|(it, to)| (self.source_log(it), to.clone()));
+        let logs =
+            prepared.iter().flatten().flatten().map(|(it, to)| (self.source_log(it), to.clone()));
         let (logs, this, node): (Vec<_>, _, _) =
             (logs.collect(), Arc::clone(self), Arc::clone(failovers));
-        let inherit = move || this.adopt_segments(&node, owner, &logs, &inheritance).map(|()| inheritance);
+        let inherit =
+            move || this.adopt_segments(&node, owner, &logs, &inheritance).map(|()| inheritance);
         // Publish a remote checkpoint now, because a later failover starts from this broker's
         // newest one.
         if !blocking(inherit).await??.publish().await {
@@ -222,10 +225,9 @@ impl RestoredLog {
         let view = failovers.catalog.view();
         let storage =
             view.storage().ok_or_else(|| Fault::retry("remote storage is no longer configured"))?;
-        let root = storage
-            .backend
-            .parse()
-            .and_then(|it| StorageLocation::new(it, &storage.root, storage.options.clone())?.open());
+        let root = storage.backend.parse().and_then(|it| {
+            StorageLocation::new(it, &storage.root, storage.options.clone())?.open()
+        });
         let root = root.map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
         let inherited = failovers.store.adopt_segments(&self.log, logs, |files| {
@@ -243,14 +245,25 @@ impl RestoredLog {
         inherited.map_err(|error| Fault::retry(error.to_string()))
     }
 
-    async fn copy_all(&self, failovers: &Failovers, orphans: &[&Vec<FailoverTopic>]) -> Result<(), Fault> {
-        self.finish_all(failovers, orphans.iter().map(|it| self.prepare_group(failovers, it)).collect())
-            .await
+    async fn copy_all(
+        &self,
+        failovers: &Failovers,
+        orphans: &[&Vec<FailoverTopic>],
+    ) -> Result<(), Fault> {
+        self.finish_all(
+            failovers,
+            orphans.iter().map(|it| self.prepare_group(failovers, it)).collect(),
+        )
+        .await
     }
 
     /// Copies the remaining data and claims each placement group as soon as it is complete, so that
     /// a large topic does not delay the others.
-    async fn finish_all(&self, failovers: &Failovers, prepared: Vec<PreparedGroup<'_>>) -> Result<(), Fault> {
+    async fn finish_all(
+        &self,
+        failovers: &Failovers,
+        prepared: Vec<PreparedGroup<'_>>,
+    ) -> Result<(), Fault> {
         let copies: Vec<_> =
             prepared.into_iter().map(|it| self.copy_group(failovers, it)).collect();
         let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
@@ -268,7 +281,11 @@ impl RestoredLog {
         outcome
     }
 
-    fn prepare_group<'a>(&self, failovers: &Failovers, group: &'a [FailoverTopic]) -> PreparedGroup<'a> {
+    fn prepare_group<'a>(
+        &self,
+        failovers: &Failovers,
+        group: &'a [FailoverTopic],
+    ) -> PreparedGroup<'a> {
         let one = |orphan: &'a FailoverTopic| {
             if !self.was_uploaded && !orphan.failover.accepts_loss {
                 return Err(Fault::precondition(
@@ -280,7 +297,9 @@ impl RestoredLog {
             }
             Ok((
                 orphan,
-                failovers.transfers.begin_receiving(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
+                failovers
+                    .transfers
+                    .begin_receiving(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
             ))
         };
         group.iter().map(one).collect()
@@ -337,8 +356,12 @@ impl Failovers {
             let found = pending_failovers(&self.catalog.view(), node);
             let taken = found.iter().map(|(owner, orphans)| self.take_over(*owner, orphans));
             for (owner, outcome) in found.keys().zip(join_all(taken).await) {
-                let is_unreachable =
-                    self.catalog.view().broker(*owner).and_then(|it| it.unreachable_since).is_some();
+                let is_unreachable = self
+                    .catalog
+                    .view()
+                    .broker(*owner)
+                    .and_then(|it| it.unreachable_since)
+                    .is_some();
                 if let (Err(fault), true) = (outcome, is_unreachable) {
                     tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -347,12 +370,17 @@ impl Failovers {
         }
     }
 
-    async fn take_over(self: &Arc<Self>, owner: NodeId, orphans: &FailoverGroups) -> Result<(), Fault> {
+    async fn take_over(
+        self: &Arc<Self>,
+        owner: NodeId,
+        orphans: &FailoverGroups,
+    ) -> Result<(), Fault> {
         let dir = self.scratch_dir.join(owner.to_string());
         let all: Vec<FailoverTopic> = orphans.values().flatten().cloned().collect();
         let (failovers, into) = (Arc::clone(self), dir.clone());
         let restored =
-            blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new)).await?;
+            blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new))
+                .await?;
         let outcome = match &restored {
             Ok(restored) => restored.take_all(self, owner, orphans).await,
             Err(fault) => Err(fault.clone()),
@@ -386,8 +414,15 @@ impl Failovers {
             topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
         });
         let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);
-        match danube_tier::restore(&object_store, &location.to_string(), dir, RestoreMode::Failover, buffer, |_| {})
-            .await
+        match danube_tier::restore(
+            &object_store,
+            &location.to_string(),
+            dir,
+            RestoreMode::Failover,
+            buffer,
+            |_| {},
+        )
+        .await
         {
             Ok(_) => Ok(true),
             Err(RestoreError::NoLog(_)) => Ok(false),
@@ -407,10 +442,15 @@ impl Failovers {
         loop {
             match self.catalog.commit(take.clone()).await {
                 // The commit may still take effect, so retry it instead of restarting the copies.
-                Err(fault) if fault.kind == FaultKind::Retry => tokio::time::sleep(RETRY_DELAY).await,
+                Err(fault) if fault.kind == FaultKind::Retry => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
                 Err(fault) => return Err(fault),
                 Ok(_) => {
-                    tracing::info!(count = take.topics.len(), "took over the topics of the failed broker");
+                    tracing::info!(
+                        count = take.topics.len(),
+                        "took over the topics of the failed broker"
+                    );
                     return Ok(());
                 }
             }

@@ -12,7 +12,7 @@ pub mod relay;
 use crate::client::Peers;
 use bytes::Bytes;
 use danube_broker_access::AccessControl;
-use danube_broker_access::guard::{self, UnresponsiveBrokers, Names};
+use danube_broker_access::guard::{self, Names, UnresponsiveBrokers};
 use danube_broker_access::peer::Peer;
 use danube_broker_node::{Availability, CatalogClient};
 use danube_catalog::access::{Access, Resource};
@@ -53,7 +53,8 @@ const CATALOG_METHODS: [&str; 4] = [
 /// The call that moves its topic to another broker.
 const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
 /// Name prefixes of the request headers that are forwarded with a call.
-const FORWARDED_HEADER_PREFIXES: [&str; 4] = ["authorization", "traceparent", "tracestate", "x-danube-"];
+const FORWARDED_HEADER_PREFIXES: [&str; 4] =
+    ["authorization", "traceparent", "tracestate", "x-danube-"];
 
 /// Routes each client call to the broker that owns its topic.
 pub struct Gateway {
@@ -120,7 +121,8 @@ impl TopicRoute {
                 .may_have_lost(topic)
                 .map_or(TopicRoute::Local, |why| TopicRoute::Unavailable(why.into()));
         }
-        if let Some(why) = view.unavailability_reason(topic, danube_broker_telemetry::Clock::wall()) {
+        if let Some(why) = view.unavailability_reason(topic, danube_broker_telemetry::Clock::wall())
+        {
             return TopicRoute::Unavailable(why);
         }
         let Some(broker) = view.broker(owner) else {
@@ -261,7 +263,9 @@ where
             let (metadata, bytes, extensions) = response.into_parts();
             return Ok(Response::from_parts(metadata, decode(bytes)?, extensions));
         }
-        call.response.into_inner().ok_or_else(|| Status::internal("a forwarded call returned no response"))
+        call.response
+            .into_inner()
+            .ok_or_else(|| Status::internal("a forwarded call returned no response"))
     })
 }
 
@@ -293,10 +297,17 @@ fn route<'a>(
             // An unauthorized call goes to the local handler, which rejects it as if the topic did
             // not exist. It never waits for an owner.
             let is_authorized = |name: &TopicName| {
-                guard::may_forward(&gateway.access, &view, call.request_parts(), access.permission, name)
+                guard::may_forward(
+                    &gateway.access,
+                    &view,
+                    call.request_parts(),
+                    access.permission,
+                    name,
+                )
             };
             let about = about.filter(|_| {
-                topic_route == TopicRoute::Local || call.authorization_topic(&view).is_some_and(|name| is_authorized(&name))
+                topic_route == TopicRoute::Local
+                    || call.authorization_topic(&view).is_some_and(|name| is_authorized(&name))
             });
             drop(view);
             let why = match (topic_route, about) {
@@ -308,8 +319,10 @@ fn route<'a>(
                     };
                     let Some(name) = about else { return Err(status) };
                     let view = gateway.catalog.view();
-                    let is_local = TopicRoute::resolve(gateway, &view, &name, access.call) == TopicRoute::Local;
-                    let is_moving = view.topic(&name).is_some_and(|topic| topic.moving_to.is_some());
+                    let is_local = TopicRoute::resolve(gateway, &view, &name, access.call)
+                        == TopicRoute::Local;
+                    let is_moving =
+                        view.topic(&name).is_some_and(|topic| topic.moving_to.is_some());
                     // Mark the error as retryable, so that the forwarding broker waits for the
                     // topic's next owner.
                     let should_retry = !is_local || is_moving || gateway.stopping.is_cancelled();
@@ -396,7 +409,8 @@ where
     });
     let results = futures::future::join_all(results).await;
     let silent = results.iter().filter_map(|response| response.as_ref().err().copied());
-    let silent = UnresponsiveBrokers(silent.chain(away.into_iter().map(|(broker, ..)| broker)).collect());
+    let silent =
+        UnresponsiveBrokers(silent.chain(away.into_iter().map(|(broker, ..)| broker)).collect());
     let mut request = saved.to_request();
     request.extensions_mut().insert(silent);
     let (metadata, local, extensions) = handler(request).await?.into_parts();
@@ -409,7 +423,11 @@ where
 /// # Errors
 /// `Unavailable` with `why` after the deadline, or `ResourceExhausted` if too many calls are
 /// waiting.
-async fn wait_for_retry(gateway: &Gateway, (deadline, len): (Instant, usize), why: &str) -> Result<(), Status> {
+async fn wait_for_retry(
+    gateway: &Gateway,
+    (deadline, len): (Instant, usize),
+    why: &str,
+) -> Result<(), Status> {
     let Ok(_held) = gateway.held.try_acquire_many(1 + (len / HELD_BYTES_PER_PERMIT) as u32) else {
         let fault =
             Fault::exhausted(format!("too many calls are waiting for unreachable brokers: {why}"));
@@ -445,8 +463,11 @@ async fn owner_changed(gateway: &Gateway, name: &TopicName, owner: NodeId) {
         .catalog
         .until(|view| {
             let first = || view.partitions(name).first().and_then(|first| view.topic(first));
-            let is_reachable = view.broker(owner).is_some_and(|broker| broker.unreachable_since.is_none());
-            view.topic(name).or_else(first).is_some_and(|topic| !is_reachable || topic.owner != owner)
+            let is_reachable =
+                view.broker(owner).is_some_and(|broker| broker.unreachable_since.is_none());
+            view.topic(name)
+                .or_else(first)
+                .is_some_and(|topic| !is_reachable || topic.owner != owner)
         })
         .await;
 }

@@ -42,7 +42,11 @@ impl Inspector {
         .await
     }
 
-    async fn inspect_at_owner(&self, name: &TopicName, request: InspectRequest) -> Result<InspectResponse, Fault> {
+    async fn inspect_at_owner(
+        &self,
+        name: &TopicName,
+        request: InspectRequest,
+    ) -> Result<InspectResponse, Fault> {
         let owner = self.catalog.view().topic(name).map(|topic| topic.owner);
         match owner.filter(|owner| *owner != self.catalog.node()) {
             Some(owner) => {
@@ -59,7 +63,10 @@ impl Inspector {
     }
 
     /// Handles an inspect request for a topic that this broker owns.
-    pub(crate) async fn inspect_local(&self, request: InspectRequest) -> Result<InspectResponse, Fault> {
+    pub(crate) async fn inspect_local(
+        &self,
+        request: InspectRequest,
+    ) -> Result<InspectResponse, Fault> {
         let name = TopicName::parse(&request.topic)?;
         self.catalog.catch_up_if_missing(&name).await;
         let (view, mut response) = (self.catalog.view(), InspectResponse::default());
@@ -73,13 +80,15 @@ impl Inspector {
                 None => self.topics.start(&name).unwrap_or_default(),
             };
             let bounds = log.bounds();
-            (response.offset, response.messages) = (offset.clamp(bounds.start, bounds.next).0, log.count());
+            (response.offset, response.messages) =
+                (offset.clamp(bounds.start, bounds.next).0, log.count());
         }
         if request.with_clients {
             let found = self.topics.describe(&name).await?;
             response.producers = found.producers as u64;
             for subscription in found.subscriptions {
-                let connected = subscription.consumers.iter().filter(|consumer| consumer.connected).count();
+                let connected =
+                    subscription.consumers.iter().filter(|consumer| consumer.connected).count();
                 response.backlog.insert(subscription.name.to_string(), subscription.backlog);
                 response.consumers.insert(subscription.name.to_string(), connected as u64);
             }

@@ -77,8 +77,13 @@ impl ClusterJoin<'_> {
         let meta = MetaOptions::new(catalog_dir);
         let opening = Meta::open_in_cluster(meta, joining);
         tokio::pin!(opening);
-        let lobby =
-            lobby::serve(doors, security.tls.as_ref(), &public_urls, &raft_address, status_rx.clone());
+        let lobby = lobby::serve(
+            doors,
+            security.tls.as_ref(),
+            &public_urls,
+            &raft_address,
+            status_rx.clone(),
+        );
         tokio::pin!(lobby);
         loop {
             tokio::select! {

@@ -33,7 +33,7 @@ pub mod watch;
 pub use client::{PeerConnections, Peers};
 pub use failover::Failovers;
 pub use inspect::Inspector;
-pub use join::{JoinError, ClusterJoin, new_node_id, register};
+pub use join::{ClusterJoin, JoinError, new_node_id, register};
 pub use lease::Lease;
 pub use load::LoadManager;
 pub use options::{ClusterOptions, Recovery};

@@ -10,7 +10,7 @@ use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::ProcessUsage;
 use danube_broker_topics::Topics;
-use danube_catalog::balance::{TopicTraffic, Balancer, PlannedMove, BrokerLoadReport, LoadModel};
+use danube_catalog::balance::{Balancer, BrokerLoadReport, LoadModel, PlannedMove, TopicTraffic};
 use danube_catalog::{Catalog, Topic};
 use danube_core::NodeId;
 use danube_store::Store;
@@ -76,7 +76,15 @@ impl LoadManager {
         clock: Clock,
         local_rules: Option<danube_catalog::LoadManager>,
     ) -> LoadManager {
-        LoadManager { catalog, store, topics, peers, clock, local_rules, meter: LoadRateMeter::default() }
+        LoadManager {
+            catalog,
+            store,
+            topics,
+            peers,
+            clock,
+            local_rules,
+            meter: LoadRateMeter::default(),
+        }
     }
 
     /// Measures this broker's CPU, memory, log throughput and per-topic activity.

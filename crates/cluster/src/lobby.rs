@@ -9,7 +9,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use danube_broker_access::BrowserGuard;
-use danube_broker_access::connections::{LimitedListener, ConnectionSlots};
+use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
 use danube_broker_access::health::Readiness;
 use danube_broker_access::server;
 use danube_keys::TlsServer;
@@ -57,7 +57,9 @@ pub(crate) async fn serve(
         let shutdown = shutdown.clone().cancelled_owned();
         tokio::spawn(async move {
             let router = server().add_routes(Routes::from(router));
-            if let Err(error) = router.serve_with_incoming_shutdown(listener.stream(), shutdown).await {
+            if let Err(error) =
+                router.serve_with_incoming_shutdown(listener.stream(), shutdown).await
+            {
                 tracing::warn!(%error, "cannot serve the startup status of this broker");
             }
         });

@@ -8,10 +8,10 @@
 use crate::client::PeerConnections;
 use crate::peer_guard::PeerGuard;
 use danube_broker_access::BrowserGuard;
-use danube_broker_access::connections::{LimitedListener, ConnectionSlots};
+use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
 use danube_broker_access::server;
 use danube_keys::TlsServer;
-use danube_meta::{PeerTransport, BoxedFuture, PeerRpcHandler, PeerTransportError};
+use danube_meta::{BoxedFuture, PeerRpcHandler, PeerTransport, PeerTransportError};
 use danube_wire::connect::peer::is_connection_refused;
 use danube_wire::connect::{Cause, ConnectError};
 use danube_wire::peer::peer_client::PeerClient;
@@ -26,20 +26,29 @@ use tonic::{Code, Status};
 pub(crate) struct RaftTransport(pub(crate) Arc<PeerConnections>);
 
 impl PeerTransport for RaftTransport {
-    fn send(&self, address: &str, message: Vec<u8>) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
+    fn send(
+        &self,
+        address: &str,
+        message: Vec<u8>,
+    ) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
         let (links, address) = (Arc::clone(&self.0), address.to_owned());
         Box::pin(async move {
-            let channel = links.channel_to(&address).await.map_err(|failed| match failed.error {
-                ConnectError::Untrusted { why, .. } => untrusted_peer(&address, &why),
-                error => unreachable_peer(&address, error.to_string(), failed.is_refused),
-            })?;
+            let channel =
+                links.channel_to(&address).await.map_err(|failed| match failed.error {
+                    ConnectError::Untrusted { why, .. } => untrusted_peer(&address, &why),
+                    error => unreachable_peer(&address, error.to_string(), failed.is_refused),
+                })?;
             let mut client =
                 PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
             let response = client.ask(JsonBody { body: message.into() }).await;
             let response = response.map_err(|status| match Cause::of(&status) {
-                _ if status.code() == Code::Unauthenticated => untrusted_peer(&address, status.message()),
+                _ if status.code() == Code::Unauthenticated => {
+                    untrusted_peer(&address, status.message())
+                }
                 Cause::Untrusted(why) => untrusted_peer(&address, &why),
-                Cause::Broken(why) => unreachable_peer(&address, why, is_connection_refused(&status)),
+                Cause::Broken(why) => {
+                    unreachable_peer(&address, why, is_connection_refused(&status))
+                }
             })?;
             Ok(response.into_inner().body.into())
         })
@@ -47,7 +56,10 @@ impl PeerTransport for RaftTransport {
 }
 
 fn unreachable_peer(address: &str, why: String, is_refused: bool) -> PeerTransportError {
-    PeerTransportError { is_refused, why: format!("the broker at {address} does not answer: {why}") }
+    PeerTransportError {
+        is_refused,
+        why: format!("the broker at {address} does not answer: {why}"),
+    }
 }
 
 fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
@@ -81,7 +93,9 @@ async fn run(
     let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
     let (listener, address) = match bound {
         Ok(bound) => bound,
-        Err(error) => return tracing::error!(%error, "cannot accept connections from other brokers"),
+        Err(error) => {
+            return tracing::error!(%error, "cannot accept connections from other brokers");
+        }
     };
     let router = guard.protect(RaftService(handler));
     let router = BrowserGuard::new(address).protect_grpc(router);

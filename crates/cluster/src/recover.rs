@@ -12,7 +12,7 @@ use danube_broker_node::CatalogClient;
 use danube_broker_topics::Topics;
 use danube_broker_topics::scan;
 use danube_catalog::change::ForgetTails;
-use danube_catalog::{Catalog, UnreplicatedSuffix, Topic};
+use danube_catalog::{Catalog, Topic, UnreplicatedSuffix};
 use danube_core::intent::Persistence;
 use danube_core::task::attribute::SCHEDULE;
 use danube_core::{Fault, NodeId, Offset, TopicId};
@@ -36,16 +36,24 @@ pub struct SuffixRecovery {
 const TOPICS_MAX: usize = 32;
 const BATCH_LIMIT: ReadLimit = ReadLimit { records_max: 1_000, bytes_max: 1 << 20 };
 
-fn unreplicated_suffixes(view: &Catalog, node: NodeId) -> impl Iterator<Item = (TopicId, UnreplicatedSuffix)> {
-    view.broker(node).into_iter().flat_map(|me| &me.unreplicated_suffixes).map(|(id, tail)| (*id, *tail))
+fn unreplicated_suffixes(
+    view: &Catalog,
+    node: NodeId,
+) -> impl Iterator<Item = (TopicId, UnreplicatedSuffix)> {
+    view.broker(node)
+        .into_iter()
+        .flat_map(|me| &me.unreplicated_suffixes)
+        .map(|(id, tail)| (*id, *tail))
 }
 
 /// Returns whether recovery also restores the topic's dead letters. It does not if writes to one of
 /// its dead-letter topics wait for remote storage, because such topics are not recovered.
 fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
     let policies = topic.subscriptions.values().filter_map(|it| it.failure_policy.as_ref());
-    let mut dead_letter_topics = policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
-    dead_letter_topics.all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
+    let mut dead_letter_topics =
+        policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
+    dead_letter_topics
+        .all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
 }
 
 impl SuffixRecovery {
@@ -87,7 +95,9 @@ impl SuffixRecovery {
     /// it.
     async fn recover(&self, id: TopicId, next: &mut Offset) -> Result<TopicId, Fault> {
         let (view, node) = (self.catalog.view(), self.catalog.node());
-        let (Some((name, topic)), Some(suffix)) = (view.topic_by_id(id), view.unreplicated_suffix(node, id)) else {
+        let (Some((name, topic)), Some(suffix)) =
+            (view.topic_by_id(id), view.unreplicated_suffix(node, id))
+        else {
             return Ok(id);
         };
         let log = self.store.topic(id, topic.epoch);

@@ -25,8 +25,9 @@ fn object_store_of(storage: &Storage, broker: NodeId) -> Result<RemoteStore, Box
 /// marking fails.
 pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
     let storage = catalog.view().storage()?.clone();
-    let marked =
-        async { Ok::<_, BoxError>(danube_tier::retire(&object_store_of(&storage, broker)?).await?) };
+    let marked = async {
+        Ok::<_, BoxError>(danube_tier::retire(&object_store_of(&storage, broker)?).await?)
+    };
     let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
     let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
     Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))

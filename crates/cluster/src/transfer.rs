@@ -106,7 +106,8 @@ impl OutgoingTransfer<'_> {
     /// and target.
     fn is_pending(&self) -> bool {
         let identity = |it: &OutgoingTransfer<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
-        OutgoingTransfer::for_topic(self.transfers, self.topic.id).is_some_and(|now| identity(&now) == identity(self))
+        OutgoingTransfer::for_topic(self.transfers, self.topic.id)
+            .is_some_and(|now| identity(&now) == identity(self))
     }
 
     async fn send(&mut self) -> Result<(), Fault> {
@@ -193,7 +194,11 @@ impl OutgoingTransfer<'_> {
 }
 
 /// Reads about `bytes` of encoded frames from a topic's log, for appending to another log.
-pub(crate) async fn read_frames(log: &TopicLog, from: Offset, bytes: usize) -> Result<ExportedFrames, Fault> {
+pub(crate) async fn read_frames(
+    log: &TopicLog,
+    from: Offset,
+    bytes: usize,
+) -> Result<ExportedFrames, Fault> {
     let (tx, rx) = oneshot::channel();
     log.export_messages(from, bytes, move |copied: Result<_, ReadError>| drop(tx.send(copied)));
     let copied = rx.await.map_err(|_| Fault::retry("the log is closing"))?;
@@ -203,7 +208,9 @@ pub(crate) async fn read_frames(log: &TopicLog, from: Offset, bytes: usize) -> R
 /// Appends frames read from another log.
 pub(crate) async fn append_frames(log: &TopicLog, frames: Bytes) -> Result<(), Fault> {
     let log = log.clone();
-    blocking(move || log.import_frames(&frames)).await?.map_err(|error| Fault::retry(error.to_string()))
+    blocking(move || log.import_frames(&frames))
+        .await?
+        .map_err(|error| Fault::retry(error.to_string()))
 }
 
 impl TopicMover for Transfers {
@@ -325,7 +332,9 @@ impl Transfers {
         // filled from remote storage.
         let topic = view.topic_by_id(id).filter(|(_, topic)| topic.moving_to == Some(node));
         let (Some((log, mut resumable)), Some((_, topic))) = (incoming, topic) else {
-            return Err(Fault::retry("the target broker restarted or the move was cancelled; restart the transfer"));
+            return Err(Fault::retry(
+                "the target broker restarted or the move was cancelled; restart the transfer",
+            ));
         };
         // Move the lock into the closure, because the write continues even if the RPC is cancelled.
         let write = move || {
@@ -355,11 +364,16 @@ impl Transfers {
     ) -> Result<TopicLog, Fault> {
         let mut incoming = self.incoming.lock();
         let view = self.catalog.view();
-        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| is_expected(topic)) else {
-            return Err(Fault::retry(format!("topic number {id} is not being moved to this broker")));
+        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, topic)| is_expected(topic))
+        else {
+            return Err(Fault::retry(format!(
+                "topic number {id} is not being moved to this broker"
+            )));
         };
         if view.unreplicated_suffix(self.catalog.node(), id).is_some() {
-            return Err(Fault::retry(format!("the target broker is still recovering messages of `{name}` from its disk")));
+            return Err(Fault::retry(format!(
+                "the target broker is still recovering messages of `{name}` from its disk"
+            )));
         }
         let epoch = Epoch(topic.epoch.0.saturating_add(1));
         if let Some(earlier) = incoming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {

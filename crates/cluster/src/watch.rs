@@ -11,7 +11,7 @@ use danube_broker_telemetry::Clock;
 use danube_catalog::change::{LOSE_TOPICS_MAX, LoseBroker, Outcome};
 use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
 use danube_core::{Fault, NodeId};
-use danube_meta::{RaftMember, Meta};
+use danube_meta::{Meta, RaftMember};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
@@ -38,10 +38,15 @@ pub async fn run(catalog: CatalogClient, availability: Arc<Availability>) {
     }
 }
 
-async fn check_liveness(meta: &Meta, availability: &Availability, rescan_failovers: bool) -> Result<(), Fault> {
+async fn check_liveness(
+    meta: &Meta,
+    availability: &Availability,
+    rescan_failovers: bool,
+) -> Result<(), Fault> {
     let view = meta.view();
     let is_due = |broker| {
-        let is_marked_alive = view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none());
+        let is_marked_alive =
+            view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none());
         is_marked_alive || (rescan_failovers && view.has_topics_awaiting_failover(broker))
     };
     if availability.is_stalled() {
@@ -80,7 +85,9 @@ async fn unreachable_brokers(meta: &Meta) -> Result<Vec<NodeId>, Fault> {
 }
 
 fn is_unreachable(member: &RaftMember) -> bool {
-    member.silent_ms >= HEARTBEAT_TIMEOUT_MS || (member.refused_connections >= REFUSED_CONNECTIONS_MIN && member.silent_ms >= REFUSED_SILENCE_MS)
+    member.silent_ms >= HEARTBEAT_TIMEOUT_MS
+        || (member.refused_connections >= REFUSED_CONNECTIONS_MIN
+            && member.silent_ms >= REFUSED_SILENCE_MS)
 }
 
 #[cfg(test)]

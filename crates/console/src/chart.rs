@@ -104,7 +104,9 @@ fn svg_path(frame: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> 
     };
     let y = |value: f64| HEIGHT - HEIGHT * value / top;
     let mut path = String::new();
-    let joins = |a: &(u64, f64), b: &(u64, f64)| b.0.saturating_sub(a.0) <= GAP_INTERVALS * frame.interval_ms;
+    let joins = |a: &(u64, f64), b: &(u64, f64)| {
+        b.0.saturating_sub(a.0) <= GAP_INTERVALS * frame.interval_ms
+    };
     // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };

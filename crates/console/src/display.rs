@@ -133,9 +133,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "A consumer is connected but does not read from its connection. Restart it; its \
              messages are then redelivered to other consumers.",
         ),
-        "rate_limited" => {
-            (StatusLevel::Info, "Rate limited", "Delivery continues as fast as the rate limit allows.")
-        }
+        "rate_limited" => (
+            StatusLevel::Info,
+            "Rate limited",
+            "Delivery continues as fast as the rate limit allows.",
+        ),
         "dead_lettering" => (StatusLevel::Info, "Writing a dead letter", "No action is needed."),
         "awaiting_retry" => (
             StatusLevel::Info,
@@ -143,9 +145,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
             "A message failed and will be redelivered automatically. See the failure reason \
              below.",
         ),
-        "awaiting_ack" => {
-            (StatusLevel::Info, "In flight", "A consumer is processing the first unacknowledged message.")
-        }
+        "awaiting_ack" => (
+            StatusLevel::Info,
+            "In flight",
+            "A consumer is processing the first unacknowledged message.",
+        ),
         "failing" => (
             StatusLevel::Warn,
             "Keeps failing",
@@ -183,7 +187,11 @@ pub(crate) fn describe_status(code: &str) -> StatusDescription {
         "dead_letters" => {
             (StatusLevel::Warn, "Dead letters", "Check why they failed, then edit and replay them.")
         }
-        "" => (StatusLevel::Info, "Live only", "Messages go to connected consumers and are not stored."),
+        "" => (
+            StatusLevel::Info,
+            "Live only",
+            "Messages go to connected consumers and are not stored.",
+        ),
         _ => (StatusLevel::Info, "In progress", ""),
     };
     StatusDescription { level, label: word, advice }
@@ -338,7 +346,8 @@ mod tests {
             ["0 s", "4 min 5 s", "2 h 3 min", "3 d 4 h"]
         );
         assert_eq!(count(1, "topic", "topics") + &count(2, "topic", "topics"), "1 topic2 topics");
-        let shown = time(1_796_040_000_250).into_string() + &time_of_day(1_796_040_000_250).into_string();
+        let shown =
+            time(1_796_040_000_250).into_string() + &time_of_day(1_796_040_000_250).into_string();
         assert!(shown.contains(">2026-11-30 12:00:00 UTC<"), "{shown}");
         assert!(shown.contains(">12:00:00 UTC<"), "{shown}");
     }

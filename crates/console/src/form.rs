@@ -4,11 +4,11 @@
 
 use crate::access::Access;
 use crate::admin::OpPath;
+use crate::display::capitalize;
 use crate::held_secrets::HELD_SECRETS_FIELD;
 use crate::problem::ConsoleError;
 use crate::request::Pairs;
 use crate::state::ConsoleState;
-use crate::display::capitalize;
 use danube_ops::{Effect, Op};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -114,8 +114,8 @@ pub(crate) fn render(
     let ids = command.get_arguments().map(|argument| argument.get_id().as_str().to_owned());
     let own = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
     let own = own.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
-    let manifest =
-        properties.and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
+    let manifest = properties
+        .and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
     let fields: Vec<(String, &Value)> = manifest.into_iter().chain(own).collect();
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
     let verb = match (op.spec.effect, capitalize(&verb(op))) {
@@ -236,7 +236,11 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Con
 
 /// Renders `arguments` as hidden fields for the next step of a form. Arguments that contain a
 /// secret stay on the server and are referred to by id.
-pub(crate) fn hidden_arguments(shared: &ConsoleState, op: &Op, arguments: &Map<String, Value>) -> Markup {
+pub(crate) fn hidden_arguments(
+    shared: &ConsoleState,
+    op: &Op,
+    arguments: &Map<String, Value>,
+) -> Markup {
     let (secrets, public): (Map<_, _>, Map<_, _>) =
         arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
     html! {

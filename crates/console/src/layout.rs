@@ -4,11 +4,11 @@
 //! Every page works without JavaScript, which only adds live updates.
 
 use crate::access::Access;
-use crate::outcome::{OUTCOME_PARAM, FormOutcome};
+use crate::display::{StatusLevel, chip, sentence};
+use crate::outcome::{FormOutcome, OUTCOME_PARAM};
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, sentence};
 use danube_ops::Reply;
 use maud::{DOCTYPE, Markup, html};
 

@@ -9,10 +9,10 @@
 //! submission, live updates and sign-in, and the router (`server`) on top.
 
 mod access;
-mod submit;
 mod admin;
 mod assets;
 mod chart;
+mod display;
 mod form;
 mod held_secrets;
 mod layout;
@@ -24,14 +24,14 @@ mod pages;
 mod payload;
 mod problem;
 mod request;
+mod sanitize;
 mod server;
 mod session;
 mod sign_in;
 mod state;
+mod submit;
 #[cfg(test)]
 mod tests;
-mod sanitize;
-mod display;
 
 pub use access::Access;
 pub use server::{Console, Options};

@@ -34,7 +34,10 @@ struct Viewer {
 ///
 /// # Errors
 /// The stream limit is reached, or the page has no live section.
-pub(crate) async fn stream_updates(shared: Arc<ConsoleState>, request: PageRequest) -> Result<Response, ConsoleError> {
+pub(crate) async fn stream_updates(
+    shared: Arc<ConsoleState>,
+    request: PageRequest,
+) -> Result<Response, ConsoleError> {
     let permit = Arc::clone(&shared.viewers).try_acquire_owned().map_err(|_| {
         ConsoleError::busy(format!(
             "live updates are unavailable: the limit of {VIEWERS_MAX} live pages is reached"
@@ -45,7 +48,8 @@ pub(crate) async fn stream_updates(shared: Arc<ConsoleState>, request: PageReque
     if page.live.is_none() {
         return Err(ConsoleError::not_found("this page has no live updates"));
     }
-    let viewer = Viewer { shared, request, last_sent: String::new(), has_ended: false, _permit: permit };
+    let viewer =
+        Viewer { shared, request, last_sent: String::new(), has_ended: false, _permit: permit };
     let events = stream::unfold(viewer, Viewer::next);
     Ok(Sse::new(events)
         .keep_alive(KeepAlive::new().interval(Duration::from_secs(15)))

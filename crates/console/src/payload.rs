@@ -141,7 +141,8 @@ fn dump(bytes: &[u8]) -> String {
     let mut text = String::new();
     for (index, line) in bytes.chunks(DUMP_LINE_LEN).enumerate() {
         let hex: Vec<String> = line.iter().map(|byte| format!("{byte:02x}")).collect();
-        let printable = |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
+        let printable =
+            |byte: &u8| if (0x20..0x7f).contains(byte) { char::from(*byte) } else { '.' };
         let ascii: String = line.iter().map(printable).collect();
         // Writing to a `String` cannot fail.
         let _ = writeln!(text, "{:06x}  {:<47}  {ascii}", index * DUMP_LINE_LEN, hex.join(" "));
@@ -173,7 +174,11 @@ mod tests {
     fn payloads_are_classified_by_encoding() {
         let body = |text: &str, encoding| PayloadView::of(&message(Value::from(text), encoding));
         assert_eq!(body("{\"a\":1}", "text"), PayloadView::Json("{\"a\":1}".into()));
-        assert_eq!(body("12", "text"), PayloadView::Text("12".into()), "a bare number is shown as text");
+        assert_eq!(
+            body("12", "text"),
+            PayloadView::Text("12".into()),
+            "a bare number is shown as text"
+        );
         assert_eq!(body("/wBB", "base64"), PayloadView::Bytes(vec![0xff, 0, 0x41]));
         assert_eq!(body("?", "base64"), PayloadView::Text("?".into()));
         let decoded = PayloadView::of(&message(serde_json::json!({"id": 7}), "avro"));
@@ -184,7 +189,8 @@ mod tests {
 
     #[test]
     fn pretty_printing_preserves_json_tokens() {
-        let laid = pretty_print(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
+        let laid =
+            pretty_print(r#"{"b":1.50, "a" : [ ],"t":"x, {\"y\": [1]}","l":[1,{"k":null}]}"#);
         assert_eq!(
             laid,
             "{\n  \"b\": 1.50,\n  \"a\": [],\n  \"t\": \"x, {\\\"y\\\": [1]}\",\n  \"l\": [\n    1,\n    \

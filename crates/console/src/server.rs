@@ -4,7 +4,6 @@
 //! and framing. Pages are never cached.
 
 use crate::access::{Access, RandomToken, check_form};
-use crate::submit::{self, FormResponse};
 use crate::admin::OpClient;
 use crate::held_secrets::HeldSecrets;
 use crate::layout::{self, ConsolePage, THEMES};
@@ -15,6 +14,7 @@ use crate::request::{PageRequest, local_target, pairs};
 use crate::session;
 use crate::sign_in;
 use crate::state::ConsoleState;
+use crate::submit::{self, FormResponse};
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -116,7 +116,9 @@ async fn handle(
         }
         _ => Err(ConsoleError {
             status: StatusCode::METHOD_NOT_ALLOWED,
-            ..ConsoleError::invalid(format!("the console does not support the HTTP method {method}"))
+            ..ConsoleError::invalid(format!(
+                "the console does not support the HTTP method {method}"
+            ))
         }),
     }
     .unwrap_or_else(|problem| {

@@ -34,7 +34,11 @@ pub(crate) fn redirect(request: &PageRequest) -> Response {
 }
 
 /// Builds the sign-in page. `problem` is the reason why the previous token was rejected, if any.
-pub(crate) fn page(shared: &ConsoleState, request: &PageRequest, problem: Option<&ConsoleError>) -> ConsolePage {
+pub(crate) fn page(
+    shared: &ConsoleState,
+    request: &PageRequest,
+    problem: Option<&ConsoleError>,
+) -> ConsolePage {
     let then = local_target(request.query("then").or(request.field("then"))).unwrap_or("/");
     let body = html! {
         @if let Some(problem) = problem { (layout::error_notice(problem)) }
@@ -67,11 +71,15 @@ pub(crate) fn page(shared: &ConsoleState, request: &PageRequest, problem: Option
 ///
 /// # Errors
 /// The form fails the CSRF check, or the token is malformed or rejected by the broker.
-pub(crate) async fn submit(shared: &ConsoleState, request: &PageRequest) -> Result<Response, ConsoleError> {
+pub(crate) async fn submit(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<Response, ConsoleError> {
     check_form(request, &shared.csrf_token)?;
     let token = request.field("caller").unwrap_or_default().trim();
     let token = token.trim_start_matches("Bearer ").trim();
-    let is_well_formed = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+    let is_well_formed =
+        token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     if token.is_empty() || token.len() > TOKEN_LEN_MAX || !is_well_formed {
         return Err(ConsoleError::invalid("the value entered is not a valid token")
             .with_remedy("paste only the token, which is one line that begins with `ey`"));
@@ -89,9 +97,13 @@ pub(crate) async fn submit(shared: &ConsoleState, request: &PageRequest) -> Resu
 ///
 /// # Errors
 /// The form fails the CSRF check.
-pub(crate) fn sign_out(shared: &ConsoleState, request: &PageRequest) -> Result<Response, ConsoleError> {
+pub(crate) fn sign_out(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<Response, ConsoleError> {
     check_form(request, &shared.csrf_token)?;
-    let gone = [TOKEN_COOKIE, NAME_COOKIE].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
+    let gone =
+        [TOKEN_COOKIE, NAME_COOKIE].map(|name| format!("{}; Max-Age=0", cookie(request, name, "")));
     Ok((headers(gone), Redirect::to(PATH)).into_response())
 }
 

@@ -6,15 +6,15 @@
 
 use crate::access::{Access, check_form};
 use crate::admin::find;
+use crate::display::{capitalize, sentence};
 use crate::form::{self, verb};
 use crate::held_secrets::HELD_SECRETS_FIELD;
 use crate::layout::{ConsolePage, render_reply};
 use crate::links::base_topic;
-use crate::outcome::{OUTCOME_PARAM, FormOutcome};
+use crate::outcome::{FormOutcome, OUTCOME_PARAM};
 use crate::problem::ConsoleError;
-use crate::request::{PageRequest, local_target, topic_path, append_param};
+use crate::request::{PageRequest, append_param, local_target, topic_path};
 use crate::state::ConsoleState;
-use crate::display::{capitalize, sentence};
 use danube_ops::{Effect, Op, Reply};
 use maud::html;
 use serde_json::{Map, Value};
@@ -31,7 +31,10 @@ pub(crate) enum FormResponse {
 ///
 /// # Errors
 /// The form fails the CSRF check, the path names no operation, or the operation fails.
-pub(crate) async fn post(shared: &ConsoleState, request: &PageRequest) -> Result<FormResponse, ConsoleError> {
+pub(crate) async fn post(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<FormResponse, ConsoleError> {
     check_form(request, &shared.csrf_token)?;
     let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
     let op = match parts.as_slice() {
@@ -57,7 +60,11 @@ pub(crate) async fn post(shared: &ConsoleState, request: &PageRequest) -> Result
     }
 }
 
-async fn run_operation(shared: &ConsoleState, request: &PageRequest, op: &'static Op) -> Result<FormResponse, ConsoleError> {
+async fn run_operation(
+    shared: &ConsoleState,
+    request: &PageRequest,
+    op: &'static Op,
+) -> Result<FormResponse, ConsoleError> {
     let mut arguments = form::arguments(op, &request.form)?;
     if let Some(id) = request.field(HELD_SECRETS_FIELD) {
         arguments.extend(shared.held.find(op, id)?);
@@ -65,10 +72,11 @@ async fn run_operation(shared: &ConsoleState, request: &PageRequest, op: &'stati
     let is_dry = arguments.get("dry_run") == Some(&Value::Bool(true));
     let changes = op.spec.effect != Effect::Read && !is_dry;
     if shared.access != Access::On && changes {
-        return Err(ConsoleError::forbidden("this console is read-only; nothing was changed").with_remedy(
-            "use `danube ctl`, or start the broker with `--console on` if all users of this \
+        return Err(ConsoleError::forbidden("this console is read-only; nothing was changed")
+            .with_remedy(
+                "use `danube ctl`, or start the broker with `--console on` if all users of this \
              address may make changes",
-        ));
+            ));
     }
     let then = local_target(request.field("then")).map(str::to_owned);
     if op.destroys(&arguments) && request.field("confirmed") != Some("yes") {
@@ -91,7 +99,8 @@ async fn run_operation(shared: &ConsoleState, request: &PageRequest, op: &'stati
     if reply.is_secret {
         let body = html! { (render_reply(&reply)) p { "This secret is shown only once." } };
         let (title, section) = ("Done".to_owned(), "/operations");
-        let page = ConsolePage { title, section, body, commands: vec![line], ..ConsolePage::default() };
+        let page =
+            ConsolePage { title, section, body, commands: vec![line], ..ConsolePage::default() };
         return Ok(FormResponse::Page(Box::new(page)));
     }
     let then = then.or_else(|| created_topic_path(&reply));
@@ -172,7 +181,13 @@ async fn confirm(
             }
         }
     };
-    Ok(ConsolePage { title, section: "/operations", body, commands: vec![line], ..ConsolePage::default() })
+    Ok(ConsolePage {
+        title,
+        section: "/operations",
+        body,
+        commands: vec![line],
+        ..ConsolePage::default()
+    })
 }
 
 #[cfg(test)]

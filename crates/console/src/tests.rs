@@ -2,7 +2,7 @@
 
 use crate::access::Access;
 use crate::admin::find;
-use crate::model::{TopicStats, TopicRow};
+use crate::model::{TopicRow, TopicStats};
 use crate::request::{PageRequest, topic_path};
 use crate::server::{Console, Options, handle_for_test};
 use axum::body::to_bytes;
@@ -146,23 +146,38 @@ async fn attack_36_forged_forms_are_rejected() {
             "arg.topic=/default/t".to_owned(),
             "CSRF token is missing or invalid",
         ),
-        (&[("host", UNUSED_ADDRESS)][..], format!("token={}&arg.topic=/d/t", "0".repeat(32)), "CSRF token"),
+        (
+            &[("host", UNUSED_ADDRESS)][..],
+            format!("token={}&arg.topic=/d/t", "0".repeat(32)),
+            "CSRF token",
+        ),
         (
             &[("host", UNUSED_ADDRESS), ("origin", "http://evil.example")][..],
             form.clone(),
             "another origin",
         ),
         (&[("host", UNUSED_ADDRESS), ("origin", "null")][..], form.clone(), "another origin"),
-        (&[("host", UNUSED_ADDRESS), ("sec-fetch-site", "cross-site")][..], form.clone(), "another origin"),
-        (&[("host", UNUSED_ADDRESS), ("sec-fetch-site", "same-site")][..], form.clone(), "another origin"),
+        (
+            &[("host", UNUSED_ADDRESS), ("sec-fetch-site", "cross-site")][..],
+            form.clone(),
+            "another origin",
+        ),
+        (
+            &[("host", UNUSED_ADDRESS), ("sec-fetch-site", "same-site")][..],
+            form.clone(),
+            "another origin",
+        ),
     ] {
         let answer = post(headers, form).await;
         assert_eq!(answer.status, StatusCode::FORBIDDEN, "{headers:?}");
         assert!(answer.text.contains(why), "{headers:?}: {}", answer.text);
     }
     // A valid form gets the confirmation page, because the operation is destructive.
-    let ours =
-        &[("host", UNUSED_ADDRESS), ("origin", "http://127.0.0.1:1"), ("sec-fetch-site", "same-origin")];
+    let ours = &[
+        ("host", UNUSED_ADDRESS),
+        ("origin", "http://127.0.0.1:1"),
+        ("sec-fetch-site", "same-origin"),
+    ];
     let answer = post(ours, form).await;
     assert_eq!(answer.status, StatusCode::OK);
     assert!(answer.text.contains("Yes, do it"), "{}", answer.text);

@@ -27,7 +27,10 @@ impl IdleTopics {
     ///
     /// Returns the templates that were not tracked before. The caller must report their existing
     /// topics with [`mark_idle`](Self::mark_idle).
-    pub fn set_timeouts(&mut self, timeouts: BTreeMap<TopicPattern, u64>) -> BTreeSet<TopicPattern> {
+    pub fn set_timeouts(
+        &mut self,
+        timeouts: BTreeMap<TopicPattern, u64>,
+    ) -> BTreeSet<TopicPattern> {
         self.0.retain(|pattern, _| timeouts.contains_key(pattern));
         let mut new = BTreeSet::new();
         for (pattern, after_ms) in timeouts {

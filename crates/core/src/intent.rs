@@ -148,12 +148,14 @@ impl Persistence {
     /// Returns [`Invalid`](crate::FaultKind::Invalid), listing the valid levels.
     pub fn parse(text: &str) -> Result<Persistence, Fault> {
         let normalized = text.to_ascii_lowercase().replace('-', "_");
-        Persistence::SELECTABLE.into_iter().find(|level| level.as_str() == normalized).ok_or_else(|| {
-            Fault::invalid(format!(
-                "unknown persistence `{}`; known are wal, wal_shipped, wal_buffered, tier",
-                text.escape_debug()
-            ))
-        })
+        Persistence::SELECTABLE.into_iter().find(|level| level.as_str() == normalized).ok_or_else(
+            || {
+                Fault::invalid(format!(
+                    "unknown persistence `{}`; known are wal, wal_shipped, wal_buffered, tier",
+                    text.escape_debug()
+                ))
+            },
+        )
     }
 
     /// Maps a storage mode of the upstream Danube project (`local` or `cloud_tiered`) to a
@@ -236,7 +238,9 @@ impl Intent {
         let normalized = text.to_ascii_lowercase().replace('-', "_");
         INTENT_NAMES
             .iter()
-            .find(|(_, name, aliases)| *name == normalized || aliases.contains(&normalized.as_str()))
+            .find(|(_, name, aliases)| {
+                *name == normalized || aliases.contains(&normalized.as_str())
+            })
             .map(|(intent, ..)| *intent)
             .ok_or_else(|| {
                 let names: Vec<String> = INTENT_NAMES

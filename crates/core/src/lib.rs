@@ -22,14 +22,14 @@ pub mod prefetch;
 pub mod quantity;
 pub mod rate;
 pub mod retention;
+pub mod scheduler;
 pub mod schema;
 pub mod secret;
 pub mod sequence;
-pub mod upload;
 pub mod small_map;
 pub mod task;
 pub mod text;
-pub mod scheduler;
+pub mod upload;
 
 pub use fault::{Fault, FaultKind};
 pub use ids::{

@@ -54,23 +54,39 @@ mod tests {
         let older = |ms: u64| (ms + STEP_MS).min(HEARTBEAT_TIMEOUT_MS);
         let renewal = match state.request {
             None => LeaseModel { request: Some((0, None)), ..state },
-            Some((_, None)) if state.is_declared_dead && !is(InjectedBug::GrantedWhileDead) => state,
+            Some((_, None)) if state.is_declared_dead && !is(InjectedBug::GrantedWhileDead) => {
+                state
+            }
             Some((age, None)) => {
                 let silent = if is(InjectedBug::SilenceNotDeducted) { 0 } else { state.silent };
                 LeaseModel { request: Some((age, Some(lease_ms(silent)))), ..state }
             }
             Some((age, Some(granted))) => {
                 let age = if is(InjectedBug::CountedFromReceipt) { 0 } else { age };
-                LeaseModel { request: None, left: state.left.max(granted.saturating_sub(age)), ..state }
+                LeaseModel {
+                    request: None,
+                    left: state.left.max(granted.saturating_sub(age)),
+                    ..state
+                }
             }
         };
         let asked = state.request.map(|(age, answer)| (older(age), answer));
-        let time =
-            LeaseModel { silent: older(state.silent), left: state.left.saturating_sub(STEP_MS), request: asked, ..state };
-        let (heartbeat, loss) = (LeaseModel { silent: 0, ..state }, LeaseModel { request: None, ..state });
-        let election =
-            LeaseModel { silent: if is(InjectedBug::NoGraceAfterElection) { HEARTBEAT_TIMEOUT_MS } else { 0 }, ..state };
-        let verdict = LeaseModel { is_declared_dead: state.is_declared_dead || state.silent >= HEARTBEAT_TIMEOUT_MS, ..state };
+        let time = LeaseModel {
+            silent: older(state.silent),
+            left: state.left.saturating_sub(STEP_MS),
+            request: asked,
+            ..state
+        };
+        let (heartbeat, loss) =
+            (LeaseModel { silent: 0, ..state }, LeaseModel { request: None, ..state });
+        let election = LeaseModel {
+            silent: if is(InjectedBug::NoGraceAfterElection) { HEARTBEAT_TIMEOUT_MS } else { 0 },
+            ..state
+        };
+        let verdict = LeaseModel {
+            is_declared_dead: state.is_declared_dead || state.silent >= HEARTBEAT_TIMEOUT_MS,
+            ..state
+        };
         [renewal, time, heartbeat, loss, election, verdict]
     }
 
@@ -86,8 +102,7 @@ mod tests {
     fn a_dead_broker_has_no_lease_and_each_injected_bug_is_detected() {
         use InjectedBug::*;
         assert_eq!(two_owners(None), None);
-        for bug in
-            [CountedFromReceipt, SilenceNotDeducted, NoGraceAfterElection, GrantedWhileDead]
+        for bug in [CountedFromReceipt, SilenceNotDeducted, NoGraceAfterElection, GrantedWhileDead]
         {
             assert!(two_owners(Some(bug)).is_some(), "{bug:?} goes unseen");
         }

@@ -237,7 +237,9 @@ mod tests {
                 let possible = match event {
                     // Loading completes only while no actor runs, and only a running actor can
                     // exit.
-                    LifecycleEvent::Loaded | LifecycleEvent::LoadFailed => actors == 0 && may_be_loading(state),
+                    LifecycleEvent::Loaded | LifecycleEvent::LoadFailed => {
+                        actors == 0 && may_be_loading(state)
+                    }
                     LifecycleEvent::Ended => actors == 1,
                     _ => true,
                 };
@@ -251,8 +253,14 @@ mod tests {
                     _ => actors,
                 };
                 assert!(actors <= 1, "{state:?} and {event:?} start a second actor");
-                assert!(effect != LifecycleEffect::Load || actors == 0, "{state:?} loads beside an actor");
-                let is_unloaded = matches!(next, LifecycleState::Absent | LifecycleState::Held | LifecycleState::Elsewhere(_));
+                assert!(
+                    effect != LifecycleEffect::Load || actors == 0,
+                    "{state:?} loads beside an actor"
+                );
+                let is_unloaded = matches!(
+                    next,
+                    LifecycleState::Absent | LifecycleState::Held | LifecycleState::Elsewhere(_)
+                );
                 assert!(!is_unloaded || actors == 0, "{state:?} and {event:?} forget an actor");
                 if !reached.contains(&(next, actors)) {
                     reached.push((next, actors));

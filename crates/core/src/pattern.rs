@@ -43,8 +43,9 @@ impl TopicPattern {
     /// ```
     pub fn parse(text: &str) -> Result<TopicPattern, Fault> {
         check_total_len("pattern", text)?;
-        let invalid =
-            |reason: &str| Err(Fault::invalid(format!("pattern `{}` {reason}", text.escape_debug())));
+        let invalid = |reason: &str| {
+            Err(Fault::invalid(format!("pattern `{}` {reason}", text.escape_debug())))
+        };
         let Some(parts) = text.strip_prefix('/') else {
             return invalid("does not begin with a slash; write it as `/namespace/**`");
         };

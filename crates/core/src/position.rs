@@ -151,7 +151,8 @@ fn parse_rfc3339(text: &str) -> Result<WallMs, &'static str> {
         return Err("has a date or time field that is out of range");
     }
     let (millis, zone) = fraction(&bytes[19..])?;
-    let seconds = (days_from_civil(year, month, day) * 86_400) + hour * 3_600 + minute * 60 + second;
+    let seconds =
+        (days_from_civil(year, month, day) * 86_400) + hour * 3_600 + minute * 60 + second;
     let ms = (seconds - offset_seconds(zone)?) * 1_000 + millis;
     u64::try_from(ms).map(WallMs).map_err(|_| "has a time before 1970")
 }
@@ -173,7 +174,9 @@ fn offset_seconds(zone: &[u8]) -> Result<i64, &'static str> {
     match zone {
         [b'Z' | b'z'] => Ok(0),
         [sign @ (b'+' | b'-'), h @ .., b':', m1, m2] if h.len() == 2 => {
-            check_digits(h).and(check_digits(&[*m1, *m2])).ok_or("has no zone such as Z or +01:00")?;
+            check_digits(h)
+                .and(check_digits(&[*m1, *m2]))
+                .ok_or("has no zone such as Z or +01:00")?;
             let two = |a: u8, b: u8| i64::from(a - b'0') * 10 + i64::from(b - b'0');
             let (hours, minutes) = (two(h[0], h[1]), two(*m1, *m2));
             if hours > 23 || minutes > 59 {

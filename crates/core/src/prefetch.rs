@@ -23,7 +23,8 @@ pub struct CacheLines(usize);
 
 impl CacheLines {
     fn new(address: usize, len: usize) -> CacheLines {
-        let count = if len == 0 { 0 } else { (address % CACHE_LINE_LEN + len).div_ceil(CACHE_LINE_LEN) };
+        let count =
+            if len == 0 { 0 } else { (address % CACHE_LINE_LEN + len).div_ceil(CACHE_LINE_LEN) };
         CacheLines(address - address % CACHE_LINE_LEN + count.min(CACHE_LINE_LEN - 1))
     }
 

@@ -74,7 +74,11 @@ impl FairScheduler {
 
     /// Removes a queue from the schedule.
     pub fn remove_queue(&mut self, queue: u32) {
-        let Some(ScheduledQueue { consumer, is_scheduled: is_in_line }) = self.queues.remove(&queue) else { return };
+        let Some(ScheduledQueue { consumer, is_scheduled: is_in_line }) =
+            self.queues.remove(&queue)
+        else {
+            return;
+        };
         if let Some(entry) = self.consumers.get_mut(&consumer) {
             entry.queues.remove(&queue);
             if is_in_line {

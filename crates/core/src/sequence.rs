@@ -287,7 +287,8 @@ impl ProducerSequences {
     /// list if it is empty. Call it repeatedly until a producer is evicted.
     fn evict_oldest(&mut self) {
         let Some((used, id)) = self.eviction_order.pop() else {
-            self.eviction_order = self.producers.iter().map(|(id, state)| (state.used, *id)).collect();
+            self.eviction_order =
+                self.producers.iter().map(|(id, state)| (state.used, *id)).collect();
             return self.eviction_order.sort_unstable_by(|one, other| other.cmp(one));
         };
         if self.producers.get(&id).is_some_and(|state| state.used == used) {

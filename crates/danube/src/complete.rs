@@ -112,10 +112,13 @@ async fn names(named: ResourceKind, typed: PartialCommand) -> Result<BTreeSet<St
             response.map_err(failed)?.subscriptions.into_iter().collect()
         }
         ResourceKind::Subject => {
-            let response = call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
+            let response =
+                call(session.schemas().await?.list_subjects(ListSubjectsRequest {})).await;
             response.map_err(failed)?.subjects.into_iter().map(|subject| subject.subject).collect()
         }
-        ResourceKind::Namespace => danube_ops::namespaces::names(&session).await?.into_iter().collect(),
+        ResourceKind::Namespace => {
+            danube_ops::namespaces::names(&session).await?.into_iter().collect()
+        }
         ResourceKind::Topic => {
             let mut names = BTreeSet::new();
             for name in danube_ops::namespaces::names(&session).await? {

@@ -9,7 +9,7 @@ use danube_broker::CATALOG_FILE_NAME;
 use danube_ops::view::Table;
 use danube_store::OpenError;
 use danube_store::disk::{Disk, OsDisk};
-use danube_store::doctor::{self, LostRange, LogProblem, RepairOutcome, DoctorReport};
+use danube_store::doctor::{self, DoctorReport, LogProblem, LostRange, RepairOutcome};
 use danube_store::started;
 use danube_tier::TieredDisk;
 use serde_json::{Value, json};

@@ -72,11 +72,18 @@ mod tests {
 
     #[test]
     fn responses_are_classified() {
-        assert!(check_response("a:1", "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").is_ok());
+        assert!(
+            check_response("a:1", "HTTP/1.1 200 OK\r\ncontent-length: 6\r\n\r\nready\n").is_ok()
+        );
         let stopping = check_response("a:1", "HTTP/1.1 503 Service Unavailable\r\n\r\nstopping\n");
         assert!(stopping.expect_err("not ready").message.ends_with("not ready: stopping"));
         for strange in ["", "HTTP/1.1 404 Not Found\r\n\r\n", "\0\0\u{4}\0"] {
-            assert!(check_response("a:1", strange).expect_err("no broker").message.contains("no broker"));
+            assert!(
+                check_response("a:1", strange)
+                    .expect_err("no broker")
+                    .message
+                    .contains("no broker")
+            );
         }
     }
 }

@@ -49,7 +49,9 @@ fn write(dir: &Path, command: &Command, name: &str) -> Result<(), Failure> {
     let path = dir.join(format!("{name}.1"));
     let mut page = Vec::new();
     let rendered = clap_mangen::Man::new(command.clone()).title(name).render(&mut page);
-    rendered.and_then(|()| std::fs::write(&path, page)).map_err(|error| write_failure(&path, &error))?;
+    rendered
+        .and_then(|()| std::fs::write(&path, page))
+        .map_err(|error| write_failure(&path, &error))?;
     for inner in
         command.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
     {

@@ -237,7 +237,9 @@ impl Decoder {
                 Some(Codec { schema, form: self.form, validates: false }).filter(Codec::encodes)
             }
             Err(error) => {
-                eprint_line!("warning: messages of schema id {schema_id} are shown as they are: {error}");
+                eprint_line!(
+                    "warning: messages of schema id {schema_id} are shown as they are: {error}"
+                );
                 None
             }
         }

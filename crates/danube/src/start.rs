@@ -203,7 +203,11 @@ impl Drop for LogFlushGuard {
     }
 }
 
-fn start_logging(format: LogFormat, level: Option<&str>, kept: Logs) -> Result<LogFlushGuard, Failure> {
+fn start_logging(
+    format: LogFormat,
+    level: Option<&str>,
+    kept: Logs,
+) -> Result<LogFlushGuard, Failure> {
     let filter = filter(level)?;
     let log = LogWriter::start(std::io::stderr())
         .map_err(|error| Failure::refused(format!("no thread for the log: {error}")))?;

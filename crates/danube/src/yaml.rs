@@ -18,9 +18,8 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
     })?;
     match documents.as_slice() {
         [] => Ok(None),
-        [document] => {
-            Option::<T>::deserialize(NodeDeserializer(document, None)).map_err(|error| error.to_string())
-        }
+        [document] => Option::<T>::deserialize(NodeDeserializer(document, None))
+            .map_err(|error| error.to_string()),
         [_, second, ..] => {
             Err(format!("there is a second document at line {}; one is read", second.at.line))
         }
@@ -106,12 +105,14 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
                     _ => visitor.visit_borrowed_str(word),
                 }
             }
-            NodeValue::List(nodes) => {
-                visitor.visit_seq(SeqDeserializer::new(nodes.iter().map(|node| NodeDeserializer(node, None))))
-            }
-            NodeValue::Map(pairs) => visitor.visit_map(MapDeserializer::new(
-                pairs.iter().map(|(key, value)| (NodeDeserializer(key, None), NodeDeserializer(value, Some(key)))),
+            NodeValue::List(nodes) => visitor.visit_seq(SeqDeserializer::new(
+                nodes.iter().map(|node| NodeDeserializer(node, None)),
             )),
+            NodeValue::Map(pairs) => {
+                visitor.visit_map(MapDeserializer::new(pairs.iter().map(|(key, value)| {
+                    (NodeDeserializer(key, None), NodeDeserializer(value, Some(key)))
+                })))
+            }
         };
         visited.map_err(|error| error.within(self))
     }

@@ -14,12 +14,13 @@ mod cluster;
 pub mod fuzzing;
 mod token;
 
-pub use audit::{AuditEntry, AuditLine, AuditChain, AuditChainError};
+pub use audit::{AuditChain, AuditChainError, AuditEntry, AuditLine};
 pub use certificate::{
-    ClusterCa, BrokerTrust, Certificate, CertificateError, PeerAuthError, PemKeyPair, TlsServer, expiry,
+    BrokerTrust, Certificate, CertificateError, ClusterCa, PeerAuthError, PemKeyPair, TlsServer,
+    expiry,
 };
 pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
 pub use rustls::pki_types::{CertificateDer, ServerName};
 pub use token::{
-    IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenError, TokenKey, TokenKeyError, TokenClaims,
+    IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenClaims, TokenError, TokenKey, TokenKeyError,
 };

@@ -21,7 +21,11 @@ pub(crate) enum BootstrapStep {
 
 /// Decides the next bootstrap step for node `me`. `responses` has one entry per seed, `None` if
 /// that seed did not respond.
-pub(crate) fn next_step(me: u64, seeds: &[String], responses: &[Option<NodeInfo>]) -> BootstrapStep {
+pub(crate) fn next_step(
+    me: u64,
+    seeds: &[String],
+    responses: &[Option<NodeInfo>],
+) -> BootstrapStep {
     let at = || seeds.iter().zip(responses);
     let found = at().find_map(|(seed, info)| info.as_ref()?.cluster.as_ref().map(|_| seed));
     if let Some(seed) = found {
@@ -33,10 +37,11 @@ pub(crate) fn next_step(me: u64, seeds: &[String], responses: &[Option<NodeInfo>
         return BootstrapStep::Wait(format!("no response yet from {}", silent.join(" and ")));
     }
     let as_set = |seeds: &[String]| seeds.iter().cloned().collect::<BTreeSet<_>>();
-    let other =
-        at().find(|(_, info)| info.as_ref().is_some_and(|info| as_set(&info.seeds) != as_set(seeds)));
+    let other = at()
+        .find(|(_, info)| info.as_ref().is_some_and(|info| as_set(&info.seeds) != as_set(seeds)));
     if let Some((seed, Some(info))) = other {
-        let other_seeds = if info.seeds.is_empty() { "none".to_owned() } else { info.seeds.join(",") };
+        let other_seeds =
+            if info.seeds.is_empty() { "none".to_owned() } else { info.seeds.join(",") };
         return BootstrapStep::Wait(format!(
             "the broker at {seed} was started with other seed nodes ({other_seeds}); start all with the same \
              --seed-nodes"
@@ -88,7 +93,8 @@ mod tests {
         assert!(waits(4, &all).contains("not a seed node"));
         assert!(waits(5, &[new(7), new(5), None]).contains("from c"));
         assert!(
-            waits(5, &[new(7), new(5), node_info(9, None, &["c"])]).contains("at c was started with")
+            waits(5, &[new(7), new(5), node_info(9, None, &["c"])])
+                .contains("at c was started with")
         );
         assert!(waits(5, &[new(7), new(5), new(5)]).contains("the same broker"));
         let begun = [None, new(5), node_info(9, Some("x"), &[])];

@@ -9,9 +9,12 @@ mod members;
 pub use members::RaftMember;
 
 use crate::file::{CatalogFile, ClusterIdentity};
-use crate::peers::{RpcResult, PeerRpc, RpcEnvelope, SnapshotChunk, PeerTransport, RpcRejection, PeerTransportError, NodeInfo, CommittedBatch, encode_message, decode_message};
+use crate::peers::{
+    CommittedBatch, NodeInfo, PeerRpc, PeerTransport, PeerTransportError, RpcEnvelope,
+    RpcRejection, RpcResult, SnapshotChunk, decode_message, encode_message,
+};
 use crate::published::PublishedState;
-use crate::types::{CommandBatch, RaftMetrics, Raft};
+use crate::types::{CommandBatch, Raft, RaftMetrics};
 use danube_core::Fault;
 use danube_core::liveness::lease_ms;
 use openraft::error::{Fatal, RaftError};
@@ -171,13 +174,15 @@ impl RaftCluster {
         let cluster = self.identity().cluster.clone();
         let is_raft_rpc = rpc.is_raft_rpc();
         let envelope = encode_message(&RpcEnvelope { cluster, from: self.node, to, rpc }, payload);
-        let damaged = |why| transport_error(false, format!("malformed response from {address}: {why}"));
+        let damaged =
+            |why| transport_error(false, format!("malformed response from {address}: {why}"));
         let response = peers.send(address, envelope).await.and_then(|response| {
             decode_message::<RpcResult<T>>(&response).map(|(response, _)| response).map_err(damaged)
         });
         if let Some(to) = to {
             let mut contacts = self.contacts();
-            let contact = contacts.entry(to).or_insert(PeerContact { at: Instant::now(), refused: 0 });
+            let contact =
+                contacts.entry(to).or_insert(PeerContact { at: Instant::now(), refused: 0 });
             match &response {
                 // A different broker has this address, so the response says nothing about the
                 // expected one.
@@ -199,22 +204,29 @@ impl RaftCluster {
         }
         match envelope.rpc {
             PeerRpc::Identify => encode_message(&RpcResult::Ok(self.node_info()), &[]),
-            PeerRpc::Vote(request) => encode_message(&self.with_raft(|raft| raft.vote(request)).await, &[]),
+            PeerRpc::Vote(request) => {
+                encode_message(&self.with_raft(|raft| raft.vote(request)).await, &[])
+            }
             PeerRpc::Append(request) => {
                 self.leader_heartbeat.send_replace(());
                 encode_message(&self.with_raft(|raft| raft.append_entries(*request)).await, &[])
             }
-            PeerRpc::Snapshot(part) => encode_message(&self.install_snapshot_chunk(*part, payload).await, &[]),
+            PeerRpc::Snapshot(part) => {
+                encode_message(&self.install_snapshot_chunk(*part, payload).await, &[])
+            }
             PeerRpc::Propose(batch) => encode_message(&self.write_as_leader(batch).await, &[]),
             PeerRpc::ReadIndex => encode_message(&self.read_index_as_leader().await, &[]),
             PeerRpc::Lease => encode_message(&self.grant_lease(envelope.from).await, &[]),
             PeerRpc::Members => encode_message(&self.members_as_leader(), &[]),
             // A broker that is not yet a member does not know the leader, so forward the request
             // for it.
-            PeerRpc::ChangeMembership(change) if envelope.cluster.is_none() => {
-                encode_message(&self.change_membership(&change).await.map_err(RpcRejection::Fault), &[])
+            PeerRpc::ChangeMembership(change) if envelope.cluster.is_none() => encode_message(
+                &self.change_membership(&change).await.map_err(RpcRejection::Fault),
+                &[],
+            ),
+            PeerRpc::ChangeMembership(change) => {
+                encode_message(&self.change_membership_as_leader(&change).await, &[])
             }
-            PeerRpc::ChangeMembership(change) => encode_message(&self.change_membership_as_leader(&change).await, &[]),
         }
     }
 
@@ -236,11 +248,15 @@ impl RaftCluster {
             ));
         }
         let own_cluster = self.identity().cluster.clone();
-        let is_join_request = matches!(envelope.rpc, PeerRpc::ChangeMembership(_)) && envelope.cluster.is_none();
+        let is_join_request =
+            matches!(envelope.rpc, PeerRpc::ChangeMembership(_)) && envelope.cluster.is_none();
         match (&envelope.cluster, own_cluster) {
             _ if matches!(envelope.rpc, PeerRpc::Identify) || is_join_request => Ok(()),
             (Some(sender_cluster), None) if envelope.rpc.is_raft_rpc() => self
-                .join(ClusterIdentity { cluster: Some(sender_cluster.clone()), ..ClusterIdentity::default() })
+                .join(ClusterIdentity {
+                    cluster: Some(sender_cluster.clone()),
+                    ..ClusterIdentity::default()
+                })
                 .map_err(RpcRejection::Fault),
             (sender_cluster, own_cluster) if *sender_cluster == own_cluster => Ok(()),
             (sender_cluster, own_cluster) => {
@@ -273,11 +289,15 @@ impl RaftCluster {
         match self.raft()?.install_snapshot(request).await {
             Ok(response) => Ok(Ok(response.vote)),
             Err(RaftError::APIError(error)) => Ok(Err(error)),
-            Err(RaftError::Fatal(error)) => Err(RpcRejection::Fault(Fault::internal(error.to_string()))),
+            Err(RaftError::Fatal(error)) => {
+                Err(RpcRejection::Fault(Fault::internal(error.to_string())))
+            }
         }
     }
 
-    pub(crate) fn metrics(&self) -> Result<tokio::sync::watch::Receiver<RaftMetrics>, RpcRejection> {
+    pub(crate) fn metrics(
+        &self,
+    ) -> Result<tokio::sync::watch::Receiver<RaftMetrics>, RpcRejection> {
         Ok(self.raft()?.metrics())
     }
 
@@ -292,10 +312,14 @@ impl RaftCluster {
         let raft = self.raft()?;
         let was_leader = self.is_leader();
         match raft.client_write(batch).await {
-            Ok(written) => Ok(CommittedBatch { index: written.log_id.index, results: written.data }),
+            Ok(written) => {
+                Ok(CommittedBatch { index: written.log_id.index, results: written.data })
+            }
             Err(RaftError::APIError(_)) if !was_leader => Err(RpcRejection::NotLeader),
             // Leadership was lost during the write, so the entry may or may not be committed.
-            Err(RaftError::APIError(_)) => Err(RpcRejection::Fault(unknown_outcome("the leader changed"))),
+            Err(RaftError::APIError(_)) => {
+                Err(RpcRejection::Fault(unknown_outcome("the leader changed")))
+            }
             Err(RaftError::Fatal(fatal)) => {
                 self.published.stop(crate::state_machine::raft_stopped_fault(fatal));
                 let stopped = self.published.stopped().expect("the stop reason was just set");
@@ -404,7 +428,8 @@ impl RaftCluster {
                 local().await
             } else {
                 let rpc = rpc();
-                let only_reads = matches!(rpc, PeerRpc::ReadIndex | PeerRpc::Lease | PeerRpc::Members);
+                let only_reads =
+                    matches!(rpc, PeerRpc::ReadIndex | PeerRpc::Lease | PeerRpc::Members);
                 // Stop waiting for a deposed leader: it may be frozen, and would block all of this
                 // broker's proposals. Membership changes are exempt, because a leader that steps
                 // down for one still responds.
@@ -418,14 +443,18 @@ impl RaftCluster {
                 };
                 match response {
                     Ok(response) => response,
-                    Err(PeerTransportError { is_refused: true, .. }) => Err(RpcRejection::NotLeader),
+                    Err(PeerTransportError { is_refused: true, .. }) => {
+                        Err(RpcRejection::NotLeader)
+                    }
                     Err(PeerTransportError { why, .. }) => return Err(unknown_outcome(&why)),
                 }
             };
             match response {
                 Ok(done) => return Ok(done),
                 Err(RpcRejection::Fault(fault)) => return Err(fault),
-                Err(RpcRejection::NotLeader | RpcRejection::WrongPeer(_)) if Instant::now() < deadline => {
+                Err(RpcRejection::NotLeader | RpcRejection::WrongPeer(_))
+                    if Instant::now() < deadline =>
+                {
                     // Wait briefly to learn the new leader.
                     let other = metrics.wait_for(|now| now.current_leader != Some(leader));
                     let _ = timeout(LEADER_RETRY_DELAY, other).await;

@@ -172,7 +172,8 @@ impl CatalogFile {
     /// Converts a file error into a [`MetaError`] that names the catalog file.
     pub(crate) fn error(&self, doing: &'static str, error: &CatalogFileError) -> MetaError {
         match error {
-            CatalogFileError::Database(redb::Error::Corrupted(_)) | CatalogFileError::Record { .. } => {
+            CatalogFileError::Database(redb::Error::Corrupted(_))
+            | CatalogFileError::Record { .. } => {
                 MetaError::Damaged { path: self.path.clone(), why: error.to_string() }
             }
             CatalogFileError::Database(error) => {
@@ -232,7 +233,10 @@ impl CatalogFile {
         log.last()?.map(|(index, bytes)| decode_entry(index.value(), bytes.value())).transpose()
     }
 
-    pub(crate) fn entries(&self, range: impl RangeBounds<u64>) -> Result<Vec<Entry>, CatalogFileError> {
+    pub(crate) fn entries(
+        &self,
+        range: impl RangeBounds<u64>,
+    ) -> Result<Vec<Entry>, CatalogFileError> {
         let read = self.database.begin_read()?;
         let log = read.open_table(LOG)?;
         let mut entries = Vec::new();
@@ -363,8 +367,10 @@ fn get<T: DeserializeOwned>(
     key: &str,
 ) -> Result<Option<T>, CatalogFileError> {
     let read = state.get(key)?.map(|bytes| serde_json::from_slice(bytes.value()));
-    read.transpose()
-        .map_err(|error| CatalogFileError::Record { record: key.to_owned(), why: error.to_string() })
+    read.transpose().map_err(|error| CatalogFileError::Record {
+        record: key.to_owned(),
+        why: error.to_string(),
+    })
 }
 
 fn lock(dir: &Path) -> Result<OsFile, MetaError> {
@@ -434,7 +440,8 @@ fn encode(record: &impl Serialize) -> Vec<u8> {
 }
 
 fn decode_entry(index: u64, bytes: &[u8]) -> Result<Entry, CatalogFileError> {
-    let damaged = |why: String| CatalogFileError::Record { record: format!("log entry {index}"), why };
+    let damaged =
+        |why: String| CatalogFileError::Record { record: format!("log entry {index}"), why };
     let entry: Entry = serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
     if entry.log_id.index != index {
         return Err(damaged(format!("it contains log index {}", entry.log_id.index)));

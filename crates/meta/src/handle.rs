@@ -2,9 +2,9 @@
 
 use crate::cluster::{RaftCluster, RaftMember};
 use crate::error::MetaError;
-use crate::node::{self, PROPOSALS_MAX, NodeRequest, ClusterTask};
+use crate::node::{self, ClusterTask, NodeRequest, PROPOSALS_MAX};
 use crate::options::{ClusterOptions, MetaOptions};
-use crate::peers::{MembershipChange, BoxedFuture};
+use crate::peers::{BoxedFuture, MembershipChange};
 use crate::published::{MetaStats, PublishedState};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Change, Command, Outcome};
@@ -72,7 +72,9 @@ impl Meta {
         let thread_published = Arc::clone(&published);
         std::thread::Builder::new()
             .name("danube-meta".to_owned())
-            .spawn(move || node::run((&options, cluster), &thread_published, ready, (queue, task_rx), alive_tx))
+            .spawn(move || {
+                node::run((&options, cluster), &thread_published, ready, (queue, task_rx), alive_tx)
+            })
             .map_err(|error| not_started(format!("failed to spawn the Raft thread: {error}")))?;
         // The thread exits without reporting only if it panics, which redb may do on a corrupted
         // file.

@@ -18,13 +18,12 @@
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod bootstrap;
 mod cluster;
 mod error;
 mod file;
-mod bootstrap;
 mod handle;
 mod log;
-mod state_machine;
 mod network;
 mod node;
 mod options;
@@ -33,15 +32,16 @@ mod published;
 mod recovery;
 mod restore;
 mod seed_vote;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 mod types;
 
-pub use cluster::{RaftMember, PeerRpcHandler};
+pub use cluster::{PeerRpcHandler, RaftMember};
 pub use error::MetaError;
 pub use handle::Meta;
 pub use options::{ClusterOptions, MetaOptions, StartupWait};
-pub use peers::{MembershipChange, PeerTransport, BoxedFuture, PeerTransportError};
+pub use peers::{BoxedFuture, MembershipChange, PeerTransport, PeerTransportError};
 pub use published::MetaStats;
 pub use restore::restore;
 

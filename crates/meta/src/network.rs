@@ -2,7 +2,7 @@
 //! refuses the connection or a different broker responds at its address.
 
 use crate::cluster::RaftCluster;
-use crate::peers::{RpcResult, PeerRpc, SnapshotChunk, PeerTransportError};
+use crate::peers::{PeerRpc, PeerTransportError, RpcResult, SnapshotChunk};
 use crate::types::{Types, Vote};
 use openraft::BasicNode;
 use openraft::error::{
@@ -43,7 +43,12 @@ impl RaftNetworkFactory<Types> for RaftClientFactory {
     type Network = RaftPeerClient;
 
     async fn new_client(&mut self, to: u64, at: &BasicNode) -> RaftPeerClient {
-        RaftPeerClient { cluster: Arc::clone(&self.0), to, address: at.addr.clone(), is_failing: false }
+        RaftPeerClient {
+            cluster: Arc::clone(&self.0),
+            to,
+            address: at.addr.clone(),
+            is_failing: false,
+        }
     }
 }
 
@@ -62,9 +67,7 @@ impl RaftPeerClient {
                 let why = io::Error::other(crate::cluster::into_fault(rejection).message);
                 Err(RPCError::Unreachable(Unreachable::new(&why)))
             }
-            Err(error) if error.is_refused => {
-                Err(RPCError::Unreachable(Unreachable::new(&error)))
-            }
+            Err(error) if error.is_refused => Err(RPCError::Unreachable(Unreachable::new(&error))),
             Err(error) => Err(RPCError::Network(NetworkError::new(&error))),
         };
         let was_failing = std::mem::replace(&mut self.is_failing, response.is_err());
@@ -92,7 +95,8 @@ impl RaftNetwork<Types> for RaftPeerClient {
         &mut self,
         request: InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<RaftError<u64, InstallSnapshotError>>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<RaftError<u64, InstallSnapshotError>>>
+    {
         let InstallSnapshotRequest { vote, meta, offset, data, done } = request;
         let rpc = PeerRpc::Snapshot(Box::new(SnapshotChunk { vote, meta, offset, done }));
         let installed: Result<Vote, InstallSnapshotError> = self.call(rpc, &data).await?;

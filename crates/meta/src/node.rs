@@ -6,18 +6,18 @@
 //!
 //! Invariant: when the node reports ready, it has applied every entry committed until then.
 
-use crate::cluster::{RaftCluster, PeerContact, PeerRpcHandler, into_fault};
+use crate::bootstrap::{BootstrapStep, next_step};
+use crate::cluster::{PeerContact, PeerRpcHandler, RaftCluster, into_fault};
 use crate::error::MetaError;
 use crate::file::{CatalogFile, ClusterIdentity};
-use crate::bootstrap::{BootstrapStep, next_step};
 use crate::log::RaftLogStore;
-use crate::state_machine::CatalogStateMachine;
 use crate::network::RaftClientFactory;
 use crate::options::{ClusterOptions, MetaOptions, StartupWait};
-use crate::peers::{PeerRpc, MembershipChange, BoxedFuture, NodeInfo};
+use crate::peers::{BoxedFuture, MembershipChange, NodeInfo, PeerRpc};
 use crate::published::PublishedState;
 use crate::recovery::recover;
 use crate::seed_vote;
+use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
 use danube_catalog::change::Outcome;
 use danube_core::{Fault, NodeId};
@@ -135,7 +135,10 @@ fn start(
     let log = RaftLogStore::new(Arc::clone(&file));
     let (at, peers) = match &options_cluster {
         None => Default::default(),
-        Some(cluster_options) => ((cluster_options.address.clone(), cluster_options.seeds.clone()), Some(Arc::clone(&cluster_options.peers))),
+        Some(cluster_options) => (
+            (cluster_options.address.clone(), cluster_options.seeds.clone()),
+            Some(Arc::clone(&cluster_options.peers)),
+        ),
     };
     let cluster =
         RaftCluster::new(node, at, peers, (Arc::clone(&file), identity), Arc::clone(published));
@@ -148,7 +151,9 @@ fn start(
         let started = async {
             match options_cluster {
                 None => start_standalone(options, &cluster, log, machine).await,
-                Some(cluster_options) => start_clustered(options, cluster_options, &cluster, log, machine).await,
+                Some(cluster_options) => {
+                    start_clustered(options, cluster_options, &cluster, log, machine).await
+                }
             }
         };
         tokio::select! {
@@ -229,7 +234,13 @@ async fn start_clustered(
         ..config(options)
     };
     let raft = start_raft(config, cluster, log, machine).await?;
-    let ClusterOptions { new_cluster, waits_to_be_added: waits, serve, on_wait: mut report_wait, .. } = cluster_options;
+    let ClusterOptions {
+        new_cluster,
+        waits_to_be_added: waits,
+        serve,
+        on_wait: mut report_wait,
+        ..
+    } = cluster_options;
     tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
     tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
     let mut last_reason = String::new();
@@ -284,18 +295,25 @@ async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
             .filter(|voter| Some(*voter) != state.current_leader)
             .zip(1..)
             .find(|(voter, _)| *voter == cluster.node);
-        let election_delay =
-            Duration::from_millis(ELECTION_TIMEOUT_MS.1) + ELECTION_STAGGER * turn.map_or(0, |(_, turn)| turn);
-        if timeout(election_delay - LEADER_PROBE_INTERVAL, heartbeats.changed()).await.is_ok() || turn.is_none() {
+        let election_delay = Duration::from_millis(ELECTION_TIMEOUT_MS.1)
+            + ELECTION_STAGGER * turn.map_or(0, |(_, turn)| turn);
+        if timeout(election_delay - LEADER_PROBE_INTERVAL, heartbeats.changed()).await.is_ok()
+            || turn.is_none()
+        {
             continue;
         }
-        let Some((leader, at)) =
-            state.membership_config.nodes().find(|(voter, _)| Some(**voter) == state.current_leader)
+        let Some((leader, at)) = state
+            .membership_config
+            .nodes()
+            .find(|(voter, _)| Some(**voter) == state.current_leader)
         else {
             continue;
         };
         let is_refusing = async || {
-            let response = timeout(IDENTIFY_TIMEOUT, cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify, &[]));
+            let response = timeout(
+                IDENTIFY_TIMEOUT,
+                cluster.call_peer::<NodeInfo>((None, &at.addr), PeerRpc::Identify, &[]),
+            );
             response.await.is_ok_and(|response| response.is_err_and(|error| error.is_refused))
         };
         let (since, was_refusing) = (Instant::now(), is_refusing().await);
@@ -307,7 +325,8 @@ async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
         }
         // An error means that Raft has stopped, which is already logged.
         let _ = raft.trigger().elect().await;
-        let elected = raft.wait(Some(ELECTION_STAGGER)).current_leader(cluster.node, "to lead").await;
+        let elected =
+            raft.wait(Some(ELECTION_STAGGER)).current_leader(cluster.node, "to lead").await;
         if elected.is_ok() && was_refusing {
             // Count the two refused probes, so that detecting the old leader's failure does not
             // start from zero.
@@ -353,7 +372,10 @@ async fn create_or_join(
             let mut responses = Vec::with_capacity(cluster.seeds.len());
             let mut transport_error = None;
             for seed in &cluster.seeds {
-                let response = timeout(IDENTIFY_TIMEOUT, cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify, &[]));
+                let response = timeout(
+                    IDENTIFY_TIMEOUT,
+                    cluster.call_peer::<NodeInfo>((None, seed), PeerRpc::Identify, &[]),
+                );
                 let response = response.await.ok();
                 if let Some(Err(error)) = &response
                     && !error.is_refused
@@ -368,8 +390,14 @@ async fn create_or_join(
                     continue;
                 }
                 BootstrapStep::Join(address) => {
-                    let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
-                    match cluster.call_peer::<()>((None, &address), PeerRpc::ChangeMembership(me), &[]).await {
+                    let me = MembershipChange::Add {
+                        node: cluster.node,
+                        address: cluster.address.clone(),
+                    };
+                    match cluster
+                        .call_peer::<()>((None, &address), PeerRpc::ChangeMembership(me), &[])
+                        .await
+                    {
                         Ok(Ok(())) => join_requested = true,
                         Ok(Err(rejection)) => report_wait(into_fault(rejection).message),
                         Err(error) => report_wait(error.why),
@@ -390,7 +418,11 @@ async fn create_or_join(
 
 /// Updates this node's address in the Raft membership if it has changed, retrying until a leader
 /// accepts it.
-async fn update_own_address(cluster: &Arc<RaftCluster>, raft: &Raft, report_wait: &mut impl FnMut(String)) {
+async fn update_own_address(
+    cluster: &Arc<RaftCluster>,
+    raft: &Raft,
+    report_wait: &mut impl FnMut(String),
+) {
     let mut metrics = raft.metrics();
     loop {
         let members: BTreeMap<u64, String> = {
@@ -411,7 +443,9 @@ async fn update_own_address(cluster: &Arc<RaftCluster>, raft: &Raft, report_wait
         }
         for (node, address) in members.iter().filter(|(node, _)| **node != cluster.node) {
             let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
-            if let Ok(Ok(())) = cluster.call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(me), &[]).await
+            if let Ok(Ok(())) = cluster
+                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(me), &[])
+                .await
             {
                 return;
             }

@@ -1,7 +1,7 @@
 //! Options for opening the catalog.
 
 use crate::cluster::PeerRpcHandler;
-use crate::peers::{PeerTransport, BoxedFuture};
+use crate::peers::{BoxedFuture, PeerTransport};
 use danube_core::NodeId;
 use std::fmt;
 use std::path::PathBuf;

@@ -22,7 +22,11 @@ pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// Transport that carries encoded Raft and catalog RPCs to other brokers.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Sends an encoded request to the broker at `address` and returns its encoded response.
-    fn send(&self, address: &str, request: Vec<u8>) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>>;
+    fn send(
+        &self,
+        address: &str,
+        request: Vec<u8>,
+    ) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>>;
 }
 
 /// A peer RPC that failed without a usable response.
@@ -167,7 +171,8 @@ pub(crate) fn encode_message(document: &impl Serialize, payload: &[u8]) -> Vec<u
 pub(crate) fn decode_message<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), String> {
     let truncated = || "the message is truncated".to_owned();
     let (len, payload) = bytes.split_first_chunk::<LEN_BYTES>().ok_or_else(truncated)?;
-    let (json, payload) = payload.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(truncated)?;
+    let (json, payload) =
+        payload.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or_else(truncated)?;
     let document = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     Ok((document, payload))
 }
@@ -178,7 +183,8 @@ mod tests {
 
     #[test]
     fn envelope_round_trips_and_malformed_input_is_rejected() {
-        let envelope = RpcEnvelope { cluster: Some("c".into()), from: 1, to: None, rpc: PeerRpc::Identify };
+        let envelope =
+            RpcEnvelope { cluster: Some("c".into()), from: 1, to: None, rpc: PeerRpc::Identify };
         let bytes = encode_message(&envelope, b"rest");
         let (read, payload) = decode_message::<RpcEnvelope>(&bytes).expect("it is whole");
         assert_eq!((read.from, payload), (1, &b"rest"[..]));

@@ -119,7 +119,11 @@ impl PublishedState {
     }
 
     /// Sets the Raft metrics from which [`MetaStats`] are computed.
-    pub(crate) fn set_metrics_source(&self, metrics: watch::Receiver<RaftMetrics>, term_before: u64) {
+    pub(crate) fn set_metrics_source(
+        &self,
+        metrics: watch::Receiver<RaftMetrics>,
+        term_before: u64,
+    ) {
         let _ = self.raft.set(RaftStatsSource { metrics, term_before });
     }
 

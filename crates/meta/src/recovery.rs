@@ -11,7 +11,7 @@
 
 use crate::cluster::RaftCluster;
 use crate::file::{CatalogFile, CatalogFileError, ClusterIdentity};
-use crate::peers::{PeerRpc, NodeInfo};
+use crate::peers::{NodeInfo, PeerRpc};
 use crate::types::{Entry, LogId, Vote};
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
 use openraft::{BasicNode, EntryPayload, Membership};
@@ -33,8 +33,9 @@ pub(crate) async fn recover(
     file: &CatalogFile,
     survivors: &[String],
 ) -> Result<(), String> {
-    let failed =
-        |error: CatalogFileError| format!("failed to access the catalog file during recovery: {error}");
+    let failed = |error: CatalogFileError| {
+        format!("failed to access the catalog file during recovery: {error}")
+    };
     let survivors: BTreeSet<String> = survivors.iter().cloned().collect();
     let before = cluster.identity().clone();
     if before.recovered == survivors {
@@ -141,7 +142,11 @@ mod tests {
             (1..).zip(["a", "b", "c", "learner"]).map(|(node, at)| (node, BasicNode::new(at)));
         let members = Members::new(vec![[1, 2, 3].into()], nodes.collect::<BTreeMap<u64, _>>());
         let of = |survivors: &[&str]| {
-            voters((1, "a"), &members, &survivors.iter().map(|address| (*address).to_owned()).collect())
+            voters(
+                (1, "a"),
+                &members,
+                &survivors.iter().map(|address| (*address).to_owned()).collect(),
+            )
         };
         assert_eq!(of(&["a"]), Ok(Some([1].into())));
         assert_eq!(of(&["a", "learner"]), Ok(Some([1, 4].into())));

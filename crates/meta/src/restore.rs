@@ -4,7 +4,7 @@
 //! receive the snapshot. An existing catalog is never overwritten.
 
 use crate::error::MetaError;
-use crate::file::{FILE, CatalogFile};
+use crate::file::{CatalogFile, FILE};
 use crate::types::{LogId, Membership, SnapshotMeta, Vote};
 use danube_catalog::Catalog;
 use danube_core::NodeId;
@@ -23,7 +23,8 @@ pub fn restore(dir: &Path, catalog: &Catalog, NodeId(node): NodeId) -> Result<()
         return Err(MetaError::NotStarted { dir: dir.to_path_buf(), why });
     }
     let file = CatalogFile::open(dir, node)?;
-    let others = catalog.brokers().map(|(other, broker)| (other.0, BasicNode::new(&broker.at.raft)));
+    let others =
+        catalog.brokers().map(|(other, broker)| (other.0, BasicNode::new(&broker.at.raft)));
     let nodes: BTreeMap<_, _> = others.chain([(node, BasicNode::default())]).collect();
     let at = LogId::new(CommittedLeaderId::new(1, node), 1);
     let members = openraft::Membership::new(vec![[node].into()], nodes);

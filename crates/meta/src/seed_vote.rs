@@ -5,7 +5,7 @@
 
 use crate::cluster::RaftCluster;
 use crate::peers::MembershipChange;
-use crate::types::{RaftMetrics, Raft};
+use crate::types::{Raft, RaftMetrics};
 use danube_core::FaultKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,8 @@ fn is_voter(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
 }
 
 fn has_vacancy(cluster: &RaftCluster, metrics: &RaftMetrics) -> bool {
-    !is_voter(cluster, metrics) && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
+    !is_voter(cluster, metrics)
+        && metrics.membership_config.voter_ids().count() < cluster.seeds.len()
 }
 
 async fn request(cluster: &RaftCluster) {

@@ -6,7 +6,9 @@
 
 use crate::file::{CatalogFile, CatalogFileError};
 use crate::published::PublishedState;
-use crate::types::{CommandBatch, Entry, LogId, Membership, Snapshot, SnapshotMeta, StorageError, Types};
+use crate::types::{
+    CommandBatch, Entry, LogId, Membership, Snapshot, SnapshotMeta, StorageError, Types,
+};
 use danube_catalog::Catalog;
 use danube_catalog::change::{Command, Outcome};
 use danube_core::{Fault, FaultKind};
@@ -211,7 +213,10 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     }
 }
 
-fn write_snapshot(file: &CatalogFile, state: &AppliedState) -> Result<(SnapshotMeta, Vec<u8>), CatalogFileError> {
+fn write_snapshot(
+    file: &CatalogFile,
+    state: &AppliedState,
+) -> Result<(SnapshotMeta, Vec<u8>), CatalogFileError> {
     let begun = tokio::time::Instant::now();
     let bytes = encode_at_low_priority(&state.catalog);
     let snapshot_id = match state.applied {

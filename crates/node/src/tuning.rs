@@ -11,7 +11,7 @@ use danube_catalog::Wal;
 use danube_core::{Tick, WallMs};
 use danube_store::Store;
 use danube_store::Tuning;
-use danube_tier::{TieredDisk, LocalRetention};
+use danube_tier::{LocalRetention, TieredDisk};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,8 @@ impl LogTunerState {
         if let Some(disk) = self.disk.as_ref().filter(|_| retention.is_limited()) {
             disk.enable_disk_cache(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
         }
-        self.retention.send_if_modified(|current| std::mem::replace(current, retention) != retention);
+        self.retention
+            .send_if_modified(|current| std::mem::replace(current, retention) != retention);
         set
     }
 

@@ -103,7 +103,8 @@ pub fn error(context: &str, status: &Status) -> OpError {
     }
     let reason = reason(status);
     // Do not repeat the context if the broker's message already starts with it.
-    let message = if reason.starts_with(context) { reason.into() } else { format!("{context}: {reason}") };
+    let message =
+        if reason.starts_with(context) { reason.into() } else { format!("{context}: {reason}") };
     let mut error = OpError::refused(message);
     error.not_found = status.code() == Code::NotFound;
     error.is_unauthenticated = status.code() == Code::Unauthenticated;
@@ -137,6 +138,9 @@ mod tests {
         let message_for =
             |reason: &str| error("topic `t` cannot be made", &Status::not_found(reason)).message;
         assert_eq!(message_for("no room"), "topic `t` cannot be made: no room");
-        assert_eq!(message_for("topic `t` cannot be made: no room"), "topic `t` cannot be made: no room");
+        assert_eq!(
+            message_for("topic `t` cannot be made: no room"),
+            "topic `t` cannot be made: no room"
+        );
     }
 }

@@ -20,7 +20,10 @@ pub(crate) struct ChoiceParser {
     accepts: fn(&str) -> bool,
 }
 
-fn choice_parser<const N: usize>(canonical: [&'static str; N], accepts: fn(&str) -> bool) -> ChoiceParser {
+fn choice_parser<const N: usize>(
+    canonical: [&'static str; N],
+    accepts: fn(&str) -> bool,
+) -> ChoiceParser {
     ChoiceParser { canonical: canonical.into(), accepts }
 }
 
@@ -47,11 +50,15 @@ pub(crate) fn intent() -> ChoiceParser {
 }
 
 pub(crate) fn wal_sync_mode() -> ChoiceParser {
-    choice_parser(["async", "os_cache_flush", "fsync_batch"], |text| WalSyncMode::parse(text).is_ok())
+    choice_parser(["async", "os_cache_flush", "fsync_batch"], |text| {
+        WalSyncMode::parse(text).is_ok()
+    })
 }
 
 pub(crate) fn persistence() -> ChoiceParser {
-    choice_parser(Persistence::SELECTABLE.map(Persistence::as_str), |text| Persistence::parse(text).is_ok())
+    choice_parser(Persistence::SELECTABLE.map(Persistence::as_str), |text| {
+        Persistence::parse(text).is_ok()
+    })
 }
 
 pub(crate) fn storage_mode() -> ChoiceParser {
@@ -77,7 +84,9 @@ pub(crate) fn avro_json() -> ChoiceParser {
 }
 
 pub(crate) fn compatibility() -> ChoiceParser {
-    choice_parser(["none", "backward", "forward", "full"], |text| text.parse::<Compatibility>().is_ok())
+    choice_parser(["none", "backward", "forward", "full"], |text| {
+        text.parse::<Compatibility>().is_ok()
+    })
 }
 
 pub(crate) fn json_level() -> ChoiceParser {

@@ -94,7 +94,10 @@ impl Op {
 
 /// Converts JSON arguments to command-line arguments, positional ones first. Default values are
 /// omitted.
-pub(crate) fn cli_arguments<'a>(command: &'a Command, arguments: &Map<String, Value>) -> Vec<CliArgument<'a>> {
+pub(crate) fn cli_arguments<'a>(
+    command: &'a Command,
+    arguments: &Map<String, Value>,
+) -> Vec<CliArgument<'a>> {
     let (bare, flagged): (Vec<_>, Vec<_>) =
         command.get_arguments().partition(|argument| argument.is_positional());
     let mut words = Vec::new();
@@ -129,7 +132,11 @@ fn value_strings(value: &Value) -> Vec<String> {
 }
 
 /// Rewrites a clap error so that it uses JSON argument names instead of command-line flags.
-fn describe_parse_error(command: &Command, error: &clap::Error, renamed: ArgumentRenames) -> String {
+fn describe_parse_error(
+    command: &Command,
+    error: &clap::Error,
+    renamed: ArgumentRenames,
+) -> String {
     let mut flags: Vec<(String, &str)> = command
         .get_arguments()
         .map(|argument| {

@@ -98,7 +98,8 @@ fn make_portable(schema: &mut Value) {
         members.remove("type");
         members.insert("anyOf".into(), branches.into());
     }
-    let is_annotation = |name: &String| matches!(name.as_str(), "description" | "title" | "default");
+    let is_annotation =
+        |name: &String| matches!(name.as_str(), "description" | "title" | "default");
     if members.keys().all(is_annotation) {
         let types = ["object", "array", "string", "number", "boolean", "null"];
         members.insert("anyOf".into(), types.map(|one| json!({ "type": one })).to_vec().into());

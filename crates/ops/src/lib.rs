@@ -10,6 +10,7 @@
 pub mod args;
 pub mod brokers;
 pub mod channel;
+mod choices;
 pub mod cluster;
 mod command_line;
 mod contract;
@@ -33,7 +34,6 @@ pub mod tier;
 pub mod tools;
 pub mod topics;
 pub mod view;
-mod choices;
 
 pub use danube_catalog::access::{Effect, Permission};
 pub use danube_core::text;

@@ -221,7 +221,9 @@ impl Op {
     pub(crate) fn cli_command(&self) -> Command {
         let command = self.command();
         // An operation that always requires confirmation defines its own `-y`.
-        if !self.can_destroy() || command.get_arguments().any(|argument| argument.get_short() == Some('y')) {
+        if !self.can_destroy()
+            || command.get_arguments().any(|argument| argument.get_short() == Some('y'))
+        {
             return command;
         }
         let help = "Skip the confirmation prompt, which is shown only at a terminal";

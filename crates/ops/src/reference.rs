@@ -34,7 +34,8 @@ fn section(op: &Op) -> String {
     let tool = tool.map(|tool| tool.name()).unwrap_or_default();
     let aliases = alias_list(op);
     let aliases = if aliases.is_empty() { String::new() } else { format!(" Also: `{aliases}`.") };
-    let help = op.cli_command().bin_name(call.clone()).term_width(100).render_long_help().to_string();
+    let help =
+        op.cli_command().bin_name(call.clone()).term_width(100).render_long_help().to_string();
     let help: Vec<&str> = help.lines().map(str::trim_end).collect();
     let help = help.join("\n");
     format!(
@@ -67,7 +68,8 @@ mod tests {
                 .split_whitespace()
                 .try_fold(&parent, |within, word| within.find_subcommand(word));
             assert!(within.and_then(|within| within.find_subcommand(verb)).is_some(), "{verb}");
-            let tool = tools(ToolAccess::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
+            let tool =
+                tools(ToolAccess::Destructive).find(|tool| tool.op.spec.path == op.spec.path);
             let name = tool.map(|tool| tool.name()).expect("a tool");
             assert!(names.contains(&name) && page.contains(&format!("Tool: `{name}`")), "{name}");
             assert!(op.output_schema().contains_key("type"), "{name} has no output schema");

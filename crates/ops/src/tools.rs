@@ -204,7 +204,8 @@ impl Op {
         let command = self.command();
         let line = cli_arguments(&command, arguments);
         let declares = |text: &str| {
-            manifest::read("manifest", text).is_ok_and(|read| Manifest::declares_access_control(&read))
+            manifest::read("manifest", text)
+                .is_ok_and(|read| Manifest::declares_access_control(&read))
         };
         let is_declared = line.iter().any(|(flag, value)| {
             *flag == Some("manifest") && value.as_deref().is_some_and(declares)
@@ -317,7 +318,9 @@ impl Tool {
         if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
             let own = std::mem::take(properties).into_iter();
             let own = own.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
-            properties.extend(own.map(|(name, property)| (self.exposed_name(&name).to_owned(), property)));
+            properties.extend(
+                own.map(|(name, property)| (self.exposed_name(&name).to_owned(), property)),
+            );
             if level < ToolAccess::Destructive && removes {
                 properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
             } else if removes {
@@ -416,7 +419,8 @@ mod tests {
 
     #[test]
     fn every_operation_is_a_tool_with_a_name_of_its_own() {
-        let names: BTreeSet<String> = tools(ToolAccess::Destructive).map(|tool| tool.name()).collect();
+        let names: BTreeSet<String> =
+            tools(ToolAccess::Destructive).map(|tool| tool.name()).collect();
         assert_eq!(names.len(), OPS.len());
         for (path, ..) in TOOL_NAMES {
             assert!(OPS.iter().any(|op| op.spec.path == *path), "{path:?} is no operation");
@@ -430,8 +434,13 @@ mod tests {
     fn lower_levels_offer_fewer_tools() {
         let names = |level| tools(level).map(|tool| tool.name()).collect::<Vec<_>>();
         let has = |level, name: &str| names(level).iter().any(|known| known == name);
-        assert!(has(ToolAccess::ReadOnly, "describe_topic") && !has(ToolAccess::ReadOnly, "create_topic"));
-        assert!(has(ToolAccess::Default, "create_topic") && !has(ToolAccess::Default, "delete_topic"));
+        assert!(
+            has(ToolAccess::ReadOnly, "describe_topic")
+                && !has(ToolAccess::ReadOnly, "create_topic")
+        );
+        assert!(
+            has(ToolAccess::Default, "create_topic") && !has(ToolAccess::Default, "delete_topic")
+        );
         assert!(has(ToolAccess::Destructive, "delete_topic"));
     }
 
@@ -441,7 +450,8 @@ mod tests {
         let arguments = |value: Value| value.as_object().cloned().expect("an object");
         let delete = tool("delete_topic").expect("a tool");
         let topic = json!({"topic": "/default/t"});
-        let error = delete.call(ToolAccess::Destructive, arguments(topic)).expect_err("unconfirmed");
+        let error =
+            delete.call(ToolAccess::Destructive, arguments(topic)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
         let confirmed = json!({"topic": "/default/t", "confirm": true});
         assert!(delete.call(ToolAccess::Destructive, arguments(confirmed)).is_ok());
@@ -451,7 +461,8 @@ mod tests {
         assert!(apply.call(ToolAccess::Destructive, arguments(prune)).is_err());
         for prune in [json!("true"), json!(["true"])] {
             let prune = json!({"manifest": "topics: []", "prune": prune});
-            let error = apply.call(ToolAccess::Destructive, arguments(prune)).expect_err("unconfirmed");
+            let error =
+                apply.call(ToolAccess::Destructive, arguments(prune)).expect_err("unconfirmed");
             assert!(error.message.contains("was not confirmed"), "{error}");
         }
         let dry = json!({"manifest": "topics: []", "prune": true, "dry_run": true});

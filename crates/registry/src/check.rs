@@ -2,9 +2,9 @@
 //! `CheckSchema` reports them as structured data.
 
 use crate::Schemas;
-use crate::verdict::{SchemaCheckResult, SchemaCheckInput, check_definition};
+use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
 use danube_core::schema::{JsonLevel, ProtobufLevel};
-use danube_core::{Compatibility, Fault, CompatibilityLevels, SubjectName};
+use danube_core::{Compatibility, CompatibilityLevels, Fault, SubjectName};
 use danube_schema::{Break, Direction, Warning};
 use danube_wire::proto::{control, danube_schema as proto};
 
@@ -32,8 +32,9 @@ pub async fn whole(
 ) -> Result<control::CheckSchemaResponse, Fault> {
     let subject = SubjectName::parse(&request.subject)?;
     let view = schemas.catalog.view();
-    let mut levels: CompatibilityLevels =
-        view.subject_record(subject.as_str()).map_or_else(CompatibilityLevels::default, |record| record.levels);
+    let mut levels: CompatibilityLevels = view
+        .subject_record(subject.as_str())
+        .map_or_else(CompatibilityLevels::default, |record| record.levels);
     if let Some(level) = &request.json_level {
         levels.json = level.parse::<JsonLevel>()?;
     }
@@ -62,7 +63,10 @@ pub async fn whole(
     })
 }
 
-async fn run_check(schemas: &Schemas, question: SchemaCheckInput) -> Result<SchemaCheckResult, Fault> {
+async fn run_check(
+    schemas: &Schemas,
+    question: SchemaCheckInput,
+) -> Result<SchemaCheckResult, Fault> {
     let view = schemas.catalog.view();
     schemas.work(move |compiled| check_definition(compiled, &view, question)).await
 }

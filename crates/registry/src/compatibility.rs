@@ -48,14 +48,19 @@ pub async fn set_with_levels(
     })
 }
 
-async fn propose(schemas: &Schemas, change: SetCompatibility) -> Result<CompatibilitySettings, Fault> {
+async fn propose(
+    schemas: &Schemas,
+    change: SetCompatibility,
+) -> Result<CompatibilitySettings, Fault> {
     let subject = change.subject.clone();
     match schemas.catalog.commit_and_wait(change).await? {
         Outcome::CompatibilitySet { promise } => {
             tracing::info!(%subject, mode = %promise.mode, "compatibility set");
             Ok(promise)
         }
-        other => Err(Fault::internal(format!("unexpected catalog response to setting the compatibility mode: {other:?}"))),
+        other => Err(Fault::internal(format!(
+            "unexpected catalog response to setting the compatibility mode: {other:?}"
+        ))),
     }
 }
 

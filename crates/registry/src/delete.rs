@@ -42,7 +42,9 @@ async fn delete(
     let change = DeleteSchema { subject: subject.clone(), version, by: caller.by("") };
     let outcome = schemas.catalog.commit_and_wait(change).await?;
     let Outcome::SchemaDeleted { versions } = outcome else {
-        return Err(Fault::internal(format!("unexpected catalog response to deleting a version: {outcome:?}")));
+        return Err(Fault::internal(format!(
+            "unexpected catalog response to deleting a version: {outcome:?}"
+        )));
     };
     tracing::info!(%subject, ?versions, "schema versions deleted");
     Ok(versions)

@@ -26,7 +26,7 @@ pub mod topic_config;
 mod verdict;
 
 pub use schemas::Schemas;
-pub use schemas::gate::{ValidatorSnapshot, TaggedPayload, TopicValidator};
+pub use schemas::gate::{TaggedPayload, TopicValidator, ValidatorSnapshot};
 pub use topic_config::{RequestedSchemaVersion, adopt, choose, describe};
 
 /// Handlers of the schema RPCs that only the native control API has.

@@ -5,12 +5,12 @@
 
 use crate::Schemas;
 use crate::compiled::SchemaCache;
-use crate::verdict::{SchemaCheckResult, SchemaCheckInput, check_definition};
+use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_catalog::ObjectKey;
 use danube_catalog::change::{LABEL_LEN_MAX, Outcome, RegisterSchema};
-use danube_catalog::manifest::{self, Manifest, PlanOptions, Plan};
+use danube_catalog::manifest::{self, Manifest, Plan, PlanOptions};
 use danube_catalog::manifest::{SchemaFacts, SchemaSource};
 use danube_core::{Compatibility, Fault, FaultKind, SubjectName};
 use danube_schema::Verdict;
@@ -46,7 +46,8 @@ pub async fn call(
                 levels: None,
             },
         );
-        let found = schemas.work(move |compiled| check_definition(compiled, &view, question)).await?;
+        let found =
+            schemas.work(move |compiled| check_definition(compiled, &view, question)).await?;
         let fingerprint = found.schema.fingerprint().as_str().to_owned();
         if let Some((id, version)) = found.same {
             return Ok(response(id.0, version, false, fingerprint));
@@ -75,7 +76,9 @@ pub async fn call(
                 return Ok(response(id.0, version, is_new, fingerprint));
             }
             Ok(other) => {
-                return Err(Fault::internal(format!("unexpected catalog response to registering a version: {other:?}")));
+                return Err(Fault::internal(format!(
+                    "unexpected catalog response to registering a version: {other:?}"
+                )));
             }
             // Retry only if a concurrent schema change explains the failure.
             Err(fault)

@@ -54,7 +54,9 @@ impl Schemas {
         work: impl FnOnce(&SchemaCache) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
         let _place = self.waiting.try_acquire().map_err(|_| {
-            Fault::exhausted(format!("too many schema checks: {CHECKS_WAITING_MAX} are already queued"))
+            Fault::exhausted(format!(
+                "too many schema checks: {CHECKS_WAITING_MAX} are already queued"
+            ))
         })?;
         let _turn = self.running.acquire().await.expect("the semaphore is never closed");
         let compiled = Arc::clone(&self.compiled);

@@ -4,7 +4,7 @@
 use crate::compiled::SchemaCache;
 use crate::references::LatestReferences;
 use danube_catalog::Catalog;
-use danube_core::{Compatibility, Fault, CompatibilityLevels, SchemaId, SchemaType, SubjectName};
+use danube_core::{Compatibility, CompatibilityLevels, Fault, SchemaId, SchemaType, SubjectName};
 use danube_schema::{Schema, Verdict, check};
 use std::collections::BTreeMap;
 use std::sync::Arc;

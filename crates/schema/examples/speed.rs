@@ -77,7 +77,8 @@ fn main() {
         let new = make(200);
         let parsed = start.elapsed();
         let start = Instant::now();
-        let verdict = check(Compatibility::Backward, CompatibilityLevels::default(), &existing, &new);
+        let verdict =
+            check(Compatibility::Backward, CompatibilityLevels::default(), &existing, &new);
         println!(
             "{kind}: 200 fields against 100 versions: {:?} ({}), parsing one: {parsed:?}",
             start.elapsed(),

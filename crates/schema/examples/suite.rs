@@ -6,7 +6,8 @@
 //! ```
 
 use danube_schema::{
-    Compatibility, JsonLevel, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check,
+    Compatibility, CompatibilityLevels, JsonLevel, NoReferences, PayloadLimits, Schema, SchemaType,
+    check,
 };
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -84,7 +85,8 @@ struct Tally {
 
 impl Tally {
     fn group(&mut self, what: &str, schema: &Schema, group: &Value, uri: &str) {
-        let strict = CompatibilityLevels { json: JsonLevel::Strict, ..CompatibilityLevels::default() };
+        let strict =
+            CompatibilityLevels { json: JsonLevel::Strict, ..CompatibilityLevels::default() };
         for test in group["tests"].as_array().expect("a list") {
             let only = json!({"$schema": uri, "enum": [test["data"]]}).to_string();
             let only = Schema::parse(SchemaType::JsonSchema, only.as_bytes(), &NoReferences)

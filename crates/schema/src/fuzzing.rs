@@ -4,7 +4,9 @@
 //! The fuzz targets in `fuzz/` call these functions, and the ordinary tests run them over the fuzz
 //! corpus.
 
-use crate::{Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check};
+use crate::{
+    Compatibility, CompatibilityLevels, NoReferences, PayloadLimits, Schema, SchemaType, check,
+};
 
 /// Low validation limits that keep each fuzz input fast.
 const LIMITS: PayloadLimits =

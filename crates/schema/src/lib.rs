@@ -22,7 +22,9 @@ mod verdict;
 
 pub use avro::AvroJson;
 pub use compatibility::check;
-pub use danube_core::schema::{Compatibility, JsonLevel, CompatibilityLevels, ProtobufLevel, SchemaType};
+pub use danube_core::schema::{
+    Compatibility, CompatibilityLevels, JsonLevel, ProtobufLevel, SchemaType,
+};
 pub use error::{PayloadFault, SchemaError};
 pub use fingerprint::Fingerprint;
 pub use infer::infer;

@@ -225,7 +225,12 @@ impl Schema {
 
     /// Records the incompatibilities between this version and `new`, in the direction that
     /// `findings` specifies.
-    pub(crate) fn compare(&self, new: &Schema, levels: CompatibilityLevels, findings: &mut Findings<'_>) {
+    pub(crate) fn compare(
+        &self,
+        new: &Schema,
+        levels: CompatibilityLevels,
+        findings: &mut Findings<'_>,
+    ) {
         match (&self.body, &new.body) {
             (SchemaBody::Avro(old), SchemaBody::Avro(new)) => match findings.direction() {
                 Direction::NewReadsOld => new.check_can_read(old, findings),

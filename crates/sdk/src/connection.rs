@@ -27,7 +27,11 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 impl Default for ClientOptions {
     fn default() -> ClientOptions {
         ClientOptions {
-            connector: Connector { client: CLIENT_NAME, keep_alive: KEEP_ALIVE, ..Connector::default() },
+            connector: Connector {
+                client: CLIENT_NAME,
+                keep_alive: KEEP_ALIVE,
+                ..Connector::default()
+            },
             call_timeout: Duration::from_secs(30),
             backoff_initial: Duration::from_millis(50),
             backoff_max: Duration::from_secs(2),

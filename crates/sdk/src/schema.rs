@@ -205,7 +205,11 @@ pub(crate) fn write<T: Serialize + ?Sized>(
         Some(schema) => schema.codec.encode(value),
         None => write_json(value),
     };
-    written.map_err(|why| Error::Payload { of: describe_target(topic, schema), doing: "written", why })
+    written.map_err(|why| Error::Payload {
+        of: describe_target(topic, schema),
+        doing: "written",
+        why,
+    })
 }
 
 /// Decodes a payload with `schema`, or as JSON if there is none. `topic` is used in the error.

@@ -9,7 +9,9 @@
 //! Law: nothing is asserted about time here; the figures are read by people.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
+use danube_core::delivery::{
+    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+};
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick};
 use std::collections::VecDeque;
 use std::hint::black_box;

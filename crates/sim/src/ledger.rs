@@ -5,7 +5,8 @@
 
 use crate::ahead::Ahead;
 use danube_core::delivery::{
-    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, DeliveryNotice, Progress, ProgressStep, DeliveryEngine,
+    AttemptId, DeliveryEngine, DeliveryNotice, EngineConfig, EngineEffect, EngineEvent,
+    EventOutcome, Progress, ProgressStep,
 };
 use danube_core::{ConsumerId, Offset, SubscriptionType, Tick};
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,7 +202,9 @@ impl Ledger {
                 self.out.remove(&offset.0);
             }
             EngineEffect::Note(DeliveryNotice::AckTimeout(offset)) => self.relieve(*offset),
-            EngineEffect::Note(DeliveryNotice::Dropped(offset) | DeliveryNotice::Unmatched(offset)) => {
+            EngineEffect::Note(
+                DeliveryNotice::Dropped(offset) | DeliveryNotice::Unmatched(offset),
+            ) => {
                 self.reasons.insert(offset.0);
             }
             EngineEffect::Note(DeliveryNotice::Gap { first, end }) => {
@@ -276,7 +279,9 @@ impl Ledger {
                 self.acked.clear();
                 self.reopen();
             }
-            ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. } | ProgressStep::Task(_) => {}
+            ProgressStep::Delivered { .. }
+            | ProgressStep::Delayed { .. }
+            | ProgressStep::Task(_) => {}
         }
     }
 

@@ -74,7 +74,8 @@ impl Mutant {
     pub(crate) fn effects(self, effects: &mut Vec<EngineEffect>, chance: &mut Chance) {
         match self {
             Mutant::RepeatsDeliveries => {
-                let again = effects.iter().rfind(|e| matches!(e, EngineEffect::Deliver { .. })).cloned();
+                let again =
+                    effects.iter().rfind(|e| matches!(e, EngineEffect::Deliver { .. })).cloned();
                 if chance.one_in(8) {
                     effects.extend(again);
                 }
@@ -116,7 +117,8 @@ impl Mutant {
 }
 
 fn swap(effects: &mut [EngineEffect]) {
-    let mut places = (0..effects.len()).filter(|n| matches!(effects[*n], EngineEffect::Deliver { .. }));
+    let mut places =
+        (0..effects.len()).filter(|n| matches!(effects[*n], EngineEffect::Deliver { .. }));
     if let (Some(first), Some(second)) = (places.next(), places.next()) {
         effects.swap(first, second);
     }

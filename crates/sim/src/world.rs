@@ -7,7 +7,8 @@ use crate::chance::Chance;
 use crate::invariants;
 use crate::{Failure, Ledger, Mutant, Report, Sight};
 use danube_core::delivery::{
-    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine,
+    AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome,
+    FetchedMessage, Progress,
 };
 use danube_core::{ConsumerId, Offset, Tick};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -63,7 +64,12 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, mut config: EngineConfig, chance: Chance, mutant: Option<Mutant>) -> World {
+    pub fn new(
+        seed: u64,
+        mut config: EngineConfig,
+        chance: Chance,
+        mutant: Option<Mutant>,
+    ) -> World {
         let ledger = Ledger::new(&config);
         if mutant == Some(Mutant::DelaysFillTheWindow) {
             config.delayed_max = 0;

@@ -8,7 +8,7 @@ use crate::format::header::file_number;
 use crate::journal::space::{ensure_reserve_file, reserve_bytes};
 use crate::options::clock::RetentionClock;
 use crate::read::FileCache;
-use crate::shared::{WriterCommand, SharedLog};
+use crate::shared::{SharedLog, WriterCommand};
 use danube_core::{Tick, WallMs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,19 +16,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-pub(crate) mod snapshot;
+mod adopt;
 pub(crate) mod checkpoint;
 mod decide;
-mod adopt;
-mod retained;
-mod throttle;
 mod release;
+mod retained;
 mod rewrite;
 mod seal;
+pub(crate) mod snapshot;
 mod spares;
+mod throttle;
 mod trim;
 
-use decide::{SegmentUsage, CompactionRules, plan_compaction};
+use decide::{CompactionRules, SegmentUsage, plan_compaction};
 use retained::{RetainedOffsets, reclaimable_bytes};
 use throttle::CompactionThrottle;
 pub(crate) use throttle::flush;
@@ -145,7 +145,8 @@ impl Compactor {
             return self.throttle.sync_if_due();
         }
         let done = self.run_limited_pass(ROUND_FILES_MAX);
-        self.backoff_rounds = if self.out_of_space { (2 * self.backoff_rounds).min(BACKOFF_ROUNDS_MAX) } else { 1 };
+        self.backoff_rounds =
+            if self.out_of_space { (2 * self.backoff_rounds).min(BACKOFF_ROUNDS_MAX) } else { 1 };
         self.rounds_to_skip = if self.out_of_space { self.backoff_rounds } else { 0 };
         done
     }
@@ -308,7 +309,8 @@ impl Compactor {
     /// Publishes the segment counts to the statistics counters.
     fn publish_counts(&self) {
         let counters = &self.shared.counters;
-        let waiting = self.pending_compaction.iter().filter(|file| self.sealed.contains_key(file)).count();
+        let waiting =
+            self.pending_compaction.iter().filter(|file| self.sealed.contains_key(file)).count();
         counters.pending_compaction.store(waiting as u64, Relaxed);
         counters.segments.store((self.sealed.len() - waiting) as u64, Relaxed);
     }

@@ -126,7 +126,9 @@ impl Journal {
         tip: JournalTip,
     ) -> Result<(), AppendError> {
         let mut reserved = self.extend(bytes, priority);
-        if reserved.is_err() && priority != WritePriority::Large && self.shared.reserve.load(Acquire) > 0
+        if reserved.is_err()
+            && priority != WritePriority::Large
+            && self.shared.reserve.load(Acquire) > 0
         {
             let _ = self.finish_sync();
             if self.needs_rewrite {
@@ -146,7 +148,10 @@ impl Journal {
                 tracing::warn!(%error, "the journal's disk is full; accepting only small messages and acks");
                 self.shared.wake.notify();
             }
-            Ok(()) if priority == WritePriority::Large && self.shared.disk_full.swap(false, Relaxed) => {
+            Ok(())
+                if priority == WritePriority::Large
+                    && self.shared.disk_full.swap(false, Relaxed) =>
+            {
                 tracing::info!("the journal's disk has free space again");
             }
             _ => {}

@@ -61,9 +61,9 @@ mod topic;
 #[cfg(test)]
 mod tests;
 
-pub use compact::snapshot::{LogSnapshot, SnapshotSegment, LogSnapshotter};
 pub use compact::checkpoint::CHECKPOINT_VERSION;
-pub use error::{AppendError, CloseError, Damage, OpenError, ReadError, MaintenanceError};
+pub use compact::snapshot::{LogSnapshot, LogSnapshotter, SnapshotSegment};
+pub use error::{AppendError, CloseError, Damage, MaintenanceError, OpenError, ReadError};
 pub use format::batch::{RecordBatch, RecordBatchBuilder};
 pub use format::frame::FRAME_PAYLOAD_MAX;
 pub use format::header::FORMAT_VERSION as JOURNAL_VERSION;
@@ -76,7 +76,7 @@ pub use segment::SEGMENT_VERSION;
 pub use shared::Appended;
 pub use shared::health::DiskFailure;
 pub use ship::rebuild::{LogRebuilder, RebuildError};
-pub use ship::{WalChunk, WalReader, ChunkTopic};
+pub use ship::{ChunkTopic, WalChunk, WalReader};
 pub use store::Store;
 pub use store::topic_log::append::{PendingAppends, WriterWakeup};
 pub use store::topic_log::copy::ImportError;

@@ -7,8 +7,8 @@
 //! data has moved meanwhile, in which case the read is retried at its new location.
 
 use crate::error::ReadError;
-use crate::segment::{FrameMessages, ExtentReader, ExtentItem};
-use crate::shared::{ReadRequest, SharedLog, ReadKind, complete};
+use crate::segment::{ExtentItem, ExtentReader, FrameMessages};
+use crate::shared::{ReadKind, ReadRequest, SharedLog, complete};
 use crate::topic::export::ExportedFrames;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use crate::topic::{ReadRange, Topic, TopicState};
@@ -108,7 +108,8 @@ impl Readers {
                 Err(failure) => {
                     // If compaction or retention has changed the location, plan the read again.
                     let is_current = |state: &TopicState| state.plan_read(from, limit) == plan;
-                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current) {
+                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current)
+                    {
                         return Err(error);
                     }
                 }
@@ -153,7 +154,11 @@ impl Readers {
 
     /// Takes the extent of `range` from the cache for exclusive use, or opens it. Also returns the
     /// journal's current rewrite count.
-    fn open_extent(&self, topic: &Topic, range: &ReadRange) -> Result<(u64, ExtentReader), ReadFailure> {
+    fn open_extent(
+        &self,
+        topic: &Topic,
+        range: &ReadRange,
+    ) -> Result<(u64, ExtentReader), ReadFailure> {
         let ReadRange { extent, index } = range;
         let rewrites = self.shared.rewrites.load(Acquire);
         let mut open = self.open.lock();
@@ -208,7 +213,8 @@ impl Readers {
                 Err(failure) => {
                     self.files.evict(extent.file);
                     let is_current = |state: &TopicState| state.extents.contains(&extent);
-                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current) {
+                    if let Some(error) = classify_failure(&self.shared, topic, failure, &is_current)
+                    {
                         return Err(error);
                     }
                 }

@@ -148,7 +148,12 @@ pub(crate) fn replay_journal(
             incarnation: incarnation.unwrap_or(0),
             ..RecoveredLog::default()
         },
-        replayed: RecoveryProgress { files: 0, files_total: files.len() as u64, bytes: 0, bytes_total },
+        replayed: RecoveryProgress {
+            files: 0,
+            files_total: files.len() as u64,
+            bytes: 0,
+            bytes_total,
+        },
         progress,
     };
     if let Some(first) = files.first()
@@ -249,9 +254,13 @@ impl Recovery<'_> {
         let start_lsn = header.map_or(0, |header| header.start_lsn);
         self.found.files.insert(*sequence, start_lsn);
         self.apply_adoptions_until(start_lsn);
-        let lowest_start = files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
+        let lowest_start =
+            files[at..].iter().filter_map(|file| file.header).map(|it| it.start_lsn).min();
         if let Some(before) = before {
-            self.detect_power_loss(before.header, header.map(|header| (header.incarnation, header.boot)));
+            self.detect_power_loss(
+                before.header,
+                header.map(|header| (header.incarnation, header.boot)),
+            );
             if before.sequence.saturating_add(1) != *sequence {
                 self.mark_file_missing(before.sequence.saturating_add(1));
             }
@@ -266,7 +275,12 @@ impl Recovery<'_> {
         {
             // All earlier frames were durable when this file was created, so the gap is damage.
             let hole = self.hole.take().unwrap_or(JournalPosition { file: *sequence, position: 0 });
-            self.handle_missing_frames(start_lsn - expected, header.previous, header.previous_extras, hole);
+            self.handle_missing_frames(
+                start_lsn - expected,
+                header.previous,
+                header.previous_extras,
+                hole,
+            );
             self.expected = Some(start_lsn);
         }
     }
@@ -304,16 +318,27 @@ impl Recovery<'_> {
             self.detect_power_loss(last.header, Some((u32::MAX, boot)));
             self.found.next_sequence = last.sequence.saturating_add(1);
             let is_intact = last.header.is_some() && self.hole.is_none();
-            let tip = self.expected.filter(|_| is_intact).map(|lsn| JournalTip { lsn, ..self.found.tip });
+            let tip =
+                self.expected.filter(|_| is_intact).map(|lsn| JournalTip { lsn, ..self.found.tip });
             let mark = tip.map(|tip| mark(tip, self.found.tail_lost));
             let unnamed = last.path == journal_new_path(self.dir);
             let before = files.pop().filter(|_| unnamed).zip(self.ends.iter().nth_back(1));
             if let Some((file, (end, damaged))) = before {
                 let (end, stays) = (*end, *damaged);
-                self.found.unsynced_files.push(UnsyncedFile { file, end, sync_in_place: stays, mark: None });
+                self.found.unsynced_files.push(UnsyncedFile {
+                    file,
+                    end,
+                    sync_in_place: stays,
+                    mark: None,
+                });
             }
             let stays = mark.is_none() || (self.marked && !unnamed);
-            self.found.unsynced_files.push(UnsyncedFile { file: last, end: self.end, sync_in_place: stays, mark });
+            self.found.unsynced_files.push(UnsyncedFile {
+                file: last,
+                end: self.end,
+                sync_in_place: stays,
+                mark,
+            });
         }
         for state in self.found.topics.values_mut() {
             state.written_end = state.committed_end;

@@ -16,7 +16,7 @@ pub(crate) mod scan;
 mod window;
 mod write;
 
-pub(crate) use read::{Corruption, FrameMessages, ExtentReader, ExtentItem};
+pub(crate) use read::{Corruption, ExtentItem, ExtentReader, FrameMessages};
 pub(crate) use write::SegmentWriter;
 
 /// Format version of a segment's indexes, topic directory and footer.

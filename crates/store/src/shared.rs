@@ -11,9 +11,9 @@ use crate::format::header::{file_path, is_journal};
 use crate::options::StoreOptions;
 use crate::options::flush_times::FlushCounters;
 use crate::options::tuning::EffectiveTuning;
+use crate::shared::deferred::DeferredAcks;
 use crate::shared::health::DiskHealth;
 use crate::shared::queue::{Queue, Refused};
-use crate::shared::deferred::DeferredAcks;
 use crate::shared::wake::WakeSignal;
 use crate::topic::Topic;
 use crate::topic::export::ExportedFrames;
@@ -31,9 +31,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+pub(crate) mod deferred;
 pub(crate) mod health;
 pub(crate) mod queue;
-pub(crate) mod deferred;
 pub(crate) mod wake;
 
 /// The offsets assigned to a successful append.
@@ -108,12 +108,25 @@ pub(crate) enum WritePayload {
         done: Option<LogCallback<Appended, AppendError>>,
     },
     /// Records subscription progress; `payload` is the encoding of `records`.
-    Record { records: Vec<ProgressRecord>, payload: Vec<u8>, done: Option<LogCallback<(), AppendError>> },
+    Record {
+        records: Vec<ProgressRecord>,
+        payload: Vec<u8>,
+        done: Option<LogCallback<(), AppendError>>,
+    },
     /// Starts an empty topic as a branch that shares the messages of `source` below offset `end`.
     /// Completes with the frame's log sequence number.
-    Branch { source: Arc<Topic>, end: u64, payload: Vec<u8>, done: Option<LogCallback<u64, AppendError>> },
+    Branch {
+        source: Arc<Topic>,
+        end: u64,
+        payload: Vec<u8>,
+        done: Option<LogCallback<u64, AppendError>>,
+    },
     /// Imports a topic's metadata from another broker's log.
-    State { point: Box<TopicSnapshot>, payload: Vec<u8>, done: Option<LogCallback<(), AppendError>> },
+    State {
+        point: Box<TopicSnapshot>,
+        payload: Vec<u8>,
+        done: Option<LogCallback<(), AppendError>>,
+    },
 }
 
 /// The original offset and time of messages that are imported from another log.

@@ -85,7 +85,8 @@ impl Drop for WalReader {
     fn drop(&mut self) {
         // Hold the lock that a new reader takes, so that this cannot release that reader's files.
         let files = self.shared.files.lock();
-        if self.shared.wal_reader_counts[self.destination as usize].load(Acquire) != self.generation {
+        if self.shared.wal_reader_counts[self.destination as usize].load(Acquire) != self.generation
+        {
             return;
         }
         if self.destination == WalDestination::ObjectStore {
@@ -104,7 +105,8 @@ impl WalReader {
         let files = FileCache::new(Arc::clone(&shared), Arc::clone(&shared.disk));
         // Hold this file from now on, unless it is already being sealed.
         let journal_files = shared.files.lock();
-        let (first, lsn) = journal_files.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
+        let (first, lsn) =
+            journal_files.first_key_value().map_or((0, 0), |(file, lsn)| (*file, *lsn));
         shared.uploaded_below.store(first, Release);
         let (destination, at) = (WalDestination::ObjectStore, (first, FILE_HEADER_LEN as u64));
         let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
@@ -119,7 +121,14 @@ impl WalReader {
         let (destination, at) = (WalDestination::WriteBuffer, (u64::MAX, 0));
         let generation = shared.wal_reader_counts[destination as usize].fetch_add(1, AcqRel) + 1;
         shared.deferred_acks.buffer.resume();
-        WalReader { shared, files, tip: JournalTip { lsn: from, ..JournalTip::default() }, at, destination, generation }
+        WalReader {
+            shared,
+            files,
+            tip: JournalTip { lsn: from, ..JournalTip::default() },
+            at,
+            destination,
+            generation,
+        }
     }
 
     fn deferred_acks(&self) -> &DeferredAckQueue {
@@ -212,9 +221,11 @@ impl WalReader {
             let begun = (self.tip, self.at);
             let error = match self.read_chunk((number, id), bytes_max, end) {
                 Ok(cut) => return Ok(Some(cut)),
-                Err(error) => {
-                    MaintenanceError::io("read a WAL chunk from", &self.shared.path(self.at.0), &error)
-                }
+                Err(error) => MaintenanceError::io(
+                    "read a WAL chunk from",
+                    &self.shared.path(self.at.0),
+                    &error,
+                ),
             };
             (self.tip, self.at) = begun;
             // Retry only if the file was sealed during the read because it could not be held any
@@ -230,7 +241,12 @@ impl WalReader {
         self.shared.files.lock().first_key_value().map(|(_, lsn)| *lsn)
     }
 
-    fn read_chunk(&mut self, (number, id): (u64, u128), bytes_max: usize, end: u64) -> io::Result<WalChunk> {
+    fn read_chunk(
+        &mut self,
+        (number, id): (u64, u128),
+        bytes_max: usize,
+        end: u64,
+    ) -> io::Result<WalChunk> {
         let header = FileHeader {
             version: FORMAT_VERSION,
             sequence: number,
@@ -265,7 +281,9 @@ impl WalReader {
         let all_topics = self.shared.topics.read();
         let waits = |topic: &TopicId| all_topics.get(topic).is_some_and(|it| it.waits_for_upload());
         let shares = by_topic.into_iter().filter(|(_, bytes)| *bytes > 0);
-        shares.map(|(topic, bytes)| ChunkTopic { topic, bytes, has_waiters: waits(&topic) }).collect()
+        shares
+            .map(|(topic, bytes)| ChunkTopic { topic, bytes, has_waiters: waits(&topic) })
+            .collect()
     }
 
     /// Returns the journal file that holds the next frame, and the log sequence number at which to
@@ -283,7 +301,12 @@ impl WalReader {
     }
 
     /// Copies the next frame from `scan` to `bytes`, re-encoding its header for file `number`.
-    fn copy_frame(&mut self, scan: &mut FrameScanner, number: u64, bytes: &mut Vec<u8>) -> io::Result<()> {
+    fn copy_frame(
+        &mut self,
+        scan: &mut FrameScanner,
+        number: u64,
+        bytes: &mut Vec<u8>,
+    ) -> io::Result<()> {
         let missing = |what: &str, lsn: u64| io::Error::other(format!("frame {lsn} {what}"));
         let expected = self.tip.lsn;
         match scan.read_frame(self.at.1)? {
@@ -298,7 +321,8 @@ impl WalReader {
                 header.unsynced = 0;
                 bytes.extend(header.encode(number));
                 bytes.extend(payload);
-                self.tip = JournalTip { lsn: expected + 1, topic: header.topic, extras: header.extras };
+                self.tip =
+                    JournalTip { lsn: expected + 1, topic: header.topic, extras: header.extras };
                 Ok(())
             }
             ScanResult::BadPayload(header) => Err(missing("is damaged", header.lsn)),

@@ -6,7 +6,7 @@
 //! the broker refuses to start until the operator runs `danube doctor --accept-lost-log`.
 //! `docs/formats/log-start.md` has the layout.
 
-use crate::disk::{Disk, write_atomically, read_available};
+use crate::disk::{Disk, read_available, write_atomically};
 use crate::error::OpenError;
 use crate::format::header::file_number;
 use crate::recover::lock::DirLock;
@@ -209,7 +209,8 @@ mod tests {
                 check(found, granted, opened).expect_err("the log does not match the catalog");
             assert!(mismatch.contains(message), "{mismatch}");
             assert!(mismatch.contains("`danube doctor --accept-lost-log /wal`"), "{mismatch}");
-            let accepted = found.unwrap_or(StartMarker { incarnation: Incarnation(0), accepted: true });
+            let accepted =
+                found.unwrap_or(StartMarker { incarnation: Incarnation(0), accepted: true });
             let accepted = Some(StartMarker { accepted: true, ..accepted });
             assert_eq!(check(accepted, granted, opened), Ok(()));
         }

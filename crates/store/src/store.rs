@@ -1,10 +1,10 @@
 //! [`Store`], the handle that owns a log directory, its threads and its topics.
 
 use crate::compact::Compactor;
-use crate::compact::snapshot::{SnapshotSegment, LogSnapshotter};
+use crate::compact::snapshot::{LogSnapshotter, SnapshotSegment};
 use crate::compact::{checkpoint, flush};
 use crate::disk::{Disk, OsDisk};
-use crate::error::{AppendError, CloseError, Damage, OpenError, MaintenanceError};
+use crate::error::{AppendError, CloseError, Damage, MaintenanceError, OpenError};
 use crate::journal::space::ensure_reserve_file;
 use crate::journal::writer::Writer;
 use crate::options::tuning::Tuning;
@@ -12,7 +12,7 @@ use crate::options::{RecoveryProgress, StoreOptions, StoreStats};
 use crate::read::{READERS, Readers};
 use crate::recover::lock::DirLock;
 use crate::recover::recover;
-use crate::shared::{WriterCommand, SharedLog};
+use crate::shared::{SharedLog, WriterCommand};
 use crate::ship::WalReader;
 use crate::store::topic_log::TopicLog;
 use crate::topic::{Topic, TopicState};

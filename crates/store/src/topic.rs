@@ -6,8 +6,8 @@
 
 use crate::error::Damage;
 use crate::format::batch::RecordBatch;
-use crate::format::directory::{TopicSnapshot, RecordedProgress};
-use crate::format::extent::{BatchLocation, Extent, IndexEntry, ExtentBuilder};
+use crate::format::directory::{RecordedProgress, TopicSnapshot};
+use crate::format::extent::{BatchLocation, Extent, ExtentBuilder, IndexEntry};
 use crate::format::lineage::{Lineage, TopicAncestry};
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::{Progress, ProgressRecord, ProgressStep};
@@ -257,7 +257,8 @@ impl TopicState {
 
     /// Applies one subscription progress record.
     pub(crate) fn apply(&mut self, record: &ProgressRecord) {
-        let tracked = self.progress.get_or_insert_with(record.subscription, RecordedProgress::default);
+        let tracked =
+            self.progress.get_or_insert_with(record.subscription, RecordedProgress::default);
         tracked.anchored |= matches!(record.step, ProgressStep::Moved { .. });
         tracked.progress.apply(&record.step);
     }
@@ -283,8 +284,7 @@ impl TopicState {
     /// Raises `offset_min` above every acknowledged offset, so that no new message is placed behind
     /// a cursor.
     pub(crate) fn raise_offset_min(&mut self) {
-        for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::ADOPTED)
-        {
+        for (_, tracked) in self.progress.iter().filter(|(id, _)| **id != SubscriptionId::ADOPTED) {
             let above = tracked.progress.finished_above_cursor().map(|(_, end)| end).last();
             let reached = above.unwrap_or(tracked.progress.cursor()).0;
             self.offset_min = self.offset_min.max(reached);

@@ -8,9 +8,9 @@
 //! that references it. A hard link keeps its source's age, so the grace period would not protect
 //! it.
 
-use crate::remote_checkpoint::upload_segment;
-use crate::objects::segment_path;
 use crate::location::RemoteStore;
+use crate::objects::segment_path;
+use crate::remote_checkpoint::upload_segment;
 use crate::restore::{CONCURRENT_STUBS, RestoreError, write_stub};
 use danube_store::SnapshotSegment;
 use danube_store::disk::OsDisk;
@@ -43,7 +43,10 @@ pub struct SegmentAdoption {
 impl RemoteCheckpoints {
     /// Pauses garbage collection and starts adopting segments from another broker's log.
     pub async fn begin_adoption(self) -> SegmentAdoption {
-        SegmentAdoption { _gc_paused: Arc::clone(&self.gc_lock).read_owned().await, checkpoints: self }
+        SegmentAdoption {
+            _gc_paused: Arc::clone(&self.gc_lock).read_owned().await,
+            checkpoints: self,
+        }
     }
 
     /// Requests a remote checkpoint without waiting for it, so that newly sealed segments are
@@ -75,7 +78,8 @@ impl SegmentAdoption {
             } else {
                 root.copy(&below(former, source), &below(own, target)).await?;
             }
-            write_stub(&self.checkpoints.store, segment_path(target), target.path.clone(), &OsDisk).await
+            write_stub(&self.checkpoints.store, segment_path(target), target.path.clone(), &OsDisk)
+                .await
         });
         copies.buffer_unordered(CONCURRENT_STUBS).try_collect().await
     }

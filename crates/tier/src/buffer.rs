@@ -12,7 +12,7 @@ use crate::objects::random_write_id;
 use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use bytes::Bytes;
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
-use danube_store::{WalChunk, WalReader, LogRebuilder, RebuildError, MaintenanceError};
+use danube_store::{LogRebuilder, MaintenanceError, RebuildError, WalChunk, WalReader};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError, Value, cmd};
 use std::fmt;
@@ -74,7 +74,9 @@ pub enum WriteBufferError {
     Unreachable(String),
     #[error("the write buffer may evict data: its maxmemory-policy is {0}; set it to noeviction")]
     EvictionEnabled(String),
-    #[error("only {confirmed} of {required} replicas of the write buffer confirmed a write in time")]
+    #[error(
+        "only {confirmed} of {required} replicas of the write buffer confirmed a write in time"
+    )]
     TooFewReplicas { confirmed: u32, required: u32 },
     #[error("a write buffer command failed: {0}")]
     Refused(#[from] RedisError),
@@ -95,7 +97,10 @@ struct ValkeyKeys(String);
 
 impl ValkeyKeys {
     fn new(location: &str, generation: u64) -> ValkeyKeys {
-        ValkeyKeys(format!("danube:{{{:016x}}}:{generation}", fnv1a_64(FNV_OFFSET_BASIS, location.as_bytes())))
+        ValkeyKeys(format!(
+            "danube:{{{:016x}}}:{generation}",
+            fnv1a_64(FNV_OFFSET_BASIS, location.as_bytes())
+        ))
     }
 
     fn stream_counter(&self) -> String {
@@ -156,7 +161,8 @@ impl ValkeyBuffer {
         if let Some(policy) = policy.filter(|policy| policy != "noeviction") {
             return Err(WriteBufferError::EvictionEnabled(policy));
         }
-        let confirmed = wait_for_replicas(&mut server, self.replicas, self.replication_timeout).await?;
+        let confirmed =
+            wait_for_replicas(&mut server, self.replicas, self.replication_timeout).await?;
         if confirmed < self.replicas && self.fails_closed {
             return Err(WriteBufferError::TooFewReplicas { confirmed, required: self.replicas });
         }
@@ -181,7 +187,11 @@ impl ValkeyBuffer {
             let mut from = "-".to_owned();
             loop {
                 let mut read = cmd("XRANGE");
-                read.arg(keys.stream(stream_number)).arg(&from).arg("+").arg("COUNT").arg(PAGE_SIZE);
+                read.arg(keys.stream(stream_number))
+                    .arg(&from)
+                    .arg("+")
+                    .arg("COUNT")
+                    .arg(PAGE_SIZE);
                 let page: Vec<(String, Vec<Bytes>)> = query(&mut server, read).await?;
                 let Some((last, _)) = page.last() else { break };
                 from = format!("({last}");
@@ -220,7 +230,8 @@ impl ValkeyWriter {
         progress: watch::Receiver<UploadProgress>,
         error_tx: watch::Sender<Option<String>>,
     ) -> ValkeyWriter {
-        let [keys, former] = [generation, generation - 1].map(|generation| ValkeyKeys::new(location, generation));
+        let [keys, former] =
+            [generation, generation - 1].map(|generation| ValkeyKeys::new(location, generation));
         ValkeyWriter { buffer, keys, former, catalog_snapshot, progress, error_tx }
     }
 
@@ -281,10 +292,13 @@ impl ValkeyWriter {
                 (wal_reader, chunk, catalog_snapshot(is_first && number == 0))
             });
             // The blocking task is never cancelled.
-            let (same, chunk, catalog_snapshot) = chunk.await.expect("the WAL reader task does not panic");
+            let (same, chunk, catalog_snapshot) =
+                chunk.await.expect("the WAL reader task does not panic");
             wal_reader = same;
             let snapshot_result = match catalog_snapshot {
-                Some(catalog_snapshot) => self.add(&mut server, self.keys.catalog_snapshot(), "", catalog_snapshot).await,
+                Some(catalog_snapshot) => {
+                    self.add(&mut server, self.keys.catalog_snapshot(), "", catalog_snapshot).await
+                }
                 None => Ok(()),
             };
             let done = match chunk {
@@ -295,7 +309,10 @@ impl ValkeyWriter {
                     let WalChunk { bytes, end, .. } = chunk;
                     let (stream, id) = (self.keys.stream(stream_number), format!("{end}-0"));
                     match self.add(&mut server, stream, &id, bytes).await {
-                        Ok(()) => self.await_replication(&mut server).await.inspect(|()| wal_reader.mark_restorable(end)),
+                        Ok(()) => self
+                            .await_replication(&mut server)
+                            .await
+                            .inspect(|()| wal_reader.mark_restorable(end)),
                         refused => refused,
                     }
                 }
@@ -336,7 +353,13 @@ impl ValkeyWriter {
         bytes: Vec<u8>,
     ) -> Result<(), WriteBufferError> {
         let mut add = cmd("EVAL");
-        add.arg(APPEND_SCRIPT).arg(2).arg(key).arg(self.keys.fence()).arg(id).arg(bytes).arg(KEY_TTL_SECONDS);
+        add.arg(APPEND_SCRIPT)
+            .arg(2)
+            .arg(key)
+            .arg(self.keys.fence())
+            .arg(id)
+            .arg(bytes)
+            .arg(KEY_TTL_SECONDS);
         let added: Result<(), RedisError> = query(server, add).await;
         added.map_err(|error| match error.code() {
             Some(FENCED) => WriteBufferError::Fenced,
@@ -346,7 +369,10 @@ impl ValkeyWriter {
 
     /// Waits for Valkey replicas to confirm earlier writes. Too few confirmations are an error only
     /// with `fails_closed`.
-    async fn await_replication(&self, server: &mut MultiplexedConnection) -> Result<(), WriteBufferError> {
+    async fn await_replication(
+        &self,
+        server: &mut MultiplexedConnection,
+    ) -> Result<(), WriteBufferError> {
         let ValkeyBuffer { replicas, replication_timeout, fails_closed, .. } = self.buffer;
         let confirmed = wait_for_replicas(server, replicas, replication_timeout).await?;
         if confirmed < replicas && fails_closed {
@@ -363,8 +389,14 @@ impl ValkeyWriter {
         stream_number: u64,
     ) -> Result<(), WriteBufferError> {
         let former: Option<u64> = query(server, get(&self.former.stream_counter())).await?;
-        let earlier = (1..stream_number).rev().take(PAGE_SIZE).map(|stream_number| self.keys.stream(stream_number));
-        let former = (1..=former.unwrap_or(0)).rev().take(PAGE_SIZE).map(|number| self.former.stream(number));
+        let earlier = (1..stream_number)
+            .rev()
+            .take(PAGE_SIZE)
+            .map(|stream_number| self.keys.stream(stream_number));
+        let former = (1..=former.unwrap_or(0))
+            .rev()
+            .take(PAGE_SIZE)
+            .map(|number| self.former.stream(number));
         let others = [self.former.catalog_snapshot(), self.former.stream_counter()];
         let mut remove = cmd("DEL");
         for key in earlier.chain(former).chain(others) {
@@ -374,10 +406,16 @@ impl ValkeyWriter {
     }
 
     /// Trims the stream entries that the object store already has.
-    async fn trim(&self, server: &mut MultiplexedConnection, stream_number: u64) -> Result<(), WriteBufferError> {
+    async fn trim(
+        &self,
+        server: &mut MultiplexedConnection,
+        stream_number: u64,
+    ) -> Result<(), WriteBufferError> {
         let end = self.progress.borrow().end;
         let mut trim = cmd("XTRIM");
-        trim.arg(self.keys.stream(stream_number)).arg("MINID").arg(format!("{}-0", end.saturating_add(1)));
+        trim.arg(self.keys.stream(stream_number))
+            .arg("MINID")
+            .arg(format!("{}-0", end.saturating_add(1)));
         Ok(query::<()>(server, trim).await?)
     }
 }
@@ -398,7 +436,8 @@ async fn wait_for_replicas(
         return Ok(0);
     }
     let mut wait = cmd("WAIT");
-    wait.arg(replicas).arg(u64::try_from(replication_timeout.as_millis()).unwrap_or(u64::MAX).max(1));
+    wait.arg(replicas)
+        .arg(u64::try_from(replication_timeout.as_millis()).unwrap_or(u64::MAX).max(1));
     query(server, wait).await
 }
 

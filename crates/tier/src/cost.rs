@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn write_is_charged_to_waiting_topics_or_else_to_all() {
-        let share = |topic, bytes, waits| ChunkTopic { topic: TopicId(topic), bytes, has_waiters: waits };
+        let share =
+            |topic, bytes, waits| ChunkTopic { topic: TopicId(topic), bytes, has_waiters: waits };
         let costs = StorageCosts::default();
         costs.add(&[share(1, 300, false), share(2, 100, false)]);
         costs.add(&[share(1, 800, false), share(2, 50, true), share(3, 150, true)]);

@@ -4,7 +4,7 @@
 //! segments into the successor's folder. The check does the same with a temporary name of the form
 //! `…#1`, which object listings skip and [`sweep`](crate::sweep) removes after a crash.
 
-use crate::objects::{DATA, LOGS, PACKS, CHECKPOINTS, log_object_path, random_write_id};
+use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS, log_object_path, random_write_id};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -110,7 +110,10 @@ mod tests {
             assert!(matches!(check_folder(folder, &own), Err(FolderError::NoLog(_))));
             fs::create_dir(folder).unwrap();
             let root = folder.to_str().unwrap();
-            let store = StorageLocation::new(RemoteBackend::Filesystem, root, [].into()).unwrap().open().unwrap();
+            let store = StorageLocation::new(RemoteBackend::Filesystem, root, [].into())
+                .unwrap()
+                .open()
+                .unwrap();
             begin_generation(&store, root, local.path(), 1).await.unwrap();
             check_folder(folder, &own).unwrap();
         }

@@ -1,8 +1,10 @@
 //! Summarizes the content of a remote storage location, mostly from object names and sizes.
 
-use crate::objects::{DATA, HEADER_BYTES, LOGS, CHECKPOINTS, log_object_path, decode_object, parse_checkpoint_path};
-use crate::owner::ClaimBody;
 use crate::location::RemoteStore;
+use crate::objects::{
+    CHECKPOINTS, DATA, HEADER_BYTES, LOGS, decode_object, log_object_path, parse_checkpoint_path,
+};
+use crate::owner::ClaimBody;
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
@@ -63,14 +65,19 @@ pub async fn take_inventory(store: &RemoteStore) -> Result<StorageInventory, Err
     while let Some(object) = objects.try_next().await? {
         let log = object.location.parts().nth(1).and_then(|part| part.as_ref().parse().ok());
         let Some(log) = log else { continue };
-        let summary = logs.entry(log).or_insert_with(|| GenerationSummary { generation: log, ..GenerationSummary::default() });
+        let summary = logs.entry(log).or_insert_with(|| GenerationSummary {
+            generation: log,
+            ..GenerationSummary::default()
+        });
         summary.objects.add(&object);
         summary.is_fenced |= object.size == HEADER_BYTES as u64;
     }
     for (log, summary) in &mut logs {
         let Ok(claim) = store.get(&log_object_path(*log, 0)).await else { continue };
-        let owner = decode_object(&claim.bytes().await?).and_then(|(_, body)| ClaimBody::read(&body));
-        (summary.host, summary.begun_at) = owner.map_or_else(Default::default, |owner| (owner.host, owner.at));
+        let owner =
+            decode_object(&claim.bytes().await?).and_then(|(_, body)| ClaimBody::read(&body));
+        (summary.host, summary.begun_at) =
+            owner.map_or_else(Default::default, |owner| (owner.host, owner.at));
     }
     found.generations = logs.into_values().collect();
     let mut states = list(CHECKPOINTS);

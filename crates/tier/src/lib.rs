@@ -8,41 +8,43 @@
 //! Invariant: fencing and remote durability rely on atomic create-if-absent. An object store that
 //! lets two writers create the same object is rejected.
 
-mod tiered_disk;
-mod remote_checkpoint;
+mod adopt;
 mod buffer;
 mod causes;
 mod cost;
 mod folder_access;
-mod adopt;
+mod inventory;
+mod location;
+mod monitored;
 mod objects;
 mod owner;
 mod pack;
-mod location;
 mod probe;
 mod progress;
 mod redacted;
+mod remote_checkpoint;
 mod restore;
 mod retire;
-mod uploader;
-mod inventory;
 mod sweep;
-mod monitored;
+mod tiered_disk;
+mod uploader;
 
-pub use tiered_disk::TieredDisk;
-pub use tiered_disk::retention::LocalRetention;
-pub use buffer::{ValkeyBuffer, WriteBufferError, ValkeyWriter};
-pub use cost::{TopicStorageCost, StorageCosts};
+pub use adopt::{RemoteCheckpoints, SegmentAdoption};
+pub use buffer::{ValkeyBuffer, ValkeyWriter, WriteBufferError};
+pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
-pub use adopt::{SegmentAdoption, RemoteCheckpoints};
+pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
+pub use location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
+pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
 pub use owner::{OWNER_FILE, OwnershipError, begin_generation};
-pub use location::{RemoteBackend, StorageLocation, StorageLocationError, RemoteStore};
 pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, probe};
 pub use progress::{CatalogSnapshotFn, UploadProgress};
-pub use restore::{RestoreMode, RestoreError, RestoredLog, newest_catalog_snapshot, prefixes, restore};
+pub use restore::{
+    RestoreError, RestoreMode, RestoredLog, newest_catalog_snapshot, prefixes, restore,
+};
 pub use retire::{delete_retired, retire};
-pub use uploader::{UploadError, LogUploader};
-pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
 pub use sweep::sweep_partial_uploads;
-pub use monitored::{RemoteStoreHealth, RemoteRequestCounts, open_monitored};
+pub use tiered_disk::TieredDisk;
+pub use tiered_disk::retention::LocalRetention;
+pub use uploader::{LogUploader, UploadError};

@@ -48,7 +48,8 @@ pub enum RemoteBackend {
 
 /// A backend, its name, its URL scheme, and its options paired with their `object_store` config
 /// keys.
-type BackendSpec = (RemoteBackend, &'static str, &'static str, &'static [(&'static str, &'static str)]);
+type BackendSpec =
+    (RemoteBackend, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 /// Marks an option that is not passed to `object_store`: AWS profiles are resolved in this crate,
 /// and a GCS bucket needs no project.
@@ -153,7 +154,10 @@ impl StorageLocation {
     ///
     /// # Errors
     /// [`StorageLocationError::Invalid`] if the scheme, root or an option is invalid.
-    pub fn parse(url: &str, options: BTreeMap<String, String>) -> Result<StorageLocation, StorageLocationError> {
+    pub fn parse(
+        url: &str,
+        options: BTreeMap<String, String>,
+    ) -> Result<StorageLocation, StorageLocationError> {
         let (scheme, root) = url.split_once("://").unwrap_or_default();
         let found = BACKENDS.iter().find(|row| row.2 == scheme).map(|row| row.0);
         let backend = found.ok_or_else(|| {
@@ -203,10 +207,9 @@ impl StorageLocation {
                 redact_url(root).escape_debug()
             )));
         }
-        if let Some(option) = options
-            .keys()
-            .find(|given| *given != PERSISTENCE_OPTION && !supported.iter().any(|(own, _)| own == given))
-        {
+        if let Some(option) = options.keys().find(|given| {
+            *given != PERSISTENCE_OPTION && !supported.iter().any(|(own, _)| own == given)
+        }) {
             let supported: Vec<&str> = supported.iter().map(|(own, _)| *own).collect();
             let names = if supported.is_empty() { "none".to_owned() } else { supported.join(", ") };
             // Text that does not look like an option name may be a mistyped secret, so redact it.
@@ -229,7 +232,8 @@ impl StorageLocation {
         if self.backend == RemoteBackend::Filesystem {
             return Ok(());
         }
-        let refuse = |what: &str, rule: &str| Err(StorageLocationError::Invalid(format!("{what} {rule}")));
+        let refuse =
+            |what: &str, rule: &str| Err(StorageLocationError::Invalid(format!("{what} {rule}")));
         let is_label = |text: &str| {
             text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:$".contains(&byte))
         };
@@ -300,7 +304,11 @@ impl StorageLocation {
         })
     }
 
-    fn build(&self, retries: usize, client: ClientOptions) -> Result<RemoteStore, StorageLocationError> {
+    fn build(
+        &self,
+        retries: usize,
+        client: ClientOptions,
+    ) -> Result<RemoteStore, StorageLocationError> {
         install_crypto_provider();
         let (bucket, prefix) = self.root.split_once('/').unwrap_or((&self.root, ""));
         let built = match self.backend {
@@ -314,10 +322,8 @@ impl StorageLocation {
                 });
                 return match store {
                     Ok(store) => Ok(Arc::new(store.with_fsync(true))),
-                    Err(_) if matches!(std::fs::exists(&self.root), Ok(false)) => {
-                        Err(self
-                            .open_error(&"there is no such directory; mount its volume or create it"))
-                    }
+                    Err(_) if matches!(std::fs::exists(&self.root), Ok(false)) => Err(self
+                        .open_error(&"there is no such directory; mount its volume or create it")),
                     Err(error) => Err(self.open_error(&with_causes(&error))),
                 };
             }
@@ -370,7 +376,10 @@ impl StorageLocation {
             .map_err(|why| object_store::Error::Generic { store: "profile", source: why.into() })?;
         // Explicit options come last and so override the AWS profile.
         for (name, value) in profile.iter().flatten().chain(&self.options) {
-            let key = supported.iter().find(|(own, _)| own == name).map_or(NO_CONFIG_KEY, |(_, key)| *key);
+            let key = supported
+                .iter()
+                .find(|(own, _)| own == name)
+                .map_or(NO_CONFIG_KEY, |(_, key)| *key);
             if key != NO_CONFIG_KEY {
                 let value = if name == "endpoint" { without_user(value) } else { value.clone() };
                 builder = set(builder, key.parse()?, value);
@@ -475,7 +484,8 @@ mod tests {
             let error = StorageLocation::parse(url, options(given)).expect_err(url).to_string();
             assert!(error.contains(why), "{url}: {error}");
         }
-        let other = StorageLocation::new(RemoteBackend::Gcs, "s3://b", BTreeMap::new()).expect_err("another's");
+        let other = StorageLocation::new(RemoteBackend::Gcs, "s3://b", BTreeMap::new())
+            .expect_err("another's");
         assert!(other.to_string().contains("gs://"), "{other}");
     }
 
@@ -502,8 +512,11 @@ mod tests {
     fn missing_directory_is_not_created() {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let missing = home.path().join("missing");
-        let location =
-            StorageLocation::new(RemoteBackend::Filesystem, missing.to_str().expect("text"), BTreeMap::new());
+        let location = StorageLocation::new(
+            RemoteBackend::Filesystem,
+            missing.to_str().expect("text"),
+            BTreeMap::new(),
+        );
         let error = location.expect("a path").open().expect_err("nothing is there").to_string();
         assert!(error.contains("missing") && !missing.exists(), "{error}");
     }

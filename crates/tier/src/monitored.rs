@@ -5,7 +5,7 @@
 //! local disk.
 
 use crate::causes::with_causes;
-use crate::location::{RemoteBackend, StorageLocation, StorageLocationError, RemoteStore};
+use crate::location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
 use crate::redacted::RedactingStore;
 use async_trait::async_trait;
 use futures::StreamExt;
@@ -204,7 +204,10 @@ impl ObjectStore for MonitoredStore {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Answer<ObjectMeta>> {
         let health = Arc::clone(&self.health);
         health.writes.fetch_add(1, Relaxed);
-        self.store.list(prefix).inspect(move |result| health.record(RequestKind::Reading, result)).boxed()
+        self.store
+            .list(prefix)
+            .inspect(move |result| health.record(RequestKind::Reading, result))
+            .boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Answer<ListResult> {

@@ -104,7 +104,13 @@ fn parse_header(head: &[u8]) -> Option<(ObjectKind, WriteId)> {
     let field =
         |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let is_valid = head.starts_with(MAGIC) && field(8) == crc32c::crc32c(&head[12..]);
-    let kinds = [ObjectKind::Fence, ObjectKind::Claim, ObjectKind::CatalogSnapshot, ObjectKind::Checkpoint, ObjectKind::Pack];
+    let kinds = [
+        ObjectKind::Fence,
+        ObjectKind::Claim,
+        ObjectKind::CatalogSnapshot,
+        ObjectKind::Checkpoint,
+        ObjectKind::Pack,
+    ];
     let kind = kinds.into_iter().find(|kind| *kind as u8 == head[14]).filter(|_| is_valid)?;
     Some((kind, WriteId(u128::from_le_bytes(*head[16..].first_chunk()?))))
 }
@@ -151,8 +157,11 @@ impl RemoteCheckpoint {
     /// snapshot.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let RemoteCheckpoint { from, files, checkpoint, catalog_snapshot } = self;
-        let head =
-            CheckpointHeader { from: *from, checkpoint_bytes: checkpoint.len(), files: files.clone() };
+        let head = CheckpointHeader {
+            from: *from,
+            checkpoint_bytes: checkpoint.len(),
+            files: files.clone(),
+        };
         let mut bytes = serde_json::to_vec(&head).expect("a checkpoint header serializes to JSON");
         bytes.push(b'\n');
         bytes.extend(checkpoint);
@@ -222,7 +231,12 @@ pub(crate) async fn identify_object(store: &RemoteStore, at: &Path) -> Option<Ob
 }
 
 /// Creates an object, retrying until it exists. Returns `false` if another writer created it first.
-pub(crate) async fn create_with_retry(store: &RemoteStore, at: &Path, id: WriteId, bytes: PutPayload) -> bool {
+pub(crate) async fn create_with_retry(
+    store: &RemoteStore,
+    at: &Path,
+    id: WriteId,
+    bytes: PutPayload,
+) -> bool {
     loop {
         if create(store, at, bytes.clone()).await == CreateOutcome::Created {
             return true;
@@ -242,10 +256,19 @@ mod tests {
     #[test]
     fn object_round_trips_and_every_flipped_bit_is_detected() {
         let (id, body) = (WriteId(0x0102_0304_0506_0708_090a_0b0c_0d0e_0f10), b"what it has");
-        for kind in [ObjectKind::Fence, ObjectKind::Claim, ObjectKind::CatalogSnapshot, ObjectKind::Checkpoint, ObjectKind::Pack] {
+        for kind in [
+            ObjectKind::Fence,
+            ObjectKind::Claim,
+            ObjectKind::CatalogSnapshot,
+            ObjectKind::Checkpoint,
+            ObjectKind::Pack,
+        ] {
             let bytes = encode_object(kind, id, body);
             assert_eq!(parse_header(&bytes), Some((kind, id)));
-            assert_eq!(decode_object(&bytes.clone().into()), Some((kind, Bytes::from_static(body))));
+            assert_eq!(
+                decode_object(&bytes.clone().into()),
+                Some((kind, Bytes::from_static(body)))
+            );
             for bit in 0..bytes.len() * 8 {
                 let mut damaged = bytes.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);

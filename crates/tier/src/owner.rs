@@ -6,12 +6,13 @@
 //!
 //! Invariant: a generation is begun only after the previous one is fenced.
 
+use crate::location::RemoteStore;
 use crate::objects::{
-    self, ObjectKind, LOGS, RETRY_DELAY, CHECKPOINTS, RemoteCheckpoint, create, log_object_path, identify_object, decode_object, create_with_retry, random_write_id, encode_object,
+    self, CHECKPOINTS, LOGS, ObjectKind, RETRY_DELAY, RemoteCheckpoint, create, create_with_retry,
+    decode_object, encode_object, identify_object, log_object_path, random_write_id,
 };
 use crate::pack;
-use crate::location::RemoteStore;
-use danube_core::upload::{ObjectRequest, LogFencer, ObjectContent, WriteId};
+use danube_core::upload::{LogFencer, ObjectContent, ObjectRequest, WriteId};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectStoreExt};
@@ -125,7 +126,9 @@ pub(crate) async fn newest_generation(store: &RemoteStore) -> Result<Option<u64>
 }
 
 /// Returns the newest readable remote checkpoint with its generation and upload time.
-pub(crate) async fn newest_checkpoint(store: &RemoteStore) -> Result<Option<(u64, SystemTime, RemoteCheckpoint)>, Error> {
+pub(crate) async fn newest_checkpoint(
+    store: &RemoteStore,
+) -> Result<Option<(u64, SystemTime, RemoteCheckpoint)>, Error> {
     let states = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
     let states: BTreeSet<Path> = states.try_collect().await?;
     for path in states.iter().rev() {
@@ -154,9 +157,9 @@ pub(crate) async fn fence_generation(store: &RemoteStore, generation: u64) -> Re
     let (mut fencer, mut request) = LogFencer::after(last_stored);
     loop {
         let next = match request {
-            ObjectRequest::Create(number) => {
-                fencer.on_create(create(store, &log_object_path(generation, number), fence.clone().into()).await)
-            }
+            ObjectRequest::Create(number) => fencer.on_create(
+                create(store, &log_object_path(generation, number), fence.clone().into()).await,
+            ),
             ObjectRequest::Read(number) => {
                 let found = identify_object(store, &log_object_path(generation, number)).await;
                 if found.is_none() {
@@ -187,7 +190,10 @@ pub async fn begin_generation(
     let mut owned = OwnershipFile::read(dir, location);
     let newest = newest_generation(store).await?;
     if newest.is_none() && !owned.claims.is_empty() {
-        return Err(OwnershipError::Missing { location: location.to_owned(), path: dir.join(OWNER_FILE) });
+        return Err(OwnershipError::Missing {
+            location: location.to_owned(),
+            path: dir.join(OWNER_FILE),
+        });
     }
     let mut before = Vec::new();
     if let Some(generation) = newest {
@@ -208,9 +214,16 @@ pub async fn begin_generation(
     owned.claims = before;
     owned.claims.push(GenerationClaim::new(generation, id));
     owned.write(dir)?;
-    let owner =
-        serde_json::to_vec(&ClaimBody { host: host(), at: now_ms }).expect("a claim serializes to JSON");
-    match create_with_retry(store, &log_object_path(generation, 0), id, encode_object(ObjectKind::Claim, id, &owner).into()).await {
+    let owner = serde_json::to_vec(&ClaimBody { host: host(), at: now_ms })
+        .expect("a claim serializes to JSON");
+    match create_with_retry(
+        store,
+        &log_object_path(generation, 0),
+        id,
+        encode_object(ObjectKind::Claim, id, &owner).into(),
+    )
+    .await
+    {
         true => Ok(generation),
         false => Err(taken_error(store, location, generation).await),
     }
@@ -224,12 +237,18 @@ pub(crate) async fn take_ownership(
     dir: &std::path::Path,
     generation: u64,
 ) -> Result<(), OwnershipError> {
-    let Some(ObjectContent::Batch(id)) = identify_object(store, &log_object_path(generation, 0)).await else { return Ok(()) };
-    OwnershipFile { place: location.to_owned(), claims: vec![GenerationClaim::new(generation, id)] }.write(dir)
+    let Some(ObjectContent::Batch(id)) =
+        identify_object(store, &log_object_path(generation, 0)).await
+    else {
+        return Ok(());
+    };
+    OwnershipFile { place: location.to_owned(), claims: vec![GenerationClaim::new(generation, id)] }
+        .write(dir)
 }
 
 async fn taken_error(store: &RemoteStore, location: &str, generation: u64) -> OwnershipError {
-    let read = async { store.get(&log_object_path(generation, 0)).await.ok()?.bytes().await.ok() }.await;
+    let read =
+        async { store.get(&log_object_path(generation, 0)).await.ok()?.bytes().await.ok() }.await;
     let owner = read.and_then(|bytes| ClaimBody::read(&decode_object(&bytes)?.1));
     let owner = owner.map_or("an unknown broker".to_owned(), |owner| {
         let at = danube_core::position::Rfc3339(danube_core::WallMs(owner.at));

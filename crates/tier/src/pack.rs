@@ -6,8 +6,10 @@
 //! Invariant: a pack is a redundant copy of committed objects. Losing one only slows a restore
 //! down.
 
-use crate::objects::{ObjectKind, PACKS, create, log_object_path, decode_object, random_write_id, encode_object};
 use crate::location::RemoteStore;
+use crate::objects::{
+    ObjectKind, PACKS, create, decode_object, encode_object, log_object_path, random_write_id,
+};
 use bytes::{Buf, Bytes};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
@@ -63,7 +65,14 @@ pub(crate) struct Packer {
 
 impl Packer {
     pub(crate) fn new(store: RemoteStore, generation: u64) -> Packer {
-        Packer { store, generation, objects: Vec::new(), first: 1, first_unpacked: (1, 0), writes: JoinSet::new() }
+        Packer {
+            store,
+            generation,
+            objects: Vec::new(),
+            first: 1,
+            first_unpacked: (1, 0),
+            writes: JoinSet::new(),
+        }
     }
 
     /// Adds the next committed log object. Returns the size of the pack upload that this started,
@@ -81,7 +90,8 @@ impl Packer {
         if number + 1 - self.first_unpacked.0 < SMALL_PACK_OBJECTS {
             return 0;
         }
-        let (first, at) = std::mem::replace(&mut self.first_unpacked, (number + 1, self.objects.len()));
+        let (first, at) =
+            std::mem::replace(&mut self.first_unpacked, (number + 1, self.objects.len()));
         self.write(first..=number, at)
     }
 
@@ -102,7 +112,8 @@ impl Packer {
             return 0;
         }
         let pack = encode_object(ObjectKind::Pack, random_write_id(), &self.objects[at..]);
-        let (store, at, len) = (self.store.clone(), pack_path(self.generation, &numbers), pack.len());
+        let (store, at, len) =
+            (self.store.clone(), pack_path(self.generation, &numbers), pack.len());
         self.writes.spawn(async move {
             create(&store, &at, pack.into()).await;
         });
@@ -126,9 +137,16 @@ async fn list(store: &RemoteStore, generation: u64, from: u64) -> Result<Vec<Obj
 }
 
 /// Returns the first object number at or after `from` that does not exist in `generation`.
-pub(crate) async fn first_missing(store: &RemoteStore, generation: u64, from: u64) -> Result<u64, Error> {
+pub(crate) async fn first_missing(
+    store: &RemoteStore,
+    generation: u64,
+    from: u64,
+) -> Result<u64, Error> {
     // Skip ahead by packs, because listing the log objects takes time proportional to their number.
-    let from = list(store, generation, from).await?.last().map_or(from, |range| range.end().saturating_add(1));
+    let from = list(store, generation, from)
+        .await?
+        .last()
+        .map_or(from, |range| range.end().saturating_add(1));
     let heads = futures::stream::iter(from..u64::MAX).map(|number| async move {
         match store.head(&log_object_path(generation, number)).await {
             Ok(_) => Ok(None),
@@ -136,7 +154,8 @@ pub(crate) async fn first_missing(store: &RemoteStore, generation: u64, from: u6
             Err(error) => Err(error),
         }
     });
-    let mut missing = heads.buffered(CONCURRENT_HEADS).filter_map(|result| ready(result.transpose()));
+    let mut missing =
+        heads.buffered(CONCURRENT_HEADS).filter_map(|result| ready(result.transpose()));
     missing.next().await.unwrap_or(Ok(u64::MAX))
 }
 
@@ -169,13 +188,18 @@ pub(crate) async fn objects(
                 .expect("the read task does not panic")
         }
     });
-    let read = futures::stream::iter(reads).buffered(CONCURRENT_READS).flat_map(futures::stream::iter);
+    let read =
+        futures::stream::iter(reads).buffered(CONCURRENT_READS).flat_map(futures::stream::iter);
     Ok(read.try_filter(move |(number, _)| ready(*number >= from)).boxed())
 }
 
 /// Reads a range of log objects from their pack. If the pack is unusable, reads them individually
 /// up to the first error.
-async fn read(store: RemoteStore, generation: u64, numbers: ObjectRange) -> Vec<Result<(u64, Bytes), Error>> {
+async fn read(
+    store: RemoteStore,
+    generation: u64,
+    numbers: ObjectRange,
+) -> Vec<Result<(u64, Bytes), Error>> {
     let get = async |at: Path| store.get(&at).await?.bytes().await;
     if numbers.start() < numbers.end() {
         let pack = get(pack_path(generation, &numbers)).await.ok();
@@ -203,7 +227,9 @@ fn unpack(pack: &Bytes, numbers: &ObjectRange) -> Option<Vec<Bytes>> {
         let len = body.try_get_u32_le().ok()? as usize;
         objects.push((len <= body.len()).then(|| body.split_to(len))?);
     }
-    (objects.len() as u64).checked_sub(1).filter(|span| *span == numbers.end() - numbers.start())?;
+    (objects.len() as u64)
+        .checked_sub(1)
+        .filter(|span| *span == numbers.end() - numbers.start())?;
     Some(objects)
 }
 
@@ -229,7 +255,11 @@ mod tests {
 
     async fn restored(store: &RemoteStore, from: u64) -> Vec<(u64, Bytes)> {
         let objects = objects(store, 3, from).await.expect("lists");
-        objects.take_while(|result| ready(result.is_ok())).try_collect().await.expect("all are there")
+        objects
+            .take_while(|result| ready(result.is_ok()))
+            .try_collect()
+            .await
+            .expect("all are there")
     }
 
     #[tokio::test]

@@ -111,7 +111,8 @@ pub async fn probe(store: &RemoteStore) -> ProbeReport {
     for (check, ..) in CHECKS {
         let began = Instant::now();
         let ended = tokio::time::timeout(CHECK_TIMEOUT, trial.run(check)).await;
-        let ended = ended.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
+        let ended =
+            ended.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
         let (fault, should_continue) = match ended {
             Ok(()) => (None, true),
             Err(CheckFailure::Violation(fault)) => (Some(fault), true),
@@ -210,16 +211,18 @@ impl ProbeRun<'_> {
     async fn read(&self) -> Result<(), CheckFailure> {
         match self.content("one").await? == CONTENT {
             true => Ok(()),
-            false => {
-                Err(CheckFailure::Violation("a read returned different bytes than were written".to_owned()))
-            }
+            false => Err(CheckFailure::Violation(
+                "a read returned different bytes than were written".to_owned(),
+            )),
         }
     }
 
     async fn range(&self) -> Result<(), CheckFailure> {
         match self.store.get_range(&self.object("one"), 3..7).await? == CONTENT[3..7] {
             true => Ok(()),
-            false => Err(CheckFailure::Violation("a ranged read returned the wrong bytes".to_owned())),
+            false => {
+                Err(CheckFailure::Violation("a ranged read returned the wrong bytes".to_owned()))
+            }
         }
     }
 

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn an_error_loses_the_secret_and_keeps_its_kind() {
-        let store = RedactingStore::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
+        let store =
+            RedactingStore::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
         let source = "<Token-0>t0ken</Token-0>".into();
         let error = store.cleaner()(Error::PermissionDenied { path: "log/1".into(), source });
         assert!(matches!(error, Error::PermissionDenied { .. }));

@@ -6,13 +6,14 @@
 //! objects are deleted only after a grace period, because a reader may still be using an older
 //! checkpoint.
 
-use crate::tiered_disk::retention::UploadedSegment;
+use crate::location::RemoteStore;
 use crate::objects::{
-    DATA, ObjectKind, LOGS, PACKS, RETRY_DELAY, CHECKPOINTS, RemoteCheckpoint, segment_path, log_object_path, decode_object, create_with_retry, random_write_id, encode_object, checkpoint_path,
-    parse_checkpoint_path,
+    CHECKPOINTS, DATA, LOGS, ObjectKind, PACKS, RETRY_DELAY, RemoteCheckpoint, checkpoint_path,
+    create_with_retry, decode_object, encode_object, log_object_path, parse_checkpoint_path,
+    random_write_id, segment_path,
 };
 use crate::pack;
-use crate::location::RemoteStore;
+use crate::tiered_disk::retention::UploadedSegment;
 use danube_core::WallMs;
 use danube_store::{LogSnapshot, SnapshotSegment};
 use futures::{StreamExt, TryStreamExt};
@@ -71,10 +72,15 @@ pub(crate) async fn upload_checkpoint(
         }
     });
     files.buffer_unordered(CONCURRENT_UPLOADS).collect::<()>().await;
-    let files = base.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
+    let files =
+        base.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
     let referenced: BTreeSet<Path> = base.files.iter().map(segment_path).collect();
-    let state =
-        RemoteCheckpoint { from, files, checkpoint: base.checkpoint.clone().into(), catalog_snapshot: catalog_snapshot.into() };
+    let state = RemoteCheckpoint {
+        from,
+        files,
+        checkpoint: base.checkpoint.clone().into(),
+        catalog_snapshot: catalog_snapshot.into(),
+    };
     let (lsn, end) = (base.lsn, base.end);
     let stored = |file: &SnapshotSegment| UploadedSegment {
         path: file.path.clone(),
@@ -100,7 +106,8 @@ pub(crate) async fn upload_checkpoint(
 /// Returns the object names of those `files` that are stored at their full length. Retries until
 /// listing succeeds.
 async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeSet<Path> {
-    let expected_lens: BTreeMap<Path, u64> = files.iter().map(|file| (segment_path(file), file.len)).collect();
+    let expected_lens: BTreeMap<Path, u64> =
+        files.iter().map(|file| (segment_path(file), file.len)).collect();
     loop {
         let listed = store.list(Some(&Path::from(DATA))).try_filter_map(|object| {
             let is_whole = expected_lens.get(&object.location) == Some(&object.size);
@@ -118,7 +125,10 @@ async fn list_uploaded(store: &RemoteStore, files: &[SnapshotSegment]) -> BTreeS
 
 /// Uploads one segment. Idempotent, because the object name is derived from the file's number and
 /// checksum.
-pub(crate) async fn upload_segment(store: &RemoteStore, file: &SnapshotSegment) -> Result<(), Error> {
+pub(crate) async fn upload_segment(
+    store: &RemoteStore,
+    file: &SnapshotSegment,
+) -> Result<(), Error> {
     let at = segment_path(file);
     let mut parts = store.put_multipart(&at).await?;
     let uploaded = async {
@@ -177,7 +187,9 @@ pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Res
     let (mut referenced, mut begin) = (BTreeSet::new(), None);
     for state in &states {
         let bytes = store.get(&state.location).await?.bytes().await?;
-        let (Some((_, body)), Some((generation, _))) = (decode_object(&bytes), parse_checkpoint_path(&state.location)) else {
+        let (Some((_, body)), Some((generation, _))) =
+            (decode_object(&bytes), parse_checkpoint_path(&state.location))
+        else {
             // An unreadable checkpoint could reference any object, so delete nothing.
             return Ok(0);
         };
@@ -186,16 +198,19 @@ pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Res
         begin.get_or_insert((generation, state.from));
     }
     let Some((generation, from)) = begin else { return Ok(0) };
-    let files =
-        list(DATA).await?.into_iter().filter(|object| is_old(object) && !referenced.contains(&object.location));
-    let is_obsolete = |object: &ObjectMeta| {
-        is_old(object) && !is_fence_or_claim(object) && object.location < log_object_path(generation, from)
-    };
-    let entries = list(LOGS).await?.into_iter().filter(is_obsolete);
-    let packs = list(PACKS)
+    let files = list(DATA)
         .await?
         .into_iter()
-        .filter(|object| is_old(object) && object.location < pack::listing_offset(generation, from));
+        .filter(|object| is_old(object) && !referenced.contains(&object.location));
+    let is_obsolete = |object: &ObjectMeta| {
+        is_old(object)
+            && !is_fence_or_claim(object)
+            && object.location < log_object_path(generation, from)
+    };
+    let entries = list(LOGS).await?.into_iter().filter(is_obsolete);
+    let packs = list(PACKS).await?.into_iter().filter(|object| {
+        is_old(object) && object.location < pack::listing_offset(generation, from)
+    });
     let others = files.chain(entries).chain(packs).map(|object| object.location);
     let all: Vec<Path> = gone.into_iter().chain(others).collect();
     for path in &all {
@@ -224,9 +239,19 @@ mod tests {
         store.put(at, vec![0; len].into()).await.expect("writes");
     }
 
-    async fn write_state(store: &RemoteStore, (generation, next): (u64, u64), from: u64, files: [u64; 2]) {
+    async fn write_state(
+        store: &RemoteStore,
+        (generation, next): (u64, u64),
+        from: u64,
+        files: [u64; 2],
+    ) {
         let files = files.map(|file| (file, format!("{DATA}/{file}"))).into();
-        let state = RemoteCheckpoint { from, files, checkpoint: b"c".as_slice().into(), catalog_snapshot: "{}".into() };
+        let state = RemoteCheckpoint {
+            from,
+            files,
+            checkpoint: b"c".as_slice().into(),
+            catalog_snapshot: "{}".into(),
+        };
         let bytes = encode_object(ObjectKind::Checkpoint, WriteId(1), &state.encode());
         store.put(&state_name(generation, next), bytes.into()).await.expect("writes");
     }
@@ -261,7 +286,11 @@ mod tests {
         write_state(&store, (2, 1), 1, [2, 3]).await;
         write_state(&store, (2, 3), 2, [3, 4]).await;
         let before = objects(&store).await;
-        assert_eq!(collect_garbage(&store, GC_GRACE_PERIOD).await.expect("cleans"), 0, "all was just written");
+        assert_eq!(
+            collect_garbage(&store, GC_GRACE_PERIOD).await.expect("cleans"),
+            0,
+            "all was just written"
+        );
         assert_eq!(objects(&store).await, before);
         let gone = collect_garbage(&store, Duration::ZERO).await.expect("cleans");
         let after = objects(&store).await;
@@ -273,7 +302,10 @@ mod tests {
             .chain([packs[0].clone(), state_name(1, 1), state_name(2, 1)].map(String::from));
         assert_eq!(missing, expected.collect::<Vec<String>>().iter().collect::<Vec<_>>());
         assert_eq!(gone, missing.len());
-        assert!(after.iter().any(|name| name.starts_with(generation_prefix(1).as_ref())), "the fence is kept");
+        assert!(
+            after.iter().any(|name| name.starts_with(generation_prefix(1).as_ref())),
+            "the fence is kept"
+        );
         // An unreadable checkpoint could reference any object, so nothing is deleted.
         store.put(&state_name(2, 3), "damaged".into()).await.expect("writes");
         assert_eq!(collect_garbage(&store, Duration::ZERO).await.expect("cleans"), 0);

@@ -8,12 +8,12 @@
 //! Invariant: an unfinished directory is not a log. The caller writes the marker that makes it one
 //! last.
 
-use crate::tiered_disk;
 use crate::buffer::{ValkeyBuffer, WriteBufferError};
-use crate::objects::{LogObject, LOGS, log_object_path, decode_log_object};
-use crate::owner::{self, OwnershipError, newest_generation, newest_checkpoint};
-use crate::pack;
 use crate::location::RemoteStore;
+use crate::objects::{LOGS, LogObject, decode_log_object, log_object_path};
+use crate::owner::{self, OwnershipError, newest_checkpoint, newest_generation};
+use crate::pack;
+use crate::tiered_disk;
 use bytes::Bytes;
 use danube_core::Incarnation;
 use danube_store::disk::{Disk, OsDisk, ScratchDisk};
@@ -117,23 +117,26 @@ pub async fn restore(
     let object_error = |at: Path| move |error| RestoreError::Object { at, error };
     let disk: &dyn Disk = if mode == RestoreMode::Failover { &ScratchDisk } else { &OsDisk };
     let new = LogRebuilder::begin(dir, &state.checkpoint);
-    let new = new.map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
+    let new =
+        new.map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
     let mut new = if mode == RestoreMode::Failover { new.as_scratch() } else { new };
     let mut bytes = state.checkpoint.len() as u64;
     let files = state.files.iter().map(|(number, at)| (new.path(*number), Path::from(&**at)));
     let files = futures::stream::iter(files.collect::<Vec<_>>());
     match mode {
         RestoreMode::Copy => {
-            let mut files =
-                files.map(|(path, at)| download(store, at, path)).buffer_unordered(CONCURRENT_DOWNLOADS);
+            let mut files = files
+                .map(|(path, at)| download(store, at, path))
+                .buffer_unordered(CONCURRENT_DOWNLOADS);
             while let Some(len) = files.try_next().await? {
                 bytes += len;
                 progress(bytes);
             }
         }
         RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver | RestoreMode::Failover => {
-            let files =
-                files.map(|(path, at)| write_stub(store, at, path, disk)).buffer_unordered(CONCURRENT_STUBS);
+            let files = files
+                .map(|(path, at)| write_stub(store, at, path, disk))
+                .buffer_unordered(CONCURRENT_STUBS);
             files.try_collect::<()>().await?;
         }
     }
@@ -149,9 +152,9 @@ pub async fn restore(
         match decode_log_object(found) {
             LogObject::Fence => break,
             LogObject::CatalogSnapshot(newer) => catalog_snapshot = newer,
-            LogObject::WalChunk(chunk) => {
-                new.append_chunk(&chunk).map_err(|error| object_error(log_object_path(checkpoint_generation, number))(error))?
-            }
+            LogObject::WalChunk(chunk) => new.append_chunk(&chunk).map_err(|error| {
+                object_error(log_object_path(checkpoint_generation, number))(error)
+            })?,
         }
         progress(bytes);
     }
@@ -159,9 +162,14 @@ pub async fn restore(
     if mode != RestoreMode::Copy
         && let Some(buffer) = buffer(&catalog_snapshot)
     {
-        catalog_snapshot = buffer.recover(location, checkpoint_generation, &mut new).await?.unwrap_or(catalog_snapshot);
+        catalog_snapshot = buffer
+            .recover(location, checkpoint_generation, &mut new)
+            .await?
+            .unwrap_or(catalog_snapshot);
     }
-    let last_start = new.finish().map_err(object_error(crate::objects::generation_prefix(checkpoint_generation)))?;
+    let last_start = new
+        .finish()
+        .map_err(object_error(crate::objects::generation_prefix(checkpoint_generation)))?;
     if matches!(mode, RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver) {
         owner::take_ownership(store, location, dir, generation).await?;
     }
@@ -190,18 +198,30 @@ pub async fn newest_catalog_snapshot(
             };
             match decode_log_object(object) {
                 LogObject::Fence => break,
-                LogObject::CatalogSnapshot(catalog_snapshot) => last = Some((number, catalog_snapshot)),
+                LogObject::CatalogSnapshot(catalog_snapshot) => {
+                    last = Some((number, catalog_snapshot))
+                }
                 LogObject::WalChunk(_) => {}
             }
         }
         if let Some((number, catalog_snapshot)) = last {
-            found.push((store.head(&log_object_path(generation, number)).await?.last_modified.into(), catalog_snapshot));
+            found.push((
+                store.head(&log_object_path(generation, number)).await?.last_modified.into(),
+                catalog_snapshot,
+            ));
         }
     }
-    Ok(found.into_iter().max_by_key(|(stored, _)| *stored).map(|(_, catalog_snapshot)| catalog_snapshot))
+    Ok(found
+        .into_iter()
+        .max_by_key(|(stored, _)| *stored)
+        .map(|(_, catalog_snapshot)| catalog_snapshot))
 }
 
-async fn check_owner_idle(store: &RemoteStore, location: &str, mode: RestoreMode) -> Result<(), RestoreError> {
+async fn check_owner_idle(
+    store: &RemoteStore,
+    location: &str,
+    mode: RestoreMode,
+) -> Result<(), RestoreError> {
     if mode == RestoreMode::TakeOverIfIdle
         && let Some(seconds) = seconds_since_recent_upload(store).await?
     {

@@ -5,9 +5,9 @@
 //! grace period. Its broker's absence from the catalog is not enough, because the log may belong to
 //! another cluster.
 
-use crate::remote_checkpoint::{GC_GRACE_PERIOD, is_fence_or_claim};
-use crate::objects::{DATA, LOGS, PACKS, CHECKPOINTS};
 use crate::location::RemoteStore;
+use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
+use crate::remote_checkpoint::{GC_GRACE_PERIOD, is_fence_or_claim};
 use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStoreExt};
@@ -51,20 +51,27 @@ pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usiz
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::{HEADER_BYTES, log_object_path, checkpoint_path};
+    use crate::objects::{HEADER_BYTES, checkpoint_path, log_object_path};
     use object_store::memory::InMemory;
     use std::sync::Arc;
 
     #[tokio::test]
     async fn retired_log_is_deleted_after_the_grace_period_except_claims_and_fences() {
         let store: RemoteStore = Arc::new(InMemory::new());
-        let kept = [(log_object_path(1, 0), 90), (log_object_path(1, 2), HEADER_BYTES), (Path::from("broker-7/data/1"), 90)];
+        let kept = [
+            (log_object_path(1, 0), 90),
+            (log_object_path(1, 2), HEADER_BYTES),
+            (Path::from("broker-7/data/1"), 90),
+        ];
         let others =
-            [log_object_path(1, 1), checkpoint_path(1, 1), "data/1".into(), "pack/1".into()].map(|at| (at, 200));
+            [log_object_path(1, 1), checkpoint_path(1, 1), "data/1".into(), "pack/1".into()]
+                .map(|at| (at, 200));
         for (at, len) in kept.iter().chain(&others) {
             store.put(at, vec![0; *len].into()).await.expect("writes");
         }
-        let gone = async |graces| delete_retired(&store, SystemTime::now() + graces * GC_GRACE_PERIOD).await;
+        let gone = async |graces| {
+            delete_retired(&store, SystemTime::now() + graces * GC_GRACE_PERIOD).await
+        };
         assert_eq!(gone(9).await.expect("looks"), 0, "it is not marked");
         retire(&store).await.expect("marked");
         assert_eq!(gone(0).await.expect("looks"), 0, "the grace period has not passed");

@@ -3,9 +3,9 @@
 //!
 //! Invariant: complete objects and files modified within the grace period are never removed.
 
-use crate::remote_checkpoint::GC_GRACE_PERIOD;
-use crate::objects::{DATA, LOGS, CHECKPOINTS};
 use crate::location::{RemoteBackend, StorageLocation};
+use crate::objects::{CHECKPOINTS, DATA, LOGS};
+use crate::remote_checkpoint::GC_GRACE_PERIOD;
 use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,8 @@ fn sweep(dir: &Path) {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             sweep(&entry.path());
-        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(GC_GRACE_PERIOD) {
+        } else if entry.file_name().to_string_lossy().contains('#') && age() > Some(GC_GRACE_PERIOD)
+        {
             let _ = fs::remove_file(entry.path());
         }
     }
@@ -46,7 +47,8 @@ mod tests {
         fs::create_dir(dir.path().join("7")).expect("made");
         let paths = [("7/1", 2), ("7/2#1", 2), ("7/3#1", 0)].map(|(name, graces)| {
             let file = fs::File::create(dir.path().join(name)).expect("made");
-            file.set_modified(std::time::SystemTime::now() - graces * GC_GRACE_PERIOD).expect("aged");
+            file.set_modified(std::time::SystemTime::now() - graces * GC_GRACE_PERIOD)
+                .expect("aged");
             dir.path().join(name)
         });
         sweep(dir.path());

@@ -53,14 +53,18 @@ struct SegmentStub {
 }
 
 /// Builds the content of a stub file for a segment that is fully stored as `object`.
-pub(crate) async fn build_stub(store: &RemoteStore, object: &Name) -> Result<Vec<u8>, object_store::Error> {
+pub(crate) async fn build_stub(
+    store: &RemoteStore,
+    object: &Name,
+) -> Result<Vec<u8>, object_store::Error> {
     let len = store.head(object).await?.size;
     let edge = len.min(STUB_EDGE_BYTES as u64);
     let (begin, end) = tokio::try_join!(
         store.get_range(object, 0..edge),
         store.get_range(object, len - edge..len)
     )?;
-    let stub = SegmentStub { object: object.to_string(), len, begin: begin.into(), end: end.into() };
+    let stub =
+        SegmentStub { object: object.to_string(), len, begin: begin.into(), end: end.into() };
     Ok(serde_json::to_vec(&stub).expect("a stub serializes to JSON"))
 }
 
@@ -144,7 +148,10 @@ impl TieredDisk {
     /// Fails if the directory cannot be listed.
     pub fn count_offloaded(&self, dir: &Path) -> io::Result<usize> {
         let names = self.disk.list(dir)?;
-        Ok(names.iter().filter(|path| path.extension().is_some_and(|end| end == STUB_EXTENSION)).count())
+        Ok(names
+            .iter()
+            .filter(|path| path.extension().is_some_and(|end| end == STUB_EXTENSION))
+            .count())
     }
 
     /// Downloads the offloaded segment at `path` back to the local disk. Returns `false` if it was
@@ -336,7 +343,8 @@ impl BlockReader {
     /// the following blocks if the previous one is cached.
     fn get(&self, object: &str, number: u64, len: u64) -> io::Result<Bytes> {
         let key = |number: u64| (object.to_owned(), number);
-        let is_sequential = number > 0 && self.memory_cache.lock().blocks.contains_key(&key(number - 1));
+        let is_sequential =
+            number > 0 && self.memory_cache.lock().blocks.contains_key(&key(number - 1));
         let block = self.get_or_fetch(key(number), len)?;
         let ahead = if is_sequential { READ_AHEAD_BLOCKS } else { 0 };
         for next in (number + 1..=number + ahead).take_while(|next| next * BLOCK_BYTES < len) {
@@ -457,9 +465,12 @@ mod tests {
             assert_eq!(file.read_new(0, 64).expect("known without a store"), content[..64]);
             assert!(file.read_new(0, 65).is_err(), "no object store is set yet");
             disk.set_remote_store(store);
-            for (at, len) in
-                [(0, 65), (BLOCK_BYTES as usize - 3, 7), (7, content.len()), (content.len() - 9, 99)]
-            {
+            for (at, len) in [
+                (0, 65),
+                (BLOCK_BYTES as usize - 3, 7),
+                (7, content.len()),
+                (content.len() - 9, 99),
+            ] {
                 let end = (at + len).min(content.len());
                 assert!(
                     file.read_new(at as u64, len).expect("reads") == content[at..end],

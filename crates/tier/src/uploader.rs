@@ -7,17 +7,22 @@
 //! Invariant: the journal releases only data that is in the object store, and a write reported as
 //! durable can be restored from there.
 
+use crate::adopt::RemoteCheckpoints;
+use crate::cost::StorageCosts;
+use crate::location::RemoteStore;
+use crate::objects::{
+    ObjectKind, RETRY_DELAY, create, encode_object, generation_prefix, identify_object,
+    log_object_path, random_write_id,
+};
+use crate::pack::Packer;
+use crate::progress::{CatalogSnapshotFn, UploadProgress};
+use crate::remote_checkpoint::{self, UploadedCheckpoint};
 use crate::tiered_disk::TieredDisk;
 use crate::tiered_disk::retention::{LocalRetention, UploadedSegment};
-use crate::remote_checkpoint::{self, UploadedCheckpoint};
-use crate::cost::StorageCosts;
-use crate::adopt::RemoteCheckpoints;
-use crate::objects::{ObjectKind, RETRY_DELAY, create, log_object_path, generation_prefix, identify_object, random_write_id, encode_object};
-use crate::pack::Packer;
-use crate::location::RemoteStore;
-use crate::progress::{CatalogSnapshotFn, UploadProgress};
-use danube_core::upload::{ObjectRequest, CreateOutcome, UploadStop, ObjectContent, UploadTracker, WriteId};
-use danube_store::{LogSnapshot, LogSnapshotter, WalChunk, WalReader, MaintenanceError};
+use danube_core::upload::{
+    CreateOutcome, ObjectContent, ObjectRequest, UploadStop, UploadTracker, WriteId,
+};
+use danube_store::{LogSnapshot, LogSnapshotter, MaintenanceError, WalChunk, WalReader};
 use futures::future::BoxFuture;
 use object_store::PutPayload;
 use object_store::path::Path;
@@ -166,10 +171,19 @@ pub struct LogUploader {
 impl LogUploader {
     /// Creates the uploader for a log generation that this broker has
     /// [begun](crate::begin_generation). Progress is published on `progress_tx`.
-    pub fn new(store: RemoteStore, generation: u64, catalog_snapshot: CatalogSnapshotFn, progress_tx: watch::Sender<UploadProgress>) -> LogUploader {
+    pub fn new(
+        store: RemoteStore,
+        generation: u64,
+        catalog_snapshot: CatalogSnapshotFn,
+        progress_tx: watch::Sender<UploadProgress>,
+    ) -> LogUploader {
         let (requests, checkpoint_requests) = mpsc::channel(1);
         LogUploader {
-            checkpoints: RemoteCheckpoints { store: store.clone(), requests, gc_lock: Arc::default() },
+            checkpoints: RemoteCheckpoints {
+                store: store.clone(),
+                requests,
+                gc_lock: Arc::default(),
+            },
             packer: Packer::new(store.clone(), generation),
             checkpoint_requests,
             checkpoint_waiter: None,
@@ -252,7 +266,11 @@ impl LogUploader {
     /// # Errors
     /// See [`UploadError`]. After [`Fenced`](UploadError::Fenced), writes that wait for an upload
     /// stay pending and are handed to the next WAL reader.
-    pub async fn run(mut self, mut wal_reader: WalReader, bases: LogSnapshotter) -> Result<(), UploadError> {
+    pub async fn run(
+        mut self,
+        mut wal_reader: WalReader,
+        bases: LogSnapshotter,
+    ) -> Result<(), UploadError> {
         let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
         let (bases, flush_requested) = (Arc::new(bases), Arc::clone(&self.flush_requested));
         let notifier = Arc::clone(&flush_requested);
@@ -264,7 +282,8 @@ impl LogUploader {
         loop {
             // If a producer waits, upload at once when nothing is in flight; otherwise batch the
             // writes for a short interval.
-            let is_urgent = is_flush_requested && (self.in_flight.is_empty() || last.elapsed() >= URGENT_UPLOAD_INTERVAL);
+            let is_urgent = is_flush_requested
+                && (self.in_flight.is_empty() || last.elapsed() >= URGENT_UPLOAD_INTERVAL);
             if (is_due || is_urgent) && self.queue.is_empty() && self.sequencer.has_capacity() {
                 let is_soon = last.elapsed() < 2 * URGENT_UPLOAD_INTERVAL;
                 (is_flush_requested, last) = (false, Instant::now());
@@ -290,13 +309,15 @@ impl LogUploader {
             let sealed = self.sealed.map(|_| wal_reader.files_sealed());
             if work.is_none() && (self.is_checkpoint_due() || sealed != self.sealed) {
                 self.sealed = sealed;
-                let (bases, catalog_snapshot) = (Arc::clone(&bases), Arc::clone(&self.catalog_snapshot));
+                let (bases, catalog_snapshot) =
+                    (Arc::clone(&bases), Arc::clone(&self.catalog_snapshot));
                 work = Some(Box::pin(async move {
                     // Snapshot the catalog second, so that it covers every topic in the checkpoint.
                     let take = move || bases.take().map(|base| (base, catalog_snapshot(true)));
                     let taken = tokio::task::spawn_blocking(take).await;
                     // A panic in the task is a bug, so propagate it.
-                    let (base, catalog_snapshot) = taken.expect("the checkpoint task does not panic")?;
+                    let (base, catalog_snapshot) =
+                        taken.expect("the checkpoint task does not panic")?;
                     Ok(CheckpointStep::Taken(base, catalog_snapshot.unwrap_or_default()))
                 }));
             }
@@ -332,7 +353,10 @@ impl LogUploader {
 
     /// Queues the next WAL chunk for upload, preceded by a catalog snapshot if one is due. Returns
     /// the reader and the chunk's size in bytes.
-    async fn queue_next_chunk(&mut self, mut wal_reader: WalReader) -> Result<(WalReader, usize), UploadError> {
+    async fn queue_next_chunk(
+        &mut self,
+        mut wal_reader: WalReader,
+    ) -> Result<(WalReader, usize), UploadError> {
         let (number, id, now) = (self.sequencer.next(), random_write_id(), Instant::now());
         let (confirms, catalog_snapshot) = (self.is_confirming, Arc::clone(&self.catalog_snapshot));
         let (before, journaled) = (self.bytes_chunked, wal_reader.bytes_journaled());
@@ -343,7 +367,8 @@ impl LogUploader {
             (wal_reader, chunk, catalog_snapshot(confirms))
         });
         // The blocking task is never cancelled.
-        let (wal_reader, chunk, catalog_snapshot) = chunk.await.expect("the WAL reader task does not panic");
+        let (wal_reader, chunk, catalog_snapshot) =
+            chunk.await.expect("the WAL reader task does not panic");
         let chunk = chunk?;
         if let Some(catalog_snapshot) = catalog_snapshot {
             self.queue_catalog_snapshot(&catalog_snapshot);
@@ -381,7 +406,8 @@ impl LogUploader {
     /// Records that the journal had no new data at `now`: the log is durable up to then once all
     /// queued and in-flight objects are committed.
     fn mark_caught_up(&mut self, now: Instant) {
-        let last_in_flight = self.in_flight.values_mut().next_back().map(|last| &mut last.covers_until);
+        let last_in_flight =
+            self.in_flight.values_mut().next_back().map(|last| &mut last.covers_until);
         match self.queue.back_mut().map(|next| &mut next.covers_until).or(last_in_flight) {
             Some(covers_until) => *covers_until = Some(now),
             None => {
@@ -415,22 +441,33 @@ impl LogUploader {
         let Some(request) = request else { return };
         let (ObjectRequest::Create(number) | ObjectRequest::Read(number)) = request;
         let Some(InFlightObject { payload, .. }) = self.in_flight.get(&number) else { return };
-        let (store, at, payload) = (self.store.clone(), log_object_path(self.generation, number), payload.clone());
+        let (store, at, payload) =
+            (self.store.clone(), log_object_path(self.generation, number), payload.clone());
         self.requests.spawn(async move {
             // Even a zero sleep would wait for the timer's next millisecond tick.
             if !after.is_zero() {
                 tokio::time::sleep(after).await;
             }
             match request {
-                ObjectRequest::Create(_) => UploadResponse::Created(number, create(&store, &at, payload).await),
-                ObjectRequest::Read(_) => UploadResponse::Found(number, identify_object(&store, &at).await),
+                ObjectRequest::Create(_) => {
+                    UploadResponse::Created(number, create(&store, &at, payload).await)
+                }
+                ObjectRequest::Read(_) => {
+                    UploadResponse::Found(number, identify_object(&store, &at).await)
+                }
             }
         });
     }
 
-    fn handle_response(&mut self, response: UploadResponse, wal_reader: &WalReader) -> Result<(), UploadError> {
+    fn handle_response(
+        &mut self,
+        response: UploadResponse,
+        wal_reader: &WalReader,
+    ) -> Result<(), UploadError> {
         let (request, pause) = match response {
-            UploadResponse::Created(number, response) => (self.sequencer.on_create(number, response), Duration::ZERO),
+            UploadResponse::Created(number, response) => {
+                (self.sequencer.on_create(number, response), Duration::ZERO)
+            }
             UploadResponse::Found(number, found) => {
                 let pause = if found.is_none() { RETRY_DELAY } else { Duration::ZERO };
                 (self.sequencer.on_read(number, found), pause)
@@ -438,8 +475,12 @@ impl LogUploader {
         };
         self.spawn_request(request, pause);
         match self.sequencer.stop_reason() {
-            Some(UploadStop::Fenced) => return Err(UploadError::Fenced(generation_prefix(self.generation))),
-            Some(UploadStop::Foreign(number)) => return Err(UploadError::Foreign(log_object_path(self.generation, number))),
+            Some(UploadStop::Fenced) => {
+                return Err(UploadError::Fenced(generation_prefix(self.generation)));
+            }
+            Some(UploadStop::Foreign(number)) => {
+                return Err(UploadError::Foreign(log_object_path(self.generation, number)));
+            }
             None => {}
         }
         let stored = self.sequencer.stored();
@@ -467,41 +508,64 @@ impl LogUploader {
             || self.checkpoint_waiter.is_some()
             || at.is_none_or(|at| {
                 let needs_checkpoint = bytes > 0 || self.idle_checkpoints < IDLE_CHECKPOINTS;
-                bytes >= self.checkpoint_interval_bytes || (needs_checkpoint && at.elapsed() >= CHECKPOINT_INTERVAL)
+                bytes >= self.checkpoint_interval_bytes
+                    || (needs_checkpoint && at.elapsed() >= CHECKPOINT_INTERVAL)
             })
     }
 
     /// Handles a completed checkpoint step and returns the next step, if any.
-    fn advance_checkpoint(&mut self, done: CheckpointStep) -> Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> {
+    fn advance_checkpoint(
+        &mut self,
+        done: CheckpointStep,
+    ) -> Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> {
         match done {
             CheckpointStep::Taken(base, catalog_snapshot) => {
                 while self.chunk_starts.get(1).is_some_and(|(_, begin, _)| *begin <= base.lsn) {
                     self.chunk_starts.pop_front();
                 }
                 let next = self.sequencer.next();
-                let (from, _, bytes) = *self.chunk_starts.front().unwrap_or(&(next, 0, self.bytes_chunked));
+                let (from, _, bytes) =
+                    *self.chunk_starts.front().unwrap_or(&(next, 0, self.bytes_chunked));
                 self.pending_replay_from = bytes;
-                self.idle_checkpoints =
-                    if self.since_checkpoint.0 == 0 { self.idle_checkpoints.saturating_add(1) } else { 0 };
+                self.idle_checkpoints = if self.since_checkpoint.0 == 0 {
+                    self.idle_checkpoints.saturating_add(1)
+                } else {
+                    0
+                };
                 self.since_checkpoint = (0, Some(Instant::now()));
                 let uploaded_segments = self.uploaded_segments.take();
                 self.last_checkpoint_number = next.max(self.last_checkpoint_number + 1);
-                let (name, gc_lock) =
-                    ((self.generation, self.last_checkpoint_number), Arc::clone(&self.checkpoints.gc_lock));
+                let (name, gc_lock) = (
+                    (self.generation, self.last_checkpoint_number),
+                    Arc::clone(&self.checkpoints.gc_lock),
+                );
                 let store = self.store.clone();
                 let journal_end = self.journal_end.subscribe();
                 let runs_gc = self.last_gc.elapsed() >= GC_INTERVAL;
                 self.last_gc = if runs_gc { Instant::now() } else { self.last_gc };
                 Some(Box::pin(async move {
-                    let stored =
-                        remote_checkpoint::upload_checkpoint(&store, name, from, catalog_snapshot, base, uploaded_segments, journal_end).await;
+                    let stored = remote_checkpoint::upload_checkpoint(
+                        &store,
+                        name,
+                        from,
+                        catalog_snapshot,
+                        base,
+                        uploaded_segments,
+                        journal_end,
+                    )
+                    .await;
                     if runs_gc && let Ok(_guard) = gc_lock.try_write() {
                         remote_checkpoint::run_gc(&store).await;
                     }
                     Ok(CheckpointStep::Uploaded(stored))
                 }))
             }
-            CheckpointStep::Uploaded(UploadedCheckpoint { objects: uploaded_segments, bytes, lsn, files }) => {
+            CheckpointStep::Uploaded(UploadedCheckpoint {
+                objects: uploaded_segments,
+                bytes,
+                lsn,
+                files,
+            }) => {
                 self.replay_from = self.pending_replay_from;
                 self.files.send_replace(files);
                 self.uploaded_segments = Some(uploaded_segments);

@@ -7,8 +7,8 @@ use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
 use danube_store::disk::OsDisk;
 use danube_store::{AppendError, ReadLimit, Store, StoreOptions, TopicLog};
 use danube_tier::{
-    TieredDisk, LocalRetention, RestoreMode, OwnershipError, StorageLocation, RestoreError, UploadError, UploadProgress, LogUploader,
-    begin_generation, restore,
+    LocalRetention, LogUploader, OwnershipError, RestoreError, RestoreMode, StorageLocation,
+    TieredDisk, UploadError, UploadProgress, begin_generation, restore,
 };
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -120,13 +120,16 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     for text in &all {
         publish(&log, text.clone()).await;
     }
-    let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
+    let generation =
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
     let (uploader, mut progress) = start_uploader(&old, &shared, generation, u64::MAX);
     all.push("after the first state".to_owned());
     publish(&log, all[50].clone()).await;
     wait_for_upload(&mut progress, 51).await;
 
-    let alive = restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {}).await;
+    let alive =
+        restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {})
+            .await;
     assert!(matches!(alive, Err(RestoreError::OwnerAlive { .. })), "it wrote a moment ago");
     let copy = dir();
     restore(&shared, &at, copy.path(), RestoreMode::Copy, |_| None, |_| {})
@@ -137,7 +140,9 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     all.push("after the copy".to_owned());
     wait_for_upload(&mut progress, 52).await;
 
-    let found = restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {}).await;
+    let found =
+        restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+            .await;
     let found = found.expect("it was shipped");
     assert_eq!(found.last_start, Incarnation(1));
     assert!(found.catalog_snapshot.starts_with(b"log 1, "), "{:?}", found.catalog_snapshot);
@@ -149,12 +154,18 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     assert!(matches!(ended, Err(UploadError::Fenced(_))), "{ended:?}");
     // Only the new owner can begin a generation: neither the restarted old owner nor an unrelated
     // broker can.
-    assert_eq!(begin_generation(&shared, &at, restore_dir.path(), 2).await.expect("it has the log"), generation + 1);
+    assert_eq!(
+        begin_generation(&shared, &at, restore_dir.path(), 2).await.expect("it has the log"),
+        generation + 1
+    );
     for other in [local_dir.path(), dir().path()] {
         let refused = begin_generation(&shared, &at, other, 3).await.expect_err("it is another's");
         assert!(matches!(refused, OwnershipError::Taken { .. }), "{refused}");
     }
-    assert_eq!(begin_generation(&shared, &at, restore_dir.path(), 4).await.expect("it has the log"), generation + 2);
+    assert_eq!(
+        begin_generation(&shared, &at, restore_dir.path(), 4).await.expect("it has the log"),
+        generation + 2
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +176,8 @@ async fn restore_is_complete_after_sealing_and_compaction() {
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     // Two generations, as after a broker restart.
     for start in 1..=2 {
-        let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        let generation =
+            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
         let (uploader, mut progress) = start_uploader(&store, &shared, generation, 200_000);
         for number in 0..900 {
             let topic = 1 + number % 7;
@@ -185,7 +197,8 @@ async fn restore_is_complete_after_sealing_and_compaction() {
     let mut bytes = u64::MAX;
     for _ in 3..=4 {
         store.run_maintenance().expect("tends");
-        let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        let generation =
+            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
         let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
         progress.wait_for(|shipped| shipped.safe_at.is_some()).await.expect("it ships");
         bytes = progress.borrow().bytes;
@@ -194,9 +207,10 @@ async fn restore_is_complete_after_sealing_and_compaction() {
     }
     let kept = store.stats().segment_bytes;
     assert!(kept > 500_000 && bytes < kept / 2, "{bytes} of {kept}");
-    let found = restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
-        .await
-        .expect("restores");
+    let found =
+        restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+            .await
+            .expect("restores");
     assert!(found.catalog_snapshot.starts_with(b"log 4, "), "{:?}", found.catalog_snapshot);
     let new = open_restored(restore_dir.path(), 2, &shared);
     for (topic, written) in all {
@@ -210,7 +224,9 @@ async fn restore_is_complete_after_sealing_and_compaction() {
 async fn restore_from_an_empty_location_fails() {
     let (restore_dir, shared) = (dir(), dir());
     let (at, shared) = open_remote(shared.path());
-    let none = restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {}).await;
+    let none =
+        restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {})
+            .await;
     assert!(matches!(none, Err(RestoreError::NoLog(place)) if place == at));
 }
 
@@ -286,7 +302,8 @@ async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
     let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
     let log = open_holding(local_dir.path(), 1, 2);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation = begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
+    let generation =
+        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
     let (_shipping, mut progress) = start_uploader(&log, &store, generation, u64::MAX);
     let mut all = Vec::new();
     let mut write = async |count: usize| {
@@ -312,7 +329,9 @@ async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
     gated.is_open.send_replace(true);
     write(100).await;
     wait_for_upload(&mut progress, 1304).await;
-    restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {}).await.expect("restores");
+    restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+        .await
+        .expect("restores");
     let new = open_restored(restore_dir.path(), 2, &store);
     assert!(texts(&new.topic(TopicId(1), Epoch(2))).await == all);
     let states = store.list(Some(&Name::from("state"))).count().await;
@@ -325,14 +344,16 @@ async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
     let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation = begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
+    let generation =
+        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let uploader = LogUploader::new(store, generation, Arc::new(|_| Some(Vec::new())), tx);
     tokio::spawn(uploader.with_checkpoint_per_file().run(log.wal_reader(), log.snapshotter()));
     publish(&topic, "first".to_owned()).await;
     wait_for_upload(&mut progress, 1).await;
     gated.is_open.send_replace(false);
-    let is_backed_up = |it: &UploadProgress| it.backpressure_at.is_some_and(|at| log.bytes_journaled() >= at);
+    let is_backed_up =
+        |it: &UploadProgress| it.backpressure_at.is_some_and(|at| log.bytes_journaled() >= at);
     for (mebibytes, end, expected) in [(30, 31, false), (4, 35, true)] {
         for _ in 0..mebibytes {
             publish(&topic, "x".repeat(1 << 20)).await;
@@ -358,12 +379,16 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for start in 1..=3 {
         let store = open_here(start);
-        let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        let generation =
+            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
         let (tx, mut progress) = watch::channel(UploadProgress::default());
-        let uploader = LogUploader::new(Arc::clone(&shared), generation, Arc::new(|_| Some(vec![])), tx);
+        let uploader =
+            LogUploader::new(Arc::clone(&shared), generation, Arc::new(|_| Some(vec![])), tx);
         let (_says, retention) =
             watch::channel(LocalRetention { bytes_max: Some(100_000), since: None });
-        let uploader = uploader.with_checkpoint_interval_bytes(200_000).with_offloading(Arc::clone(&disk), retention);
+        let uploader = uploader
+            .with_checkpoint_interval_bytes(200_000)
+            .with_offloading(Arc::clone(&disk), retention);
         let uploader = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
         for number in 0..900 {
             let topic = 1 + number % 7;
@@ -386,7 +411,9 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
     let names = std::fs::read_dir(local_dir.path()).expect("lists").flatten().map(|it| it.path());
     let away = names.filter(|path| path.extension().is_some_and(|end| end == "away")).count();
     assert!(away > 0);
-    restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {}).await.expect("restores");
+    restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+        .await
+        .expect("restores");
     let new = open_restored(restore_dir.path(), 9, &shared);
     for (topic, written) in all {
         assert!(texts(&new.topic(TopicId(topic), Epoch(2))).await == written, "topic {topic}");
@@ -409,10 +436,13 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
     let (local_dir, shared) = (dir(), dir());
     let (at, shared) = open_remote(shared.path());
     let disk = Arc::new(TieredDisk::new(Arc::new(OsDisk), tokio::runtime::Handle::current()));
-    let options =
-        StoreOptions { clock: Arc::new(FixedClock), ..StoreOptions::new(local_dir.path(), Incarnation(1)) };
+    let options = StoreOptions {
+        clock: Arc::new(FixedClock),
+        ..StoreOptions::new(local_dir.path(), Incarnation(1))
+    };
     let store = Store::open_on(Arc::clone(&disk) as _, options, &mut |_| {}).expect("opens");
-    let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+    let generation =
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let (retention_tx, retention) = watch::channel(LocalRetention::default());
     let uploader = LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx);
@@ -453,7 +483,8 @@ async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write
     let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation = begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
+    let generation =
+        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
     let (uploader, mut progress) = start_uploader(&log, &store, generation, u64::MAX);
     publish(&topic, "safe".into()).await;
     wait_for_upload(&mut progress, 1).await;
@@ -461,7 +492,8 @@ async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write
     let _ = uploader.await;
     // Block the new generation's WAL chunks; its first checkpoint must not be uploaded ahead of
     // them.
-    let generation = begin_generation(&store, "gated", local_dir.path(), 1).await.expect("it is its own");
+    let generation =
+        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("it is its own");
     gated.is_open.send_replace(false);
     let (uploader, _told) = start_uploader(&log, &store, generation, u64::MAX);
     for waiting in 2..=4 {
@@ -471,7 +503,9 @@ async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write
     uploader.abort();
     let _ = uploader.await;
     gated.is_open.send_replace(true);
-    restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {}).await.expect("restores");
+    restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+        .await
+        .expect("restores");
     let new = open_restored(restore_dir.path(), 2, &store);
     assert_eq!(texts(&new.topic(TopicId(1), Epoch(2))).await, ["safe"]);
 }
@@ -481,10 +515,13 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
     let (local_dir, restore_dir, shared) = (dir(), dir(), dir());
     let (at, shared) = open_remote(shared.path());
     let log = open(local_dir.path(), 1);
-    let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
+    let generation =
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
     let (uploader, mut progress) = start_uploader(&log, &shared, generation, u64::MAX);
     progress.wait_for(|shipped| shipped.safe_at.is_some()).await.expect("it ships");
-    restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {}).await.expect("restores");
+    restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
+        .await
+        .expect("restores");
     let [stays, goes] = [1, 2].map(|id| {
         let (topic, (tx, rx)) = (log.topic(TopicId(id), Epoch(1)), oneshot::channel());
         topic.set_persistence(Persistence::Tier);
@@ -494,7 +531,8 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
     assert!(matches!(uploader.await, Ok(Err(UploadError::Fenced(_)))));
     log.wait_idle();
     log.topic(TopicId(2), Epoch(2));
-    let generation = begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+    let generation =
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
     let _shipping = start_uploader(&log, &shared, generation, u64::MAX);
     assert!(matches!(stays.await, Ok(Ok(_))));
     assert!(matches!(goes.await, Ok(Err(AppendError::Fenced { .. }))));
@@ -506,6 +544,9 @@ async fn generation_begins_after_a_crash_between_its_directory_and_its_claim() {
     let (name, store) = open_remote(shared.path());
     for generation in 1..=2 {
         std::fs::create_dir_all(shared.path().join(format!("log/{generation:010}"))).expect("made");
-        assert_eq!(begin_generation(&store, &name, home.path(), 0).await.expect("it is its own"), generation);
+        assert_eq!(
+            begin_generation(&store, &name, home.path(), 0).await.expect("it is its own"),
+            generation
+        );
     }
 }

@@ -13,7 +13,10 @@ mod sync;
 pub mod topic;
 mod topics;
 
-pub use topics::{DormantRegistration, Suspended, Topics, TopicsConfig, key_filters, retry_if_not_found, schedules};
+pub use topics::{
+    DormantRegistration, Suspended, Topics, TopicsConfig, key_filters, retry_if_not_found,
+    schedules,
+};
 
 /// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.
 pub type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;

@@ -42,7 +42,9 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
         let settings = topics.deps.catalog.settings(&view, name, topic);
         log.set_retention(retention(&settings, &log, is_subscribed));
         log.set_persistence(settings.persistence.value);
-        log.set_subscriptions(topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)));
+        log.set_subscriptions(
+            topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)),
+        );
     }
     // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {
@@ -50,8 +52,9 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
             Arc::clone(mover).start_sending(topic.id);
         }
     }
-    for (_, topic) in
-        view.topics().filter(|(_, topic)| topic.owner != node && topics.deps.store.has_topic(topic.id))
+    for (_, topic) in view
+        .topics()
+        .filter(|(_, topic)| topic.owner != node && topics.deps.store.has_topic(topic.id))
     {
         tokio::spawn(release_topic(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
     }
@@ -98,7 +101,9 @@ impl ReconcilePass<'_> {
         // disk must not block reconciliation forever.
         let ended = async { while ending.join_next().await.is_some() {} };
         if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
-            tracing::warn!("the log has not confirmed the last writes of topics that are being unloaded");
+            tracing::warn!(
+                "the log has not confirmed the last writes of topics that are being unloaded"
+            );
             ending.detach_all();
         }
     }
@@ -108,7 +113,8 @@ impl ReconcilePass<'_> {
         let ReconcilePass { topics, mover, before, view } = self;
         let node = topics.deps.catalog.node();
         if topic.owner != node {
-            let letting_go = release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
+            let letting_go =
+                release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
             // After a failover the topic's last writes may be stuck waiting for upload, so do not
             // wait for its actor.
             match view.unreplicated_suffix(node, topic.id) {

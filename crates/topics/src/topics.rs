@@ -17,7 +17,9 @@ mod table;
 pub(crate) mod tests;
 
 use crate::cluster_hooks::{BrokerLease, RemotePublisher};
-use crate::topic::{ReadyQueue, AttachedClients, TopicRouter, TopicDeps, TopicHandle, VolatileOffsets};
+use crate::topic::{
+    AttachedClients, ReadyQueue, TopicDeps, TopicHandle, TopicRouter, VolatileOffsets,
+};
 pub use attach::key_filters;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CALL_TIMEOUT;
@@ -36,16 +38,16 @@ use danube_core::{
     ConsumerId, Delivery, Epoch, Fault, FaultKind, Intent, NodeId, Offset, ProducerId, TopicId,
     TopicName,
 };
-use danube_store::TopicBounds;
 use danube_store::Store;
+use danube_store::TopicBounds;
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
 use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
 pub use handover::Suspended;
 use parking_lot::Mutex;
-pub use resting::DormantRegistration;
 use resting::DormantConsumers;
+pub use resting::DormantRegistration;
 use schedules::Schedules;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -166,9 +168,9 @@ fn unavailable(name: &TopicName, why: Unavailable<Fault>) -> Fault {
         Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)) => {
             Fault::retry("the broker is stopping; connect again")
         }
-        Unavailable::Refused(LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node)) => {
-            served_by(name, node)
-        }
+        Unavailable::Refused(
+            LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node),
+        ) => served_by(name, node),
         Unavailable::Refused(_) => Fault::retry(format!("topic `{name}` was deleted")),
     }
 }
@@ -260,7 +262,11 @@ impl Topics {
     pub async fn get(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
         let id = match self.id_of(name) {
             Ok(id) => id,
-            Err(_) => Box::pin(self.deps.catalog.catch_up_if_missing(name)).map(|()| self.id_of(name)).await?,
+            Err(_) => {
+                Box::pin(self.deps.catalog.catch_up_if_missing(name))
+                    .map(|()| self.id_of(name))
+                    .await?
+            }
         };
         self.load(id, name).await
     }
@@ -335,7 +341,9 @@ impl Topics {
     /// nothing for other topics, or if already done.
     pub async fn branch(&self, id: TopicId) -> Result<(), Fault> {
         let view = self.deps.catalog.view();
-        let Some((name, topic)) = view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record)) else {
+        let Some((name, topic)) =
+            view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record))
+        else {
             return Ok(());
         };
         let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
@@ -367,7 +375,10 @@ impl Topics {
     ///
     /// # Errors
     /// As [`Topics::get`], or the catalog's error if creation is rejected.
-    pub async fn get_or_create_from_template(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+    pub async fn get_or_create_from_template(
+        &self,
+        name: &TopicName,
+    ) -> Result<TopicHandle, Fault> {
         match self.get(name).await {
             Err(fault) if fault.kind == FaultKind::NotFound && self.has_template(name) => {
                 self.get_or_create(name, Delivery::NonReliable).await

@@ -147,7 +147,9 @@ impl World {
                     }
                 }
                 Err(Unavailable::NotYet(_)) => panic!("`get` waits by itself"),
-                Err(Unavailable::Refused(LifecycleState::Draining(_)) | Unavailable::Failed(())) => {
+                Err(
+                    Unavailable::Refused(LifecycleState::Draining(_)) | Unavailable::Failed(()),
+                ) => {
                     return false;
                 }
                 Err(Unavailable::Refused(state)) => panic!("refused while {state:?}"),

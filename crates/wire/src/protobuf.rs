@@ -87,7 +87,9 @@ pub(crate) const FIELD_HEADER_LEN_MAX: usize = 2 * VARINT_LEN_MAX;
 
 /// Parses the start of the first field in `bytes`. Returns the field number, the header and the
 /// number of bytes consumed.
-pub(crate) fn parse_field_header(bytes: &[u8]) -> Result<(u32, FieldHeader, usize), MalformedProtobuf> {
+pub(crate) fn parse_field_header(
+    bytes: &[u8],
+) -> Result<(u32, FieldHeader, usize), MalformedProtobuf> {
     let mut fields = Fields::within(bytes, 0..bytes.len());
     fields.read_header().map(|(number, front)| (number, front, fields.at))
 }

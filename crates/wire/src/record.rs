@@ -9,7 +9,7 @@
 //! a panic.
 
 use crate::proto::danube::{MsgId, StreamMessage};
-use crate::protobuf::{MalformedProtobuf, Fields, Value};
+use crate::protobuf::{Fields, MalformedProtobuf, Value};
 use bytes::Bytes;
 use danube_core::task::attribute::PREFIX;
 use danube_core::{Offset, ProducerId, SubscriptionName, TopicName, WallMs};
@@ -142,7 +142,11 @@ impl Record {
         Record::parse_fields(bytes, 0, ProducerId(0))
     }
 
-    fn parse_fields(bytes: Bytes, body: usize, producer_id: ProducerId) -> Result<Record, RecordError> {
+    fn parse_fields(
+        bytes: Bytes,
+        body: usize,
+        producer_id: ProducerId,
+    ) -> Result<Record, RecordError> {
         if u32::try_from(bytes.len()).is_err() {
             return Err(RecordError::Broken { at: 0, what: "a record of 4 GiB or more" });
         }

@@ -255,7 +255,9 @@ where
         match decode(bytes) {
             Ok(message) => {
                 let response = handle(Request::from_parts(metadata, extensions, message));
-                Box::pin(async move { Ok(response.await?.map(|message| Box::new(message) as Boxed)) })
+                Box::pin(
+                    async move { Ok(response.await?.map(|message| Box::new(message) as Boxed)) },
+                )
             }
             Err(status) => Box::pin(ready(Err(status))),
         }

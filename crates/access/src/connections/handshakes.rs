@@ -3,7 +3,7 @@
 //! The first byte distinguishes TLS from plaintext. Plaintext connections are accepted too, so that
 //! the client can receive an error that tells it to use TLS.
 
-use super::{PendingConnection, PREFACE_TIMEOUT, AcceptedConnection, ConnectionSlots};
+use super::{AcceptedConnection, ConnectionSlots, PREFACE_TIMEOUT, PendingConnection};
 use crate::peer::Peer;
 use danube_broker_telemetry::metrics::HANDSHAKE_FAILURE_LABELS;
 use std::io;
@@ -102,7 +102,10 @@ impl Handshakes {
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, connection: PendingConnection) -> Result<AcceptedConnection, HandshakeFailure> {
+async fn handshake(
+    acceptor: TlsAcceptor,
+    connection: PendingConnection,
+) -> Result<AcceptedConnection, HandshakeFailure> {
     let PendingConnection { stream, from, unauthenticated, slot } = connection;
     let mut first = [0];
     let (pipe, peer) = match stream.peek(&mut first).await {
@@ -110,7 +113,8 @@ async fn handshake(acceptor: TlsAcceptor, connection: PendingConnection) -> Resu
         Ok(1..) => {
             let stream = BufReader::with_capacity(READ_LEN, stream);
             let encrypted = acceptor.accept(stream).await.map_err(|error| reason(&error))?;
-            let certificates = encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            let certificates =
+                encrypted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
             (Either::Right(Box::new(encrypted)), Peer::new(from, false, certificates))
         }
         _ => return Err(HandshakeFailure::Closed),

@@ -90,8 +90,10 @@ impl About {
         match self {
             About::Topic(name) if is_audit_topic(name) => Err(Fault::new(
                 FaultKind::Denied,
-                format!("`{name}` is an audit log: only brokers write to it, and its entries cannot \
-                     be removed"),
+                format!(
+                    "`{name}` is an audit log: only brokers write to it, and its entries cannot \
+                     be removed"
+                ),
             )),
             _ => Ok(()),
         }
@@ -193,7 +195,12 @@ fn on(
 
 /// Returns the dead-letter topic that a replay request reads from.
 fn letters(it: &control::ReplayDeadLettersRequest, view: &Catalog) -> Option<TopicName> {
-    dead_letter_topic_of(view, &it.name, it.subscription.as_deref(), it.dead_letter_topic.as_deref())
+    dead_letter_topic_of(
+        view,
+        &it.name,
+        it.subscription.as_deref(),
+        it.dead_letter_topic.as_deref(),
+    )
 }
 
 fn official_letters(it: &admin::ReplayDlqRequest, view: &Catalog) -> Option<TopicName> {
@@ -209,7 +216,9 @@ fn dead_letter_topic_of(
     let subscription = subscription.and_then(|name| SubscriptionName::parse(name).ok());
     match given {
         Some(given) => TopicName::parse(given).ok(),
-        None => Some(view.resolve_dead_letter_topic(&TopicName::parse(topic).ok()?, subscription.as_ref())),
+        None => Some(
+            view.resolve_dead_letter_topic(&TopicName::parse(topic).ok()?, subscription.as_ref()),
+        ),
     }
 }
 

@@ -49,8 +49,10 @@ impl Caller {
         let is_native = request.metadata().contains_key(NATIVE_HEADER);
         let answers_for = request.extensions().get().cloned();
         let peer: Option<Peer> = request.extensions().get().cloned();
-        let forwarded =
-            request.metadata().get(CLIENT_CONNECTION).and_then(|value| value.to_str().ok()?.parse().ok());
+        let forwarded = request
+            .metadata()
+            .get(CLIENT_CONNECTION)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
         let connection = forwarded.map(Connection).or(peer.as_ref().map(Peer::connection));
         Caller { who, name, is_native, answers_for, peer, connection }
     }

@@ -12,7 +12,7 @@ mod caller;
 mod changes;
 mod pass;
 
-pub use caller::{UnresponsiveBrokers, Caller};
+pub use caller::{Caller, UnresponsiveBrokers};
 pub use pass::StreamAuthorization;
 
 use crate::audit::Audit;
@@ -149,7 +149,10 @@ pub async fn admit(
 ///
 /// # Errors
 /// As [`admit`].
-pub fn admit_session(control: &AccessControl, request: &Parts) -> Result<StreamAuthorization, Fault> {
+pub fn admit_session(
+    control: &AccessControl,
+    request: &Parts,
+) -> Result<StreamAuthorization, Fault> {
     let peer = request.extensions.get::<Peer>();
     let who = control.identify(&request.headers, peer);
     let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| match who {
@@ -190,7 +193,10 @@ async fn audit_start(control: &AccessControl, entry: &AuditEntry) -> Result<(), 
     }
     let begun = AuditEntry { outcome: "begun".to_owned(), ..entry.clone() };
     control.audit.write(begun).await.map_err(|fault| {
-        Fault::retry(format!("nothing was changed, because the audit log write failed: {}", fault.message))
+        Fault::retry(format!(
+            "nothing was changed, because the audit log write failed: {}",
+            fault.message
+        ))
     })
 }
 
@@ -200,7 +206,10 @@ async fn audit_completion(
     refused: Option<&Fault>,
 ) -> Result<(), Fault> {
     control.audit.write(ended(entry, refused)).await.map_err(|fault| {
-        Fault::internal(format!("the operation succeeded, but is not in the audit log: {}", fault.message))
+        Fault::internal(format!(
+            "the operation succeeded, but is not in the audit log: {}",
+            fault.message
+        ))
     })
 }
 
@@ -259,7 +268,11 @@ pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
 }
 
 /// Returns whether the call has a valid token or authentication is off.
-pub fn is_authenticated(control: &AccessControl, metadata: &MetadataMap, extensions: &Extensions) -> bool {
+pub fn is_authenticated(
+    control: &AccessControl,
+    metadata: &MetadataMap,
+    extensions: &Extensions,
+) -> bool {
     control.identify(metadata.as_ref(), extensions.get()).is_ok()
 }
 
@@ -277,11 +290,17 @@ pub fn may_forward(
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.
-pub fn audit_rejected_peer(control: &AccessControl, call: &str, peer: Option<&Peer>, fault: &Fault) {
+pub fn audit_rejected_peer(
+    control: &AccessControl,
+    call: &str,
+    peer: Option<&Peer>,
+    fault: &Fault,
+) {
     let from = peer.map(|peer| peer.address().ip().to_string());
-    control
-        .audit
-        .denied_without_waiting(ended(entry(control, call, None, from, &About::Cluster), Some(fault)));
+    control.audit.denied_without_waiting(ended(
+        entry(control, call, None, from, &About::Cluster),
+        Some(fault),
+    ));
 }
 
 /// Returns the client's IP address. The forwarded-address header is trusted only from an
@@ -318,7 +337,11 @@ impl AccessControl {
     ///
     /// # Errors
     /// `Unauthenticated` with the reason, or `Exhausted` over the connection quota.
-    fn identify(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<Option<TokenClaims>, Fault> {
+    fn identify(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+    ) -> Result<Option<TokenClaims>, Fault> {
         let Some(key) = &self.security.tokens else { return Ok(None) };
         if headers.contains_key(HANDED_ON) {
             let brokers =

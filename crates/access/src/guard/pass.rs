@@ -101,7 +101,8 @@ impl StreamAuthorization {
             if let Err(fault) = self.check(control, who) {
                 return Fault::retry(format!("{}; connect again", fault.message));
             }
-            let left = who.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
+            let left =
+                who.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
             tokio::select! {
                 Ok(()) = changes.changed() => {}
                 () = tokio::time::sleep(Duration::from_millis(left)) => {}

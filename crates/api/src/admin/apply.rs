@@ -16,7 +16,7 @@ use danube_catalog::change::{
     Outcome, StepResult,
 };
 use danube_catalog::manifest::{
-    Action, PlanItem, Manifest, SourceLocation, PlanOptions, Plan, Problem, candidates, revision,
+    Action, Manifest, Plan, PlanItem, PlanOptions, Problem, SourceLocation, candidates, revision,
 };
 use danube_catalog::{Catalog, ObjectKey};
 use danube_core::{Fault, Position, TopicName};
@@ -69,7 +69,8 @@ pub(super) async fn call(
         true => vec![ApplyItemResult::NotRun; plan.items.len()],
         false => execute_plan(deps, &caller, &manifest, &options, &plan).await,
     };
-    let items = plan.items.into_iter().zip(results).map(|(item, done)| to_plan_item(item, done)).collect();
+    let items =
+        plan.items.into_iter().zip(results).map(|(item, done)| to_plan_item(item, done)).collect();
     Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
 }
 
@@ -237,8 +238,8 @@ async fn objects_in_use(
 /// Formats the non-zero counts as a phrase, or returns `None` if all are zero.
 fn describe_usage<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
     let non_zero = found.into_iter().filter(|(count, _)| *count > 0);
-    let phrases =
-        non_zero.map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
+    let phrases = non_zero
+        .map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
     let phrases: Vec<String> = phrases.collect();
     (!phrases.is_empty()).then(|| format!("it has {}", phrases.join(" and ")))
 }
@@ -267,8 +268,8 @@ async fn execute_plan(
         let ends = propose(deps, caller, &plan.owner, &replaced, batch).await;
         for ((index, step, _), end) in batch.iter().zip(ends) {
             let is_first_conflict = end == ApplyItemResult::Conflict && !failed;
-            let is_done =
-                is_first_conflict && is_already_applied(deps, manifest, options, step, &mut unchanged).await;
+            let is_done = is_first_conflict
+                && is_already_applied(deps, manifest, options, step, &mut unchanged).await;
             results[*index] = if is_done { ApplyItemResult::Done } else { end };
             failed |= results[*index] != ApplyItemResult::Done;
         }
@@ -306,7 +307,12 @@ async fn propose(
             });
             ends.collect()
         }
-        Ok(other) => vec![ApplyItemResult::Failed(format!("unexpected catalog response to manifest steps: {other:?}")); batch.len()],
+        Ok(other) => vec![
+            ApplyItemResult::Failed(format!(
+                "unexpected catalog response to manifest steps: {other:?}"
+            ));
+            batch.len()
+        ],
         Err(fault) => vec![ApplyItemResult::Failed(fault.message); batch.len()],
     }
 }

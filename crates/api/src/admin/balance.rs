@@ -45,7 +45,8 @@ pub(super) async fn trigger(
     request: proto::RebalanceRequest,
 ) -> Result<proto::RebalanceResponse, Fault> {
     require_cluster_mode(deps)?;
-    let moves_max = request.max_moves.map_or(MOVES_MAX, |moves_max| (moves_max as usize).min(MOVES_MAX));
+    let moves_max =
+        request.max_moves.map_or(MOVES_MAX, |moves_max| (moves_max as usize).min(MOVES_MAX));
     let reports = deps.load.reports().await;
     let plan = LoadModel::new(&deps.load.view(), &reports).plan(moves_max, |_| true);
     let begun = if request.dry_run { 0 } else { deps.load.start_moves(&plan).await };

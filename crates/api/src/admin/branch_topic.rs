@@ -84,14 +84,16 @@ async fn branch_end(name: &TopicName, log: &TopicLog, until: BranchPoint) -> Res
         BranchPoint::Offset(offset) if (bounds.start.0..bounds.next.0).contains(&offset) => {
             Ok(Offset(offset + 1))
         }
-        BranchPoint::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(format!(
-            "topic `{name}` has no message at offset {offset}; it is empty"
-        ))),
+        BranchPoint::Offset(offset) if bounds.start == bounds.next => Err(Fault::precondition(
+            format!("topic `{name}` has no message at offset {offset}; it is empty"),
+        )),
         BranchPoint::Offset(offset) => Err(Fault::precondition(format!(
             "topic `{name}` has no message at offset {offset}; its offsets range from {} to {}",
             bounds.start,
             bounds.next.0 - 1
         ))),
-        BranchPoint::Time(at) => scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await,
+        BranchPoint::Time(at) => {
+            scan::locate(log, Position::Time(WallMs(at.0.saturating_add(1)))).await
+        }
     }
 }

@@ -47,7 +47,9 @@ pub(super) async fn status(
     let members = deps.catalog.meta().members().await?;
     let stats = deps.catalog.meta().stats();
     let node = deps.catalog.node();
-    let of = |votes| members.iter().filter(move |entry| entry.is_voter == votes).map(|entry| entry.node.0);
+    let of = |votes| {
+        members.iter().filter(move |entry| entry.is_voter == votes).map(|entry| entry.node.0)
+    };
     let address = members.iter().find(|member| member.node == node);
     Ok(proto::ClusterStatusResponse {
         leader_id: stats.leader.map_or(0, |leader| leader.0),
@@ -86,7 +88,10 @@ pub(super) async fn promote(
 ) -> Result<proto::PromoteNodeResponse, Fault> {
     require_cluster_mode(deps)?;
     let node = request.node_id;
-    deps.catalog.meta().change_membership(MembershipChange::Promote { node, voters_max: DEFAULT_VOTERS_MAX }).await?;
+    deps.catalog
+        .meta()
+        .change_membership(MembershipChange::Promote { node, voters_max: DEFAULT_VOTERS_MAX })
+        .await?;
     Ok(proto::PromoteNodeResponse { success: true, message: format!("broker {node} has a vote") })
 }
 
@@ -105,7 +110,12 @@ pub(super) async fn join(
     };
     let until = Instant::now() + CATCH_UP_TIMEOUT;
     let promoted = loop {
-        match deps.catalog.meta().change_membership(MembershipChange::Promote { node, voters_max }).await {
+        match deps
+            .catalog
+            .meta()
+            .change_membership(MembershipChange::Promote { node, voters_max })
+            .await
+        {
             Ok(()) => break true,
             // The cluster already has the maximum number of voters.
             Err(fault) if fault.kind == FaultKind::Precondition => break false,
@@ -163,14 +173,16 @@ async fn move_audit_log(deps: &AdminDeps, broker: NodeId) -> Result<(), Fault> {
         return Ok(());
     }
     if view.broker(broker).is_some_and(|entry| entry.unreachable_since.is_none()) {
-        drain::run(&deps.catalog, drain::plan(&view, broker, |_| true)?, 1, MOVE_WAIT_TIMEOUT).await;
+        drain::run(&deps.catalog, drain::plan(&view, broker, |_| true)?, 1, MOVE_WAIT_TIMEOUT)
+            .await;
         return Ok(());
     }
     for name in owned {
         deps.catalog.commit_and_wait(ForceMove { broker, topic: Some(name.clone()) }).await?;
     }
     // After a timeout the broker still owns the topics, and the removal reports that.
-    let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| view.topics_owned(broker) == 0)).await;
+    let _ =
+        timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| view.topics_owned(broker) == 0)).await;
     Ok(())
 }
 
@@ -186,8 +198,10 @@ pub(super) async fn force_move(
         (None, Some(broker)) => NodeId(broker),
         (Some(name), None) => {
             let (partitions, view) = (deps.catalog.partitions(name)?, deps.catalog.view());
-            let owners = partitions.iter().filter_map(|name| view.topic(name)).map(|entry| entry.owner);
-            let away = owners.max_by_key(|owner| view.broker(*owner).and_then(|entry| entry.unreachable_since));
+            let owners =
+                partitions.iter().filter_map(|name| view.topic(name)).map(|entry| entry.owner);
+            let away = owners
+                .max_by_key(|owner| view.broker(*owner).and_then(|entry| entry.unreachable_since));
             away.unwrap_or(deps.catalog.node())
         }
         _ => return Err(Fault::invalid("specify either a topic or a broker, not both")),
@@ -195,7 +209,8 @@ pub(super) async fn force_move(
     let outcome = deps.access.commit_and_wait_as(ForceMove { broker, topic }, &caller).await?;
     let topics = if let Outcome::BrokerChanged { moved } = outcome { moved } else { 0 };
     let pending = |view: &Catalog| {
-        view.topics().filter(|(_, entry)| entry.owner == broker && entry.failover.is_some()).count() as u64
+        view.topics().filter(|(_, entry)| entry.owner == broker && entry.failover.is_some()).count()
+            as u64
     };
     let _ = timeout(MOVE_WAIT_TIMEOUT, deps.catalog.until(|view| pending(view) == 0)).await;
     let pending = pending(&deps.catalog.view());
@@ -256,14 +271,20 @@ pub(super) async fn unload(
     let reason = "it is unloaded".to_owned();
     let drain = SetBrokerState { broker, state: BrokerState::Draining, reason: reason.clone() };
     deps.access.commit_and_wait_as(drain, &caller).await?;
-    let seconds =
-        if request.timeout_seconds == 0 { DEFAULT_UNLOAD_TIMEOUT_SECONDS } else { request.timeout_seconds };
+    let seconds = if request.timeout_seconds == 0 {
+        DEFAULT_UNLOAD_TIMEOUT_SECONDS
+    } else {
+        request.timeout_seconds
+    };
     let move_timeout = Duration::from_secs(seconds.into());
-    let stayed = drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
+    let stayed =
+        drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
     (response.pending, response.succeeded) = (count(stayed.len()), total - count(stayed.len()));
-    response.failed_topics = stayed.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
+    response.failed_topics =
+        stayed.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
     let view = deps.catalog.view();
-    let has_more = view.topics().any(|(name, entry)| entry.owner == broker && !is_audit_topic(name));
+    let has_more =
+        view.topics().any(|(name, entry)| entry.owner == broker && !is_audit_topic(name));
     if !has_more {
         let drained = SetBrokerState { broker, state: BrokerState::Drained, reason };
         deps.catalog.commit_and_wait(drained).await?;

@@ -17,8 +17,10 @@ pub(super) async fn wal(
 ) -> Result<proto::ConfigureWalRetentionResponse, Fault> {
     let view = deps.catalog.view();
     let current = view.wal();
-    let next = |given: Option<u64>, current: Option<u64>| given.or(current).filter(|value| *value > 0);
-    let retained = |given, current: Option<u64>| next(given, current.filter(|_| !request.clear_retention));
+    let next =
+        |given: Option<u64>, current: Option<u64>| given.or(current).filter(|value| *value > 0);
+    let retained =
+        |given, current: Option<u64>| next(given, current.filter(|_| !request.clear_retention));
     let set = Wal {
         retention_time_minutes: retained(
             request.retention_time_minutes,

@@ -60,7 +60,8 @@ pub(super) async fn list(
     found.sort_by_key(|(in_flight, peer, _)| (Reverse(*in_flight), peer.since()));
     let total = found.len() as u64;
     let page = found.iter().take(request.limit as usize);
-    let connections = page.map(|(in_flight, peer, roles)| to_connection(&view, *in_flight, peer, roles));
+    let connections =
+        page.map(|(in_flight, peer, roles)| to_connection(&view, *in_flight, peer, roles));
     Ok(control::ListConnectionsResponse { connections: connections.collect(), total })
 }
 
@@ -104,7 +105,11 @@ fn to_connection(view: &Catalog, in_flight: u64, peer: &Peer, roles: &[Role]) ->
         in_flight,
         publishes_total: publishes.len() as u64,
         consumes_total: consumes.len() as u64,
-        publishes: publishes.iter().take(NAMES_PER_CONNECTION_MAX).map(TopicName::to_string).collect(),
+        publishes: publishes
+            .iter()
+            .take(NAMES_PER_CONNECTION_MAX)
+            .map(TopicName::to_string)
+            .collect(),
         consumes: consumes
             .iter()
             .take(NAMES_PER_CONNECTION_MAX)

@@ -59,7 +59,8 @@ fn strategy(
     strategy: i32,
 ) -> Result<(Option<Intent>, Delivery), Fault> {
     let requested = convert::delivery(strategy)?;
-    let requested = Some(requested).filter(|requested| intent.is_none() || *requested == Delivery::Reliable);
+    let requested =
+        Some(requested).filter(|requested| intent.is_none() || *requested == Delivery::Reliable);
     resolve_delivery(name, intent.as_deref().map(Intent::parse).transpose()?, requested)
 }
 

@@ -54,7 +54,5 @@ fn was_deleted_with_source(deps: &AdminDeps, name: &TopicName) -> bool {
 fn dedicated_dead_letter_topic(view: &Catalog, name: &TopicName) -> Option<TopicName> {
     let partitions = view.partitions(name);
     let first = view.topic(partitions.first()?)?;
-    first
-        .dead_letter_topic(name)
-        .filter(|dlq| name.dead_letter().is_ok_and(|own| own == *dlq))
+    first.dead_letter_topic(name).filter(|dlq| name.dead_letter().is_ok_and(|own| own == *dlq))
 }

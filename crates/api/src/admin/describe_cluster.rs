@@ -19,13 +19,18 @@ pub(super) async fn call(
 ) -> Result<control::DescribeClusterResponse, Fault> {
     let members = deps.catalog.meta().members().await?;
     let view = deps.catalog.view();
-    let presence =
-        |entry: &RaftMember| RaftMemberStatus { node: entry.node, is_voter: entry.is_voter, is_alive: entry.is_alive() };
+    let presence = |entry: &RaftMember| RaftMemberStatus {
+        node: entry.node,
+        is_voter: entry.is_voter,
+        is_alive: entry.is_alive(),
+    };
     let present: Vec<RaftMemberStatus> = members.iter().map(presence).collect();
     let checks = deps.storage_checks.check_all_folders(&present).await;
     let Diagnosis { health, findings } =
         view.diagnose_with_folders(&present, &checks, Clock::wall());
-    let findings = findings.into_iter().map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
+    let findings = findings
+        .into_iter()
+        .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
     let mut moving = view.topics().filter_map(|(name, topic)| moving(&view, name, topic));
     let moves: Vec<TopicMove> = moving.by_ref().take(MOVES_MAX).collect();
     Ok(control::DescribeClusterResponse {
@@ -65,7 +70,8 @@ fn member(deps: &AdminDeps, view: &Catalog, member: &RaftMember) -> Option<Clust
 }
 
 fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> {
-    let is_away = |node: NodeId| view.broker(node).is_some_and(|entry| entry.unreachable_since.is_some());
+    let is_away =
+        |node: NodeId| view.broker(node).is_some_and(|entry| entry.unreachable_since.is_some());
     let (to, waits_for) = match (topic.failover, topic.moving_to) {
         (Some(failover), _) => (failover.successor, "its copy from shared storage"),
         (None, Some(to)) if is_away(topic.owner) => (to, "its owner, who is away"),

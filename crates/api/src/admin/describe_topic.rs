@@ -84,7 +84,8 @@ pub(super) async fn whole(
             let last = last.map_or("empty then".to_owned(), |last| format!("up to offset {last}"));
             format!("{} {last}", branch.source)
         }),
-        unheard: UnsubscribedOutcome::of(&view, &name, first).map(|unheard| unheard.describe(&name)),
+        unheard: UnsubscribedOutcome::of(&view, &name, first)
+            .map(|unheard| unheard.describe(&name)),
     };
     for partition in &names {
         let Some(topic) = view.topic(partition) else { continue };
@@ -100,9 +101,9 @@ pub(super) async fn whole(
             broker_id: topic.owner.to_string(),
         });
         let TopicDescription { subscriptions, .. } = state;
-        response
-            .subscriptions
-            .extend(subscriptions.into_iter().map(|described| subscription(partition, topic, described)));
+        response.subscriptions.extend(
+            subscriptions.into_iter().map(|described| subscription(partition, topic, described)),
+        );
     }
     Ok(response)
 }
@@ -162,7 +163,9 @@ fn subscription(
                 pattern: consumer.pattern.map(|pattern| pattern.to_string()),
             })
             .collect(),
-        failure_policy: topic.failure_policy(&described.name).map(convert::to_control_failure_policy),
+        failure_policy: topic
+            .failure_policy(&described.name)
+            .map(convert::to_control_failure_policy),
         why: described.why,
         why_code: described.why_code.to_owned(),
         failing: described.failing.into_iter().map(failing).collect(),

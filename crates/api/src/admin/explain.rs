@@ -26,7 +26,8 @@ pub(super) async fn call(
         settings: found.settings.into_iter().map(setting).collect(),
         publish: found.publish,
         ack: found.ack,
-        unheard: UnsubscribedOutcome::of(&view, first, topic).map(|unheard| unheard.describe(&name)),
+        unheard: UnsubscribedOutcome::of(&view, first, topic)
+            .map(|unheard| unheard.describe(&name)),
         awaited: topic.pending_policies.iter().map(|(name, _)| name.to_string()).collect(),
         failures: found.failures.into_iter().map(|(name, says)| (name.to_string(), says)).collect(),
     })

@@ -196,7 +196,10 @@ fn existing_namespace(deps: &AdminDeps, name: &str) -> Result<NamespaceName, Fau
 
 /// Returns the current end offset of each `Reliable` partition of `topic`. The map is empty if the
 /// topic does not exist.
-async fn end_offsets(deps: &AdminDeps, topic: &TopicName) -> Result<BTreeMap<TopicName, Offset>, Fault> {
+async fn end_offsets(
+    deps: &AdminDeps,
+    topic: &TopicName,
+) -> Result<BTreeMap<TopicName, Offset>, Fault> {
     match deps.catalog.view().partitions(topic).is_empty() {
         true => Ok(BTreeMap::new()),
         false => start_offsets(deps, topic, Some(Position::Latest)).await,

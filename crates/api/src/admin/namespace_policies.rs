@@ -33,7 +33,10 @@ pub(super) async fn set(
     Ok(policies_response(deps, &namespace))
 }
 
-fn policies_response(deps: &AdminDeps, namespace: &NamespaceName) -> control::GetNamespacePoliciesResponse {
+fn policies_response(
+    deps: &AdminDeps,
+    namespace: &NamespaceName,
+) -> control::GetNamespacePoliciesResponse {
     let policies = effective(deps, namespace).into_iter();
     let policies = policies.map(|(limit, setting)| control::ExplainedSetting {
         subscription: None,

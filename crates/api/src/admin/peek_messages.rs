@@ -113,9 +113,9 @@ enum PeekStart {
 impl PeekStart {
     fn parse(request: &control::PeekMessagesRequest) -> Result<PeekStart, Fault> {
         match (&request.position, &request.subscription) {
-            (Some(_), Some(_)) => Err(Fault::invalid(
-                "specify either a start position or a subscription, not both",
-            )),
+            (Some(_), Some(_)) => {
+                Err(Fault::invalid("specify either a start position or a subscription, not both"))
+            }
             (Some(position), None) => Position::parse(position).map(PeekStart::Position),
             (None, Some(name)) => SubscriptionName::parse(name).map(PeekStart::Cursor),
             (None, None) => Ok(PeekStart::Position(Position::Earliest)),
@@ -131,10 +131,9 @@ impl PeekStart {
     ) -> Result<Option<Offset>, Fault> {
         match self {
             PeekStart::Position(position) => scan::locate(log, *position).await.map(Some),
-            PeekStart::Cursor(name) => Ok(topic
-                .subscriptions
-                .get(name)
-                .map(|subscription| log.subscription(subscription.id, subscription.start).cursor())),
+            PeekStart::Cursor(name) => Ok(topic.subscriptions.get(name).map(|subscription| {
+                log.subscription(subscription.id, subscription.start).cursor()
+            })),
             PeekStart::Last(count) => Ok(Some(log.last((*count).into()))),
         }
     }

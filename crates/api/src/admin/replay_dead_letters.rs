@@ -23,7 +23,7 @@ use danube_core::{
     Delivery, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, TopicId, TopicName,
     WalSyncMode,
 };
-use danube_store::{TopicBounds, ReadLimit, TopicLog};
+use danube_store::{ReadLimit, TopicBounds, TopicLog};
 use danube_wire::peer::Copies;
 use danube_wire::proto::{control, danube_admin as proto};
 use danube_wire::record::{self, Record, header};
@@ -57,7 +57,11 @@ struct ReplayGuard {
 }
 
 impl ReplayGuard {
-    fn acquire(deps: &Arc<AdminDeps>, name: &TopicName, topic: TopicId) -> Result<ReplayGuard, Fault> {
+    fn acquire(
+        deps: &Arc<AdminDeps>,
+        name: &TopicName,
+        topic: TopicId,
+    ) -> Result<ReplayGuard, Fault> {
         if !deps.state.replaying.lock().insert(topic) {
             return Err(Fault::retry(format!(
                 "another replay of `{name}` is in progress; try again in a moment"
@@ -280,7 +284,8 @@ impl ReplayPlan {
         let next = self.log.bounds().next;
         let progress_of = |id| self.log.subscription(id, Offset(0));
         if let Some(end) = self.end {
-            let done = if self.again && self.dry_run { Progress::default() } else { progress_of(REPLAY) };
+            let done =
+                if self.again && self.dry_run { Progress::default() } else { progress_of(REPLAY) };
             return Ok((done, ReplayEnd { at: end.min(next), resumed: false }));
         }
         let open = progress_of(REPLAY_END).cursor().min(next);
@@ -299,7 +304,11 @@ impl ReplayPlan {
     }
 
     /// Reads the dead letter at `offset` as a batch of one.
-    async fn read_single(&self, deps: &Arc<AdminDeps>, offset: Offset) -> Result<ReplayBatch, Fault> {
+    async fn read_single(
+        &self,
+        deps: &Arc<AdminDeps>,
+        offset: Offset,
+    ) -> Result<ReplayBatch, Fault> {
         let one = ReadLimit { records_max: 1, bytes_max: SCAN_READ_LIMIT.bytes_max };
         let read = scan::read(&self.log, offset, one).await?;
         let found = read.records.into_iter().find(|(at, _)| *at == offset);
@@ -431,7 +440,8 @@ impl ReplayPlan {
         let (view, node) = (deps.catalog.view(), deps.catalog.node());
         let mut targets = letters.iter().filter_map(|entry| view.topic(&entry.publish.as_ref()?.0));
         // Concurrent RPCs to another broker can be reordered, so send those one at a time.
-        let at_once = if targets.all(|entry| entry.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
+        let at_once =
+            if targets.all(|entry| entry.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
         let mut outcomes = Vec::with_capacity(letters.len());
         for together in letters.chunks(at_once) {
             let publishes = together.iter().map(|letter| letter.publish(deps));
@@ -446,11 +456,16 @@ impl ReplayPlan {
 
     /// Records which dead letters were replayed, and clears the stored end offset once it is
     /// reached.
-    async fn record_replayed(&self, deps: &Arc<AdminDeps>, batch: &ReplayBatch) -> Result<(), Fault> {
+    async fn record_replayed(
+        &self,
+        deps: &Arc<AdminDeps>,
+        batch: &ReplayBatch,
+    ) -> Result<(), Fault> {
         let published = batch.letters.iter().filter(|letter| letter.report.error.is_none());
         let offsets = published.map(|letter| Offset(letter.report.offset));
-        let mut steps: Vec<(SubscriptionId, ProgressStep)> =
-            offsets.map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() })).collect();
+        let mut steps: Vec<(SubscriptionId, ProgressStep)> = offsets
+            .map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() }))
+            .collect();
         // Replaying a single dead letter must not end an interrupted replay.
         if self.only.is_none() && batch.response.next >= batch.response.end {
             steps.push((REPLAY_END, ProgressStep::Moved { cursor: Offset(0) }));
@@ -508,7 +523,12 @@ struct ReplayCandidate {
 
 impl ReplayCandidate {
     /// Prepares a stored dead letter for replay. Returns `None` if it does not match the filters.
-    fn read(plan: &ReplayPlan, deps: &Arc<AdminDeps>, offset: Offset, stored: Bytes) -> Option<ReplayCandidate> {
+    fn read(
+        plan: &ReplayPlan,
+        deps: &Arc<AdminDeps>,
+        offset: Offset,
+        stored: Bytes,
+    ) -> Option<ReplayCandidate> {
         let mut report =
             control::ReplayedLetter { offset: offset.0, ..control::ReplayedLetter::default() };
         let record = match Record::parse(stored) {
@@ -643,7 +663,11 @@ mod tests {
         assert_eq!((kept.schema_id, kept.schema_version), (Some(3), Some(2)));
         assert_eq!(kept.routing_key.as_deref(), Some("k"));
         assert_eq!((kept.publish_time, kept.producer_name.as_str()), (7, "maker"));
-        let again = ReplayMessage::from_dead_letter(&dead_letter(&[("x-replay-count", "4")]), &dlq, Offset(0));
+        let again = ReplayMessage::from_dead_letter(
+            &dead_letter(&[("x-replay-count", "4")]),
+            &dlq,
+            Offset(0),
+        );
         assert_eq!(again.count, 5);
     }
 }

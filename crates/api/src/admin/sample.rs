@@ -70,7 +70,8 @@ pub(super) async fn time_range(
         let log = deps.topics.log_of(&partition, topic)?;
         let bounds = log.bounds();
         let first = offset_and_time(&partition, &log, bounds.start).await?;
-        let last = offset_and_time(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
+        let last =
+            offset_and_time(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
         // A new or damaged log may have no messages within its bounds.
         let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
         let is_first = !range.has_messages;

@@ -143,7 +143,10 @@ pub(super) async fn issue_token(
     let from = revoked.map_or(now, |(_, at)| WallMs(now.0.max(at.0 + SECOND_MS)));
     let issued = key.issue(principal, from, ttl_s.saturating_mul(SECOND_MS), true);
     if let Err(why) = key.verify(&issued.token, now) {
-        return Err(Fault::retry(format!("cannot issue a token for `{}` now: {why}", request.subject)));
+        return Err(Fault::retry(format!(
+            "cannot issue a token for `{}` now: {why}",
+            request.subject
+        )));
     }
     tracing::info!(principal = %issued.claims.principal, by = caller.by(""), "token issued");
     Ok(proto::IssueTokenResponse {

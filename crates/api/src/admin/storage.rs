@@ -62,7 +62,10 @@ pub(super) async fn configure(
 
 /// Rejects a change of storage location while offloaded segments exist only in the current one.
 /// Call this last before the commit, because segments can be offloaded at any time.
-pub(super) async fn check_location_change(deps: &AdminDeps, next: Option<&Storage>) -> Result<(), Fault> {
+pub(super) async fn check_location_change(
+    deps: &AdminDeps,
+    next: Option<&Storage>,
+) -> Result<(), Fault> {
     let view = deps.catalog.view();
     let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
@@ -115,7 +118,8 @@ pub(super) async fn object_store(
     _: proto::Empty,
 ) -> Result<proto::GetObjectStoreConfigResponse, Fault> {
     let view = deps.catalog.view();
-    let shipped = view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
+    let shipped =
+        view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
     let cloud_tiered_topics = u32::try_from(shipped).unwrap_or(u32::MAX);
     Ok(match view.storage() {
         None => proto::GetObjectStoreConfigResponse::default(),
@@ -136,7 +140,8 @@ pub(super) async fn describe(
     let view = deps.catalog.view();
     let UploadStatus { phase: word, behind, shipped, requests, why } = deps.storage.status();
     let place = view.storage().and_then(|storage| log_location(storage, deps.catalog.node()).ok());
-    let topics = view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
+    let topics =
+        view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let costs = deps.storage.costs();
     let dearest = costs.iter().flat_map(|costs| costs.most_expensive(request.costs as usize));
@@ -159,8 +164,9 @@ pub(super) async fn describe(
         place: place.map(|place| place.to_string()),
         state: word.to_owned(),
         behind_ms: behind.map(ms),
-        why: why
-            .map(|why| text::message(&view.storage().map_or(why.clone(), |entry| entry.redact(&why)))),
+        why: why.map(|why| {
+            text::message(&view.storage().map_or(why.clone(), |entry| entry.redact(&why)))
+        }),
         topics: topics as u64,
         objects: shipped.objects,
         bytes: requests.bytes_written,
@@ -179,7 +185,9 @@ pub(super) async fn topic_mode(
     let level = view.of_storage_mode(Persistence::from_storage_mode(&request.storage_mode)?);
     let partitions = deps.catalog.partitions(&topic)?;
     let topics: Vec<_> = partitions.iter().filter_map(|name| view.topic(name)).collect();
-    if topics.iter().all(|entry| entry.delivery == Delivery::NonReliable) && level == Persistence::Wal {
+    if topics.iter().all(|entry| entry.delivery == Delivery::NonReliable)
+        && level == Persistence::Wal
+    {
         return Ok(proto::TopicResponse { success: true });
     }
     if topics.iter().any(|entry| entry.persistence() > level) && !request.force {

@@ -20,7 +20,8 @@ pub(super) async fn list(
         *topic_counts.entry(pattern).or_default() += 1;
     }
     let patterns = view.templates().map(|(pattern, _)| pattern);
-    let patterns = patterns.filter(|candidate| filter.as_ref().is_none_or(|filter| filter == *candidate));
+    let patterns =
+        patterns.filter(|candidate| filter.as_ref().is_none_or(|filter| filter == *candidate));
     let templates: Vec<control::Template> = patterns
         .map(|pattern| {
             let key = ObjectKey::Template(pattern.clone());

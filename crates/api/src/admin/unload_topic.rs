@@ -18,7 +18,9 @@ pub(super) async fn call(
 ) -> Result<proto::TopicResponse, Fault> {
     let name = TopicName::parse(&request.name)?;
     let partitions = deps.catalog.partitions(&name)?;
-    let is_selected = |other: &TopicName| other.placement_group() == name.placement_group() && !is_audit_topic(other);
+    let is_selected = |other: &TopicName| {
+        other.placement_group() == name.placement_group() && !is_audit_topic(other)
+    };
     let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_selected).ok();
     if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
         && let Some(stays) =

@@ -59,7 +59,9 @@ fn merge_request(
     request: proto::ConfigureWriteBufferRequest,
 ) -> Result<WriteBuffer, Fault> {
     let endpoints = match request.endpoints {
-        none if none.is_empty() => current.map(|existing| existing.endpoints.clone()).unwrap_or_default(),
+        none if none.is_empty() => {
+            current.map(|existing| existing.endpoints.clone()).unwrap_or_default()
+        }
         given => given,
     };
     let mut config = match (current, request.profile.as_deref()) {

@@ -42,7 +42,8 @@ async fn topic(
     topic: Option<TopicId>,
     id: u64,
 ) -> Result<danube_broker_topics::topic::TopicHandle, Fault> {
-    let unknown = || Fault::not_found(format!("producer or consumer {id} not found on this broker"));
+    let unknown =
+        || Fault::not_found(format!("producer or consumer {id} not found on this broker"));
     let topic = topic.ok_or_else(unknown)?;
     deps.topics.get_by_id(topic).await?.ok_or_else(unknown)
 }

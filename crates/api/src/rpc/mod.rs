@@ -24,7 +24,7 @@ use crate::answer::Dispatcher;
 use crate::answer::{admitted, attributed, method, unary};
 use danube_broker_access::guard::Caller;
 use danube_broker_cluster::gateway::relay::{RoutedMessages, relay};
-use danube_broker_topics::topic::{ClientSettlement, ClientDisposition};
+use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Fault, Offset, SubscriptionName, TopicName};
 use danube_wire::peer::{not_here, was_handed_on};
@@ -127,7 +127,10 @@ impl SettlementTarget {
         caller: &Caller,
         verdict: ClientDisposition,
     ) -> Result<Option<u64>, Fault> {
-        let claim = ClientSettlement { connection: caller.connection, ..ClientSettlement::of(self.offset, verdict) };
+        let claim = ClientSettlement {
+            connection: caller.connection,
+            ..ClientSettlement::of(self.offset, verdict)
+        };
         let handle = deps.topics.get(&self.topic).await?;
         let outcomes = handle.settle(self.subscription, vec![claim]).await?;
         Ok(outcomes.first().and_then(|outcome| outcome.held_ms))

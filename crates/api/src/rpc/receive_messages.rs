@@ -8,7 +8,7 @@
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_access::peer::Role;
-use danube_broker_topics::topic::{ConsumerStream, OpenedStream, ConsumerProtocol};
+use danube_broker_topics::topic::{ConsumerProtocol, ConsumerStream, OpenedStream};
 use danube_catalog::access::Permission;
 use danube_core::{ConsumerId, Fault, FaultKind};
 use danube_wire::proto::danube as proto;

@@ -16,7 +16,9 @@ pub(super) async fn call(
 ) -> Result<proto::ReportProgressResponse, Fault> {
     let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
     let checkpoint = Some(request.checkpoint).filter(|bytes| !bytes.is_empty()).map(Into::into);
-    let report = TaskHeartbeat { by_ms: request.extension_ms, checkpoint, ..TaskHeartbeat::default() };
-    let accepted = target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?.is_some();
+    let report =
+        TaskHeartbeat { by_ms: request.extension_ms, checkpoint, ..TaskHeartbeat::default() };
+    let accepted =
+        target.settle(deps, &caller, ClientDisposition::Report(Box::new(report))).await?.is_some();
     Ok(proto::ReportProgressResponse { request_id: request.request_id, accepted })
 }

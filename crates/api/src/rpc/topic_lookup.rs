@@ -63,7 +63,9 @@ pub(super) async fn call(
             let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
             Ok(answer(LookupType::Redirect, url, proxy))
         }
-        TopicRoute::Unavailable(why) => Err(Fault::retry(format!("topic `{topic}` is not served: {why}"))),
+        TopicRoute::Unavailable(why) => {
+            Err(Fault::retry(format!("topic `{topic}` is not served: {why}")))
+        }
     }
 }
 
@@ -71,8 +73,11 @@ pub(super) async fn call(
 /// to another broker. A standalone broker sets the `x-danube-alone` header instead.
 pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Response<T> {
     let view = deps.catalog.view();
-    let urls: Vec<&str> =
-        view.brokers().take(LISTED_BROKERS_MAX).map(|(_, broker)| broker.at.connect_url()).collect();
+    let urls: Vec<&str> = view
+        .brokers()
+        .take(LISTED_BROKERS_MAX)
+        .map(|(_, broker)| broker.at.connect_url())
+        .collect();
     if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
         answer.metadata_mut().insert(BROKERS, urls);
     } else if !deps.catalog.in_cluster() {

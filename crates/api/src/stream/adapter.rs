@@ -46,7 +46,11 @@ struct Call {
 impl Call {
     /// Starts a local session for a call. The session ends with a status when the broker stops or
     /// the client's permissions change.
-    fn start(deps: &Arc<SessionDeps>, pass: StreamAuthorization, request: &Parts) -> (Call, Session) {
+    fn start(
+        deps: &Arc<SessionDeps>,
+        pass: StreamAuthorization,
+        request: &Parts,
+    ) -> (Call, Session) {
         let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
         let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
         let replies = Box::pin(session::serve(Arc::clone(deps), pass, peer, incoming));

@@ -10,8 +10,8 @@ use danube_broker_access::guard::StreamAuthorization;
 use danube_broker_topics::Few;
 use danube_broker_topics::scan;
 use danube_broker_topics::topic::{
-    ClientSettlement, ClientHandle, OpenedStream, SettlementOutcome, QueueReader, TopicClientKind, Subscribe, ClientDisposition, ConsumerProtocol, park,
-    truncate_reason,
+    ClientDisposition, ClientHandle, ClientSettlement, ConsumerProtocol, OpenedStream, QueueReader,
+    SettlementOutcome, Subscribe, TopicClientKind, park, shared_reason,
 };
 use danube_broker_topics::{DormantRegistration, Topics};
 use danube_catalog::access::Permission;
@@ -114,7 +114,8 @@ pub(super) async fn join(
     options: &Result<ConsumerOptions, Fault>,
     start: Option<Position>,
 ) -> Result<JoinedTopic, Fault> {
-    let ConsumerOptions { subscribe, start: wanted, wire } = options.as_ref().map_err(Fault::clone)?;
+    let ConsumerOptions { subscribe, start: wanted, wire } =
+        options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
     pass.allow(&deps.access, Permission::Consume, &name)?;
     if let ConsumerProtocol::Native { concurrency: Some(_), .. } = wire {
@@ -146,12 +147,18 @@ pub(super) async fn join(
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
     let is_kept = topic.identity().delivery == Delivery::Reliable;
     let stay = match kind {
-        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => TopicClientKind::SharedConsumer,
+        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => {
+            TopicClientKind::SharedConsumer
+        }
         _ => TopicClientKind::Pinning,
     };
     let topic = topic.for_client(stay);
     let topics = Arc::clone(&deps.topics);
-    Ok(JoinedTopic { attachment: ConsumerAttachment { topics, topic, subscription, id, pattern }, reader, cursor })
+    Ok(JoinedTopic {
+        attachment: ConsumerAttachment { topics, topic, subscription, id, pattern },
+        reader,
+        cursor,
+    })
 }
 
 /// Resolves a start position to an offset within the topic's log. Returns `None` if the topic does
@@ -204,21 +211,26 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
 
 /// Converts a `Settle` request into the topic's settlements, with the offset range of each in the
 /// same order.
-fn parse_settlements(request: proto::Settle, consumer: ConsumerId) -> (Few<proto::Range>, Vec<ClientSettlement>) {
+fn parse_settlements(
+    request: proto::Settle,
+    consumer: ConsumerId,
+) -> (Few<proto::Range>, Vec<ClientSettlement>) {
     let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
-    let mut claim = |range: Option<proto::Range>, is_single_message: bool, verdict: ClientDisposition| {
-        let Some(mut range) = range else { return };
-        if is_single_message {
-            range.count = 1;
-        }
-        let (first, number) = (Offset(range.first), range.attempt);
-        let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
-        let end = first.plus(range.count.into());
-        ranges.push(range);
-        claims.push(ClientSettlement { first, end, attempt, connection: None, verdict });
-    };
+    let mut claim =
+        |range: Option<proto::Range>, is_single_message: bool, verdict: ClientDisposition| {
+            let Some(mut range) = range else { return };
+            if is_single_message {
+                range.count = 1;
+            }
+            let (first, number) = (Offset(range.first), range.attempt);
+            let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
+            let end = first.plus(range.count.into());
+            ranges.push(range);
+            claims.push(ClientSettlement { first, end, attempt, connection: None, verdict });
+        };
     for progress in request.reports {
-        let (checkpoint, status) = (progress.checkpoint.map(Into::into), progress.status.as_deref().map(truncate_reason));
+        let (checkpoint, status) =
+            (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));
         let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
         claim(progress.range, true, ClientDisposition::Report(Box::new(report)));
     }
@@ -234,9 +246,17 @@ fn parse_settlements(request: proto::Settle, consumer: ConsumerId) -> (Few<proto
         claim(range, false, ClientDisposition::Extend { by_ms });
     }
     for park_request in request.parks {
-        claim(park_request.range, true, park(&park_request.reason, park_request.timeout_ms, park_request.default_answer));
+        claim(
+            park_request.range,
+            true,
+            park(&park_request.reason, park_request.timeout_ms, park_request.default_answer),
+        );
     }
-    claim(request.holds_no_other.then(proto::Range::default), true, ClientDisposition::Reclaim(consumer));
+    claim(
+        request.holds_no_other.then(proto::Range::default),
+        true,
+        ClientDisposition::Reclaim(consumer),
+    );
     (ranges, claims)
 }
 

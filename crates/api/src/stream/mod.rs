@@ -21,7 +21,9 @@ use crate::answer::answer;
 use danube_broker_access::guard::{self, StreamAuthorization};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::ConsumeRequest;
-use danube_wire::stream::{BrokerFrame, ClientFrames, ConsumeResponse, StreamHandler, SessionServer};
+use danube_wire::stream::{
+    BrokerFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
+};
 pub use deps::SessionDeps;
 use session::Incoming;
 use std::sync::Arc;

@@ -9,14 +9,14 @@
 //! exceed the client's credit by at most one message that starts within it. The buffer for a client
 //! that does not read is bounded.
 
-use super::consumers::{JoinedTopic, ConsumerAttachment};
+use super::consumers::{ConsumerAttachment, JoinedTopic};
 use super::refusal::Refused;
 use danube_broker_access::peer::{Role, RoleSource};
-use danube_broker_topics::FastMap;
 use danube_broker_topics::DormantRegistration;
-use danube_broker_topics::topic::{BatchFault, StreamEndReason, QueueReader, DeliveryTerms};
+use danube_broker_topics::FastMap;
+use danube_broker_topics::topic::{BatchFault, DeliveryTerms, QueueReader, StreamEndReason};
 use danube_core::prefetch::CacheLines;
-use danube_core::scheduler::{SendQuota, FairScheduler};
+use danube_core::scheduler::{FairScheduler, SendQuota};
 use danube_core::{SubscriptionName, TopicId, TopicPattern};
 use danube_store::Appended;
 use danube_wire::proto::stream as proto;
@@ -272,15 +272,17 @@ impl Outbox {
     /// the client.
     pub(super) fn reattached(self: &Arc<Outbox>, queue: u32, joined: Result<JoinedTopic, Refused>) {
         self.update_and_wake(|state| match joined {
-            Ok(JoinedTopic { attachment: seat, reader, .. }) => match state.queues.get_mut(&queue) {
-                Some(entry) => {
-                    report_revocations(&reader, Arc::downgrade(self), queue);
-                    entry.attachment = QueueAttachment::Attached(Arc::new(seat), reader);
-                    state.turns.mark_ready(queue);
+            Ok(JoinedTopic { attachment: seat, reader, .. }) => {
+                match state.queues.get_mut(&queue) {
+                    Some(entry) => {
+                        report_revocations(&reader, Arc::downgrade(self), queue);
+                        entry.attachment = QueueAttachment::Attached(Arc::new(seat), reader);
+                        state.turns.mark_ready(queue);
+                    }
+                    // The consumer has closed meanwhile.
+                    None => reader.close(),
                 }
-                // The consumer has closed meanwhile.
-                None => reader.close(),
-            },
+            }
             Err(refused) => {
                 state.turns.remove_queue(queue);
                 if let Some(DeliveryQueue { consumer, topic, .. }) = state.queues.remove(&queue) {
@@ -371,8 +373,7 @@ impl OutboxState {
 
     /// Queues `ProducerClosed` for each closing producer that has no pending batches left.
     fn close_idle_producers(&mut self) {
-        let idle =
-            |(_, pending): &mut (u32, Arc<AtomicU32>)| pending.load(Ordering::Acquire) == 0;
+        let idle = |(_, pending): &mut (u32, Arc<AtomicU32>)| pending.load(Ordering::Acquire) == 0;
         let closed = self.closing.extract_if(.., idle);
         let closed = closed.map(|(producer, _)| proto::ProducerClosed { producer });
         self.ready.producers_closed.extend(closed);
@@ -453,7 +454,9 @@ impl OutboxState {
                     out.push(Deliveries { queue: share.queue, epoch, lease_ms, messages });
                     self.turns.finish_turn(share.queue, count, size, has_more);
                 }
-                Poll::Ready(Some(Err(StreamEndReason::UnloadedIdle(_)))) => self.make_dormant(share.queue),
+                Poll::Ready(Some(Err(StreamEndReason::UnloadedIdle(_)))) => {
+                    self.make_dormant(share.queue)
+                }
                 Poll::Ready(Some(Err(ended))) => self.leave(share.queue, Some(ended)),
                 Poll::Ready(None) => self.leave(share.queue, None),
                 Poll::Pending => self.turns.finish_turn(share.queue, 0, 0, false),
@@ -468,7 +471,11 @@ impl OutboxState {
         let Some(entry) = self.queues.get_mut(&queue) else { return };
         if let QueueAttachment::Attached(seat, _) = &entry.attachment {
             let (rest, is_needed) = seat.register_dormant(entry.waker.clone());
-            entry.attachment = QueueAttachment::Dormant { topic: seat.topic(), _registration: rest, is_reattaching: false };
+            entry.attachment = QueueAttachment::Dormant {
+                topic: seat.topic(),
+                _registration: rest,
+                is_reattaching: false,
+            };
             if is_needed {
                 self.request_reattach(queue);
             }
@@ -479,10 +486,15 @@ impl OutboxState {
     fn request_reattach(&mut self, queue: u32) {
         self.turns.finish_turn(queue, 0, 0, false);
         let Some(entry) = self.queues.get_mut(&queue) else { return };
-        if let QueueAttachment::Dormant { topic, is_reattaching: is_returning, .. } = &mut entry.attachment
+        if let QueueAttachment::Dormant { topic, is_reattaching: is_returning, .. } =
+            &mut entry.attachment
             && !mem::replace(is_returning, true)
         {
-            self.reattach_requests.push(ReattachRequest { queue, consumer: entry.consumer, topic: topic.clone() });
+            self.reattach_requests.push(ReattachRequest {
+                queue,
+                consumer: entry.consumer,
+                topic: topic.clone(),
+            });
         }
     }
 
@@ -493,7 +505,9 @@ impl OutboxState {
         {
             let why = match &ended {
                 StreamEndReason::Replaced(_) => proto::Refusal::Fenced,
-                StreamEndReason::Stopped(_) | StreamEndReason::UnloadedIdle(_) => proto::Refusal::Moved,
+                StreamEndReason::Stopped(_) | StreamEndReason::UnloadedIdle(_) => {
+                    proto::Refusal::Moved
+                }
                 StreamEndReason::Deleted(_) => proto::Refusal::NotFound,
             };
             let refused = Refused::new(why, ended.into_fault().message);
@@ -510,7 +524,11 @@ struct TakenDeliveries {
     has_more: bool,
 }
 
-fn take_deliveries((reader, waker): (&mut QueueReader, &Waker), share: SendQuota, frame_bytes_left: u64) -> TakenDeliveries {
+fn take_deliveries(
+    (reader, waker): (&mut QueueReader, &Waker),
+    share: SendQuota,
+    frame_bytes_left: u64,
+) -> TakenDeliveries {
     let (mut messages, mut has_more) = (Vec::new(), false);
     let (mut count, mut bytes) = (0, 0);
     let most = share.bytes.min(frame_bytes_left);
@@ -654,14 +672,24 @@ pub(super) struct PendingSettlement {
 
 impl PendingSettlement {
     /// Counts a consumer's settlement as pending until the returned guard is dropped.
-    pub(super) fn register(outbox: &Arc<Outbox>, consumer: u32, queue: u32, id: u64) -> PendingSettlement {
+    pub(super) fn register(
+        outbox: &Arc<Outbox>,
+        consumer: u32,
+        queue: u32,
+        id: u64,
+    ) -> PendingSettlement {
         let mut state = outbox.state.lock();
         state.pending += 1;
         if let Some(consumer) = state.consumers.get_mut(&consumer) {
             consumer.pending += 1;
         }
         drop(state);
-        PendingSettlement { outbox: Arc::clone(outbox), consumer, request: (queue, id), settled: None }
+        PendingSettlement {
+            outbox: Arc::clone(outbox),
+            consumer,
+            request: (queue, id),
+            settled: None,
+        }
     }
 
     /// Queues the settlement's response for the client.
@@ -673,8 +701,14 @@ impl PendingSettlement {
 impl Drop for PendingSettlement {
     fn drop(&mut self) {
         let settled = self.settled.take().unwrap_or_else(|| {
-            let failure = "the topic stopped before it processed this request; ask again".to_owned();
-            proto::Settled { queue: self.request.0, id: self.request.1, failure, ..Default::default() }
+            let failure =
+                "the topic stopped before it processed this request; ask again".to_owned();
+            proto::Settled {
+                queue: self.request.0,
+                id: self.request.1,
+                failure,
+                ..Default::default()
+            }
         });
         self.outbox.update_and_wake(|state| {
             state.pending -= 1;

@@ -63,7 +63,14 @@ impl Patterns {
         // start.
         self.followed.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
         let (next, later) = (TopicId(0), view.next_topic());
-        let new = PatternSubscription { consumer, pattern, next, first_new_topic: later, joining: 0, is_confirmed: false };
+        let new = PatternSubscription {
+            consumer,
+            pattern,
+            next,
+            first_new_topic: later,
+            joining: 0,
+            is_confirmed: false,
+        };
         self.followed.push(new);
         Ok(())
     }
@@ -98,7 +105,12 @@ impl Patterns {
                 entry.joining += usize::from(is_older);
                 let initial_match_of = is_older.then(|| entry.pattern.clone());
                 let (topic, pattern) = (topic.clone(), entry.pattern.clone());
-                return Some(PatternMatch { consumer: entry.consumer, topic, pattern, initial_match_of });
+                return Some(PatternMatch {
+                    consumer: entry.consumer,
+                    topic,
+                    pattern,
+                    initial_match_of,
+                });
             }
             entry.next = view.next_topic();
         }
@@ -120,10 +132,9 @@ impl Patterns {
     /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
     /// once.
     pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
-        let complete = self
-            .followed
-            .iter_mut()
-            .filter(|entry| entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed);
+        let complete = self.followed.iter_mut().filter(|entry| {
+            entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
+        });
         complete.map(|entry| {
             entry.is_confirmed = true;
             (entry.consumer, &entry.pattern)
@@ -210,7 +221,11 @@ mod tests {
         create(&mut catalog, "/default/a", None);
         follow(&mut patterns, &catalog, 1, "/default/*");
         assert_eq!(complete(&mut patterns), [0; 0], "nobody has looked yet");
-        let first = patterns.next(&catalog).expect("it is there").initial_match_of.expect("it was there before");
+        let first = patterns
+            .next(&catalog)
+            .expect("it is there")
+            .initial_match_of
+            .expect("it was there before");
         create(&mut catalog, "/default/b", None);
         let later = patterns.next(&catalog).expect("it is there");
         assert!(later.initial_match_of.is_none(), "nobody waits for a later one");

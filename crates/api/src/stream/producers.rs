@@ -11,16 +11,17 @@ use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
 use bytes::Bytes;
 use danube_broker_access::guard::StreamAuthorization;
-use danube_broker_registry::{self as schema, TaggedPayload, RequestedSchemaVersion};
+use danube_broker_registry::{self as schema, RequestedSchemaVersion, TaggedPayload};
 use danube_broker_telemetry::traces::SampledTraceContext;
 use danube_broker_topics::topic::{
-    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, TopicClientKind, TopicHandle,
+    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, TopicClientKind,
+    TopicHandle,
 };
 use danube_broker_topics::{FastMap, Few};
 use danube_catalog::access::Permission;
 use danube_catalog::settings::Limit;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::{Footprint, CacheLines};
+use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::sequence::{BatchOrigin, RUNS_MAX};
 use danube_core::{Delivery, Fault, TopicId, TopicName};
 use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
@@ -28,7 +29,7 @@ use danube_wire::convert;
 use danube_wire::limit::{check_encoded_fields, too_long};
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
-use danube_wire::record::native::{self, ValidatedMessage, RecordFraming};
+use danube_wire::record::native::{self, RecordFraming, ValidatedMessage};
 use danube_wire::stream::{Batch, EncodedMessages};
 use futures::FutureExt;
 use std::collections::VecDeque;
@@ -133,7 +134,12 @@ impl Producers {
     }
 
     /// Passes the valid messages of a batch to its topic and rejects the others.
-    async fn publish_batch(&mut self, pass: &StreamAuthorization, batch: Batch, appends: &mut PendingAppends) {
+    async fn publish_batch(
+        &mut self,
+        pass: &StreamAuthorization,
+        batch: Batch,
+        appends: &mut PendingAppends,
+    ) {
         flush_and_wait(appends, self.outbox.wait_for_capacity()).await;
         let Batch { producer: number, first_sequence, messages } = batch;
         let count = messages.count();
@@ -308,7 +314,11 @@ fn encode_batch(
         match rules.check(bytes, range.clone()) {
             Ok(checked) => {
                 if !is_run_open {
-                    runs.push(MessageRun::new(producer, sequence, (count, bytes.len() - range.start)));
+                    runs.push(MessageRun::new(
+                        producer,
+                        sequence,
+                        (count, bytes.len() - range.start),
+                    ));
                 }
                 let run = runs.last_mut().expect("a run was pushed if the list was empty");
                 if traces && let Some(parent) = parent(bytes, &checked) {

@@ -6,10 +6,10 @@
 //! Invariant: frames are processed in order, reading pauses while the outbox is full, and a
 //! protocol violation ends only this session.
 
-use super::consumers::{self, JoinedTopic, ConsumerOptions};
+use super::consumers::{self, ConsumerOptions, JoinedTopic};
 use super::outbox::{Frames, Outbox, ReattachRequest};
 use super::patterns::{PatternMatch, Patterns};
-use super::producers::{self, SessionProducer, Producers};
+use super::producers::{self, Producers, SessionProducer};
 use super::refusal::Refused;
 use crate::stream::deps::SessionDeps;
 use danube_broker_access::guard::StreamAuthorization;
@@ -192,7 +192,10 @@ impl SessionReader {
     }
 
     /// Spawns a background task, first waiting for one to finish if the session is at its limit.
-    async fn spawn_background(&mut self, work: impl Future<Output = BackgroundResult> + Send + 'static) {
+    async fn spawn_background(
+        &mut self,
+        work: impl Future<Output = BackgroundResult> + Send + 'static,
+    ) {
         while self.background.len() >= BACKGROUND_TASKS_MAX
             && let Some(done) = self.background.join_next().await
         {
@@ -220,7 +223,10 @@ impl SessionReader {
     }
 
     /// Starts reattaching a dormant queue to its topic.
-    fn reattach(&mut self, ReattachRequest { queue, consumer, topic: (id, pattern) }: ReattachRequest) {
+    fn reattach(
+        &mut self,
+        ReattachRequest { queue, consumer, topic: (id, pattern) }: ReattachRequest,
+    ) {
         let view = self.deps.catalog.view();
         let name = view.topic_by_id(id).map(|(name, _)| name.to_string());
         let (Some(topic), Some(options)) = (name, self.consumers.get(&consumer)) else {
@@ -261,7 +267,10 @@ impl SessionReader {
             )));
         }
         let options = ConsumerOptions::parse(request);
-        if !self.outbox.open_consumer(number, options.as_ref().ok().map(ConsumerOptions::subscription)) {
+        if !self
+            .outbox
+            .open_consumer(number, options.as_ref().ok().map(ConsumerOptions::subscription))
+        {
             return Err(Status::invalid_argument(format!(
                 "consumer `{number}` is open already; use a unique number for each consumer \
                  of a session"
@@ -300,7 +309,8 @@ impl SessionReader {
         }
         let view = self.deps.catalog.view();
         while self.background.len() < PATTERN_JOINS_MAX
-            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of: of }) = self.patterns.next(&view)
+            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of: of }) =
+                self.patterns.next(&view)
         {
             let Some(options) = self.consumers.get(&consumer) else { continue };
             // Silently skip matches that the client is not authorized to consume.
@@ -332,6 +342,11 @@ fn join_task(
     let (deps, pass, options) = (Arc::clone(deps), Arc::clone(pass), Arc::clone(options));
     async move {
         let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, start).await;
-        BackgroundResult::Joined { consumer, topic, initial_match_of, joined: joined.map_err(Refused::from) }
+        BackgroundResult::Joined {
+            consumer,
+            topic,
+            initial_match_of,
+            joined: joined.map_err(Refused::from),
+        }
     }
 }

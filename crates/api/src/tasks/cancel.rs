@@ -51,7 +51,11 @@ pub(crate) async fn call(
 ///
 /// # Errors
 /// `Exhausted` if adding a tombstone for `root` would evict one that is still needed.
-async fn needs_expired_tombstones(deps: &TaskDeps, name: &TopicName, root: &str) -> Result<bool, Fault> {
+async fn needs_expired_tombstones(
+    deps: &TaskDeps,
+    name: &TopicName,
+    root: &str,
+) -> Result<bool, Fault> {
     let view = deps.catalog.view();
     let Some(topic) = view.topic(name).filter(|entry| !entry.cancelled.is_empty()) else {
         return Ok(false);
@@ -82,7 +86,8 @@ async fn has_unfinished(
         return Ok(false);
     }
     let log = deps.topics.log_of(name, topic)?;
-    let cursors = topic.subscriptions.values().map(|entry| log.subscription(entry.id, entry.start).cursor());
+    let cursors =
+        topic.subscriptions.values().map(|entry| log.subscription(entry.id, entry.start).cursor());
     let first = cursors.min().unwrap_or_default().max(log.bounds().start);
     Ok(first < scan::locate(&log, Position::Time(at)).await?)
 }

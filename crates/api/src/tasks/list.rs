@@ -37,12 +37,17 @@ pub(super) async fn call(
 ) -> Result<ListTasksResponse, Fault> {
     if !request.state.is_empty() && !STATES.contains(&request.state.as_str()) {
         let (state, valid) = (request.state.escape_debug(), STATES.join(", "));
-        return Err(Fault::invalid(format!("unknown task state `{state}`; expected one of {valid}")));
+        return Err(Fault::invalid(format!(
+            "unknown task state `{state}`; expected one of {valid}"
+        )));
     }
-    let one: Option<TaskId> =
-        Some(&request.task).filter(|entry| !entry.is_empty()).map(|entry| entry.parse()).transpose()?;
+    let one: Option<TaskId> = Some(&request.task)
+        .filter(|entry| !entry.is_empty())
+        .map(|entry| entry.parse())
+        .transpose()?;
     let named = one.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
-    let pattern = Some(named).filter(|entry| !entry.is_empty()).map(TopicPattern::parse).transpose()?;
+    let pattern =
+        Some(named).filter(|entry| !entry.is_empty()).map(TopicPattern::parse).transpose()?;
     if let Some(only) = pattern.as_ref().and_then(TopicPattern::as_literal) {
         caller.check(&deps.access, ReadPayload, &only)?;
         deps.catalog.partitions(&only)?;
@@ -53,16 +58,16 @@ pub(super) async fn call(
     response
         .gaps
         .extend(silent.map(|broker| format!("broker {broker} does not answer for its topics")));
-    for (name, topic) in view
-        .topics()
-        .filter(|(_, entry)| entry.owner == deps.catalog.node() && entry.delivery == Delivery::Reliable)
-    {
+    for (name, topic) in view.topics().filter(|(_, entry)| {
+        entry.owner == deps.catalog.node() && entry.delivery == Delivery::Reliable
+    }) {
         let log = deps.topics.log_of(name, topic)?;
         let is_selected = match (&one, &pattern) {
             (Some(id), _) => id.topic == *name && id.offset < log.bounds().next,
             (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
             (None, None) => {
-                is_queue(name, topic, &log) || root.as_ref().is_some_and(|entry| entry.topic == *name)
+                is_queue(name, topic, &log)
+                    || root.as_ref().is_some_and(|entry| entry.topic == *name)
             }
         };
         if is_selected && caller.check(&deps.access, ReadPayload, name).is_ok() {
@@ -79,8 +84,9 @@ pub(super) async fn call(
 /// Checks whether a topic is a non-empty task queue. Decides which topics are listed when the
 /// request names none.
 fn is_queue(name: &TopicName, topic: &Topic, log: &TopicLog) -> bool {
-    let is_declared = topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
-        || !topic.overrides.queue.is_empty();
+    let is_declared =
+        topic.settings.as_ref().is_some_and(|entry| entry.intent == Intent::TaskQueue)
+            || !topic.overrides.queue.is_empty();
     log.count() > 0
         && !name.is_dead_letter()
         && (is_declared || FeatureMark::ALL.iter().any(|mark| mark.is_in(log)))
@@ -124,7 +130,9 @@ impl PartitionTaskQuery<'_> {
                     .parse::<TaskId>()
                     .ok()
                     .filter(|id| id.topic == *name && id.offset < self.log.bounds().next);
-                TaskSelector::At(messages.keys().copied().chain(itself.map(|id| id.offset)).collect())
+                TaskSelector::At(
+                    messages.keys().copied().chain(itself.map(|id| id.offset)).collect(),
+                )
             }
             None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
                 TaskSelector::Unfinished(if request.state.is_empty() {
@@ -148,8 +156,12 @@ impl PartitionTaskQuery<'_> {
                 seen.tasks.len()
             ));
         }
-        let unread =
-            seen.tasks.iter().map(|entry| entry.offset).filter(|entry| !messages.contains_key(entry)).collect();
+        let unread = seen
+            .tasks
+            .iter()
+            .map(|entry| entry.offset)
+            .filter(|entry| !messages.contains_key(entry))
+            .collect();
         messages.extend(self.read(unread).await?);
         let now = Clock::wall();
         for task in seen.tasks {
@@ -197,7 +209,8 @@ impl PartitionTaskQuery<'_> {
             let in_a_row =
                 offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
             let batch =
-                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..SCAN_READ_LIMIT }).await?;
+                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..SCAN_READ_LIMIT })
+                    .await?;
             offsets = offsets.split_off(&batch.next.max(from.next()));
             let parse_task =
                 |(offset, stored)| Some((offset, row::from_message(&Record::parse(stored).ok()?)));

@@ -2,7 +2,7 @@
 
 use super::list::check_exists;
 use crate::tasks::deps::TaskDeps;
-use danube_broker_topics::topic::{self, ClientSettlement, ClientDisposition};
+use danube_broker_topics::topic::{self, ClientDisposition, ClientSettlement};
 use danube_catalog::time_limits::check_duration;
 use danube_core::task::TaskId;
 use danube_core::{Fault, SubscriptionName};
@@ -28,7 +28,8 @@ pub(super) async fn resume(
     request: proto::ResumeTaskRequest,
 ) -> Result<proto::Changed, Fault> {
     let disposition = ClientDisposition::Resume(request.answer.into());
-    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not parked").await
+    apply_disposition(deps, (&request.task, &request.subscription), disposition, "is not parked")
+        .await
 }
 
 async fn apply_disposition(
@@ -38,11 +39,17 @@ async fn apply_disposition(
     why_not: &str,
 ) -> Result<proto::Changed, Fault> {
     let id: TaskId = task.parse()?;
-    let only =
-        Some(subscription).filter(|name| !name.is_empty()).map(SubscriptionName::parse).transpose()?;
+    let only = Some(subscription)
+        .filter(|name| !name.is_empty())
+        .map(SubscriptionName::parse)
+        .transpose()?;
     check_exists(deps, &id)?;
-    let changed =
-        deps.topics.get(&id.topic).await?.change_task(only, ClientSettlement::of(id.offset, disposition)).await?;
+    let changed = deps
+        .topics
+        .get(&id.topic)
+        .await?
+        .change_task(only, ClientSettlement::of(id.offset, disposition))
+        .await?;
     if changed.is_empty() {
         return Err(Fault::precondition(format!(
             "task `{id}` {why_not}; see danube ctl tasks get {id}"

@@ -3,7 +3,7 @@
 use danube_broker_topics::topic::InspectedTask;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{TaskPhase, TaskDeliveryStatus};
+use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::{KEY_LEN_MAX, TaskId, attribute};
 use danube_core::{TopicName, WallMs};
 use danube_wire::proto::task as proto;
@@ -50,7 +50,9 @@ pub(super) fn with_state(
             (TaskPhase::Running { lease: Some((since, until)), .. }, _) => {
                 ("running", failed, since, until)
             }
-            (TaskPhase::Running { lease: None, .. }, _) => waiting("its worker to take it".to_owned()),
+            (TaskPhase::Running { lease: None, .. }, _) => {
+                waiting("its worker to take it".to_owned())
+            }
             (TaskPhase::Parked(value), _) => {
                 ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
             }

@@ -4,7 +4,9 @@
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
-use danube_broker_topics::topic::{AccessMode, QueueReader, Subscribe, TopicHandle, ConsumerProtocol};
+use danube_broker_topics::topic::{
+    AccessMode, ConsumerProtocol, QueueReader, Subscribe, TopicHandle,
+};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::{Delivery, Offset, ProducerId, SubscriptionName, SubscriptionType, TopicName};
 use danube_wire::proto::danube::StreamMessage;

@@ -3,7 +3,9 @@
 use crate::broker::Broker;
 use crate::parts::Parts;
 use crate::{BrokerOptions, StorageOptions};
-use danube_broker_topics::topic::{AccessMode, ClientSettlement, Subscribe, TopicHandle, ClientDisposition, ConsumerProtocol};
+use danube_broker_topics::topic::{
+    AccessMode, ClientDisposition, ClientSettlement, ConsumerProtocol, Subscribe, TopicHandle,
+};
 use danube_catalog::TopicOverrides;
 use danube_catalog::change::{
     AssignTopic, Change, ConfigureTopic, CreateTopic, DeleteTopic, Outcome,

@@ -6,8 +6,10 @@ use crate::options::BrokerOptions;
 use crate::parts::Parts;
 use crate::tests::messages::LocalMessages;
 use danube_broker_telemetry::Clock;
-use danube_broker_topics::topic::{ClientSettlement, SubscriptionDescription, ConsumerProtocol};
-use danube_broker_topics::topic::{ConsumerStream, QueueReader, DeliveryTerms, TopicHandle, ClientDisposition};
+use danube_broker_topics::topic::{
+    ClientDisposition, ConsumerStream, DeliveryTerms, QueueReader, TopicHandle,
+};
+use danube_broker_topics::topic::{ClientSettlement, ConsumerProtocol, SubscriptionDescription};
 use danube_catalog::change::{Change, Command, CreateTopic, SetFailurePolicy, StartIncarnation};
 use danube_catalog::{AUDIT_TOPIC, Catalog};
 use danube_core::delivery::AttemptId;
@@ -314,7 +316,13 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     fixture.until("all are with the client", |known| known.in_flight == 50).await;
     let claim = |first: u64, end: u64, number: u32, verdict: ClientDisposition| {
         let attempt = Some(AttemptId { number, consumer: consumer("c"), epoch: 0 });
-        ClientSettlement { first: Offset(first), end: Offset(end), attempt, connection: None, verdict }
+        ClientSettlement {
+            first: Offset(first),
+            end: Offset(end),
+            attempt,
+            connection: None,
+            verdict,
+        }
     };
     let offsets = |range: std::ops::Range<u64>| range.map(Offset).collect::<Vec<_>>();
     let settle = async |claims| handle.settle(name(SUBSCRIPTION), claims).await.expect("journaled");

@@ -46,12 +46,18 @@ impl Catalog {
                 let current = current.and_then(|found| found.overrides.dead_letter_topic.as_ref());
                 let target = set.template.overrides.dead_letter_topic.as_ref();
                 if let Some(target) = target.filter(|target| current != Some(*target)) {
-                    let source = set.pattern.namespace().map_or(OwnedTarget::Cluster, OwnedTarget::Namespace);
+                    let source = set
+                        .pattern
+                        .namespace()
+                        .map_or(OwnedTarget::Cluster, OwnedTarget::Namespace);
                     required.extend(copy_requirements(source, target));
                 }
             }
             Change::BranchTopic(branch) => {
-                required.extend(copy_requirements(OwnedTarget::Topic(branch.source.clone()), &branch.target));
+                required.extend(copy_requirements(
+                    OwnedTarget::Topic(branch.source.clone()),
+                    &branch.target,
+                ));
                 // The branch inherits this setting, so its creator could write there through it.
                 let source = self.first_partition(&branch.source);
                 let inherited = source.and_then(|topic| topic.overrides.dead_letter_topic.as_ref());

@@ -1,7 +1,7 @@
 //! Decides when to rebalance topics automatically. Repeated checks, a minimum gain and cooldowns
 //! keep topics from moving on a short spike, for a negligible gain, or straight back.
 
-use super::{PlannedMove, LoadModel};
+use super::{LoadModel, PlannedMove};
 use danube_core::ids::{TopicId, WallMs};
 use std::collections::BTreeMap;
 
@@ -39,7 +39,8 @@ impl Balancer {
         self.moved.retain(|_, at| is_within(rules.topic_move_cooldown_seconds, *at));
         let before = model.imbalance();
         let is_uneven = before > rules.imbalance_threshold;
-        self.imbalanced_checks = if is_uneven { self.imbalanced_checks.saturating_add(1) } else { 0 };
+        self.imbalanced_checks =
+            if is_uneven { self.imbalanced_checks.saturating_add(1) } else { 0 };
         if !rules.rebalance
             || self.imbalanced_checks < IMBALANCED_CHECKS_MIN
             || model.loads.len() < rules.min_brokers as usize

@@ -18,7 +18,8 @@ impl Cluster {
     /// Creates three brokers and spreads `topics` topics evenly; the first broker owns topic IDs 1,
     /// 4, 7 and so on.
     fn new(topics: u32, set: LoadManager) -> Cluster {
-        let mut cluster = Cluster { catalog: Catalog::default(), balancer: Balancer::default(), now: 0 };
+        let mut cluster =
+            Cluster { catalog: Catalog::default(), balancer: Balancer::default(), now: 0 };
         (7..=9).for_each(|node| cluster.join(node));
         cluster.apply(7, ConfigureLoadManager { set });
         for at in 0..topics {
@@ -66,9 +67,10 @@ impl Cluster {
         for (_, topic) in self.catalog.topics() {
             let report = reports.get_mut(&topic.owner).expect("a broker");
             report.cpu += cpu(topic);
-            report
-                .topics
-                .insert(topic.id, TopicTraffic { messages_per_s: cpu(topic), ..TopicTraffic::default() });
+            report.topics.insert(
+                topic.id,
+                TopicTraffic { messages_per_s: cpu(topic), ..TopicTraffic::default() },
+            );
         }
         reports
     }
@@ -79,7 +81,8 @@ impl Cluster {
         for _ in 0..reports {
             self.now += 30_000;
             let scales = LoadModel::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
-            let (busy, moves) = (scales.busy_flag_changes(), self.balancer.decide(scales, WallMs(self.now)));
+            let (busy, moves) =
+                (scales.busy_flag_changes(), self.balancer.decide(scales, WallMs(self.now)));
             busy.into_iter().for_each(|change| self.apply(7, change));
             for (_, assign) in moves.into_iter().flat_map(|it| it.topics) {
                 moved.push(assign.topic.0);
@@ -103,7 +106,8 @@ fn hot(_: u64, topic: &Topic) -> f64 {
 fn a_day_of_noise_moves_nothing() {
     for (strategy, profile) in STRATEGIES.into_iter().flat_map(|it| PROFILES.map(|of| (it, of))) {
         let (assignment_strategy, profile) = (Some(strategy.into()), Some(profile.into()));
-        let mut cluster = Cluster::new(30, LoadManager { assignment_strategy, profile, ..rebalancing_enabled() });
+        let mut cluster =
+            Cluster::new(30, LoadManager { assignment_strategy, profile, ..rebalancing_enabled() });
         // Each broker's load varies by up to 20 % in either direction.
         let noisy = |now: u64, topic: &Topic| {
             let chance =
@@ -117,8 +121,10 @@ fn a_day_of_noise_moves_nothing() {
 #[test]
 fn hot_topics_are_spread_once_and_then_stay() {
     for strategy in ["balanced", "weighted_load"] {
-        let mut cluster =
-            Cluster::new(9, LoadManager { assignment_strategy: Some(strategy.into()), ..rebalancing_enabled() });
+        let mut cluster = Cluster::new(
+            9,
+            LoadManager { assignment_strategy: Some(strategy.into()), ..rebalancing_enabled() },
+        );
         assert_eq!(cluster.run(9, hot), [0; 0], "they are too young");
         assert!(!cluster.run(REPORTS_PER_HOUR, hot).is_empty());
         let scales = LoadModel::new(&cluster.catalog, &cluster.reports(|topic| hot(0, topic)));

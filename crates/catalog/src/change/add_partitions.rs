@@ -63,7 +63,10 @@ impl AddPartitions {
         let mut created = Vec::new();
         for index in count..wanted {
             let name = base.with_partition(index)?;
-            created.push(catalog.insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?);
+            created.push(
+                catalog
+                    .insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?,
+            );
         }
         catalog.set_partition_count(base.clone(), wanted);
         let view = &*catalog;

@@ -118,7 +118,10 @@ impl Catalog {
         for schedule in set.schedules.values() {
             check_duration("every", schedule.every.as_deref().map_or(Ok(0), duration_ms)?)?;
             let mut task = TaskOptions::default();
-            schedule.attributes.iter().try_for_each(|(name, value)| task.apply_attribute(name, value))?;
+            schedule
+                .attributes
+                .iter()
+                .try_for_each(|(name, value)| task.apply_attribute(name, value))?;
             check_task(&task)?;
         }
         set.dead_letter_topic.iter().try_for_each(|target| self.admit_dead_letter_topic(target))

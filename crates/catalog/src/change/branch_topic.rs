@@ -107,7 +107,9 @@ impl BranchTopic {
         let letters = created.first().and_then(|made| catalog.topic(&made.name));
         let letters = letters.and_then(|topic| topic.dead_letter_topic(target));
         let dead_letter = match letters {
-            Some(letters) => create_topic::ensure_dead_letter_topic(catalog, target, &letters, stamp)?,
+            Some(letters) => {
+                create_topic::ensure_dead_letter_topic(catalog, target, &letters, stamp)?
+            }
             None => None,
         };
         Ok(Outcome::TopicCreated { created, dead_letter })

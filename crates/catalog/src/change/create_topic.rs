@@ -98,7 +98,8 @@ impl CreateTopic {
         let keeps_enough = |intent: &Intent| {
             self.delivery == Delivery::NonReliable || intent.delivery() == Delivery::Reliable
         };
-        let is_said = self.intent.is_some() || (self.implicit && inherits_settings(catalog, &self.name));
+        let is_said =
+            self.intent.is_some() || (self.implicit && inherits_settings(catalog, &self.name));
         match default.filter(keeps_enough) {
             Some(intent) if !is_said => CreateTopic { intent: Some(intent), ..self },
             _ => self,
@@ -266,7 +267,9 @@ impl CreateTopic {
             return InitialTopicSettings { settings: Some(settings), template, ..asked };
         }
         match catalog.template_for(&self.name) {
-            Some((pattern, template)) => InitialTopicSettings::of_template(&self.name, pattern, template),
+            Some((pattern, template)) => {
+                InitialTopicSettings::of_template(&self.name, pattern, template)
+            }
             None => asked,
         }
     }
@@ -302,7 +305,11 @@ impl InitialTopicSettings {
         }
     }
 
-    fn of_template(name: &TopicName, pattern: &TopicPattern, template: &Template) -> InitialTopicSettings {
+    fn of_template(
+        name: &TopicName,
+        pattern: &TopicPattern,
+        template: &Template,
+    ) -> InitialTopicSettings {
         let mut overrides = template.overrides.clone();
         // A topic cannot be its own dead-letter topic.
         overrides.dead_letter_topic = overrides.dead_letter_topic.filter(|to| *to != name.base());

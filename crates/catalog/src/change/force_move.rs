@@ -28,7 +28,8 @@ pub struct ForceMove {
 impl ForceMove {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         let broker = self.broker;
-        if catalog.broker(broker).ok_or_else(|| unknown_broker(broker))?.unreachable_since.is_none() {
+        if catalog.broker(broker).ok_or_else(|| unknown_broker(broker))?.unreachable_since.is_none()
+        {
             return Err(Fault::precondition(format!(
                 "broker {broker} is reachable, so nothing has to be lost; move its topics \
                  with their data: danube ctl brokers unload --broker-id {broker}"

@@ -20,7 +20,8 @@ pub struct ForgetTails {
 
 impl ForgetTails {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&stamp.node).ok_or_else(|| unknown_broker(stamp.node))?;
+        let broker =
+            catalog.brokers.get_mut(&stamp.node).ok_or_else(|| unknown_broker(stamp.node))?;
         for topic in &self.topics {
             broker.unreplicated_suffixes.remove_mut(topic);
         }

@@ -34,7 +34,8 @@ pub struct LoseBroker {
 
 impl LoseBroker {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
+        let broker =
+            catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
         broker.unreachable_since.get_or_insert(stamp.at);
         let theirs = catalog.topics().filter(|(_, it)| it.owner == self.broker);
         let free = theirs.filter(|(_, topic)| topic.is_stateless()).take(LOSE_TOPICS_MAX);

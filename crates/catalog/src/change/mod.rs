@@ -115,7 +115,7 @@ pub use crate::topic::TopicRef;
 use crate::level::too_new;
 use crate::limits::Authority;
 use crate::security::Creator;
-use crate::{AUDIT_TOPIC, Catalog, ObjectKey, CompatibilitySettings, TrailEntry};
+use crate::{AUDIT_TOPIC, Catalog, CompatibilitySettings, ObjectKey, TrailEntry};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, NodeId, Offset, SchemaId, SubscriptionId, WallMs};
 use danube_core::intent::Persistence;
@@ -645,7 +645,12 @@ impl Catalog {
         let outcome = command.change.apply(&mut next, command.stamp)?;
         if let (Some(by), Some(object)) = (&command.by, command.change.object()) {
             let change = command.change.tag();
-            next.append_to_trail(TrailEntry { at: command.stamp.at, by: by.clone(), change, object });
+            next.append_to_trail(TrailEntry {
+                at: command.stamp.at,
+                by: by.clone(),
+                change,
+                object,
+            });
         }
         next.level = next.level.max(command.level);
         *self = next;

@@ -35,7 +35,8 @@ pub struct RevokeSubject {
 
 impl RevokeSubject {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        catalog.update_security(&self.super_admins, |known| known.revoke(&self.subject, stamp.at))?;
+        catalog
+            .update_security(&self.super_admins, |known| known.revoke(&self.subject, stamp.at))?;
         Ok(Outcome::Secured)
     }
 }

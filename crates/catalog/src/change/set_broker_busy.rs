@@ -21,7 +21,8 @@ pub struct SetBrokerBusy {
 
 impl SetBrokerBusy {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
+        let broker =
+            catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
         broker.is_busy = self.is_busy;
         Ok(Outcome::BrokerChanged { moved: 0 })
     }

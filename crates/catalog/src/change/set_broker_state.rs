@@ -33,7 +33,8 @@ pub struct SetBrokerState {
 impl SetBrokerState {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         check_text("the reason", &self.reason)?;
-        let broker = catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
+        let broker =
+            catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
         broker.state = self.state;
         broker.reason.clone_from(&self.reason);
         Ok(Outcome::BrokerChanged { moved: 0 })

@@ -4,7 +4,9 @@ use super::delete_schema::unknown_subject;
 use super::{Outcome, Stamp};
 use crate::{Catalog, CompatibilitySettings, SubjectEvent};
 use danube_core::fault::Fault;
-use danube_core::schema::{Compatibility, JsonLevel, CompatibilityLevels, ProtobufLevel, SubjectName};
+use danube_core::schema::{
+    Compatibility, CompatibilityLevels, JsonLevel, ProtobufLevel, SubjectName,
+};
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.

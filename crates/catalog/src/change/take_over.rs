@@ -2,7 +2,7 @@
 
 use super::accept_log::OFFSETS;
 use super::{Outcome, Stamp};
-use crate::{Catalog, OnWaitTimeout, UnreplicatedSuffix, Topic};
+use crate::{Catalog, OnWaitTimeout, Topic, UnreplicatedSuffix};
 use danube_core::fault::Fault;
 use danube_core::ids::{Epoch, Incarnation, Offset, TopicId};
 use danube_core::intent::Persistence;

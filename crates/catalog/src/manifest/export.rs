@@ -196,7 +196,8 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
     if !known.is_empty() {
         write_line(text, 2, "subscriptions", None);
     }
-    let own = topic.default_failure_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
+    let own =
+        topic.default_failure_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
     for (mut fields, key) in known {
         let ObjectKey::Subscription(_, subscription) = &key else { continue };
         // Omit values that the subscription inherits from its topic.

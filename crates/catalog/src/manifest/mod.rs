@@ -22,8 +22,8 @@ pub use declare::{DeclaredObject, MANIFEST_LEN_MAX, Manifest, PROBLEMS_MAX, Sche
 pub use drift::{Drift, DriftKind, drift};
 pub use export::export;
 pub use json_schema::json_schema;
-pub use node::{SourceLocation, Node, NodeValue};
-pub use plan::{Action, FieldChange, PlanItem, PlanOptions, Plan, SchemaFacts, candidates, plan};
+pub use node::{Node, NodeValue, SourceLocation};
+pub use plan::{Action, FieldChange, Plan, PlanItem, PlanOptions, SchemaFacts, candidates, plan};
 pub use read::{read, read_settings};
 
 /// A validation error in a manifest, with its location.

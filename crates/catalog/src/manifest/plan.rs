@@ -13,7 +13,7 @@ mod template;
 mod topic;
 
 use self::planner::Planner;
-use super::{Manifest, SourceLocation, SchemaSource};
+use super::{Manifest, SchemaSource, SourceLocation};
 use crate::change::ApplyStep;
 use crate::object_fields::fields;
 use crate::{Catalog, OBJECT_KINDS, ObjectKey};
@@ -242,8 +242,11 @@ pub fn plan(
     resolve_schema: &mut SchemaResolver<'_>,
 ) -> Plan {
     let mut planner = Planner::new(catalog, &manifest.owner, options, busy);
-    let mut items: Vec<PlanItem> =
-        manifest.objects.iter().map(|declared| planner.declared(declared, resolve_schema)).collect();
+    let mut items: Vec<PlanItem> = manifest
+        .objects
+        .iter()
+        .map(|declared| planner.declared(declared, resolve_schema))
+        .collect();
     if options.update_subscriptions {
         let declared = manifest.objects.iter().map(|declared| (&declared.key, declared)).collect();
         let inherited: Vec<PlanItem> = items

@@ -5,7 +5,7 @@
 
 use super::Problem;
 use super::declare::OBJECTS_MAX;
-use super::node::{SourceLocation, Node, NodeValue};
+use super::node::{Node, NodeValue, SourceLocation};
 use saphyr_parser::{BufferedInput, Event, Parser, ScalarStyle, Span};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -134,7 +134,10 @@ struct Reader<'a, I: Iterator<Item = char> + 'a> {
 
 impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
     fn mark(&self, line: usize) -> SourceLocation {
-        SourceLocation { file: Arc::clone(&self.file), line: u32::try_from(line).unwrap_or(u32::MAX) }
+        SourceLocation {
+            file: Arc::clone(&self.file),
+            line: u32::try_from(line).unwrap_or(u32::MAX),
+        }
     }
 
     fn problem(&self, line: usize, why: impl Into<String>) -> Problem {

@@ -77,8 +77,9 @@ fn plan_busy(
         let record = catalog.subject_record(subject.as_str());
         let fingerprint = format!("of {}", source.definition);
         Ok::<_, Fault>(SchemaFacts {
-            is_known: record
-                .is_some_and(|known| known.find_version(source.schema_type, &fingerprint).is_some()),
+            is_known: record.is_some_and(|known| {
+                known.find_version(source.schema_type, &fingerprint).is_some()
+            }),
             fingerprint,
             references: BTreeMap::new(),
             expects: record.map_or(0, |known| known.revision),
@@ -365,7 +366,10 @@ fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_el
     let names: Vec<&str> = catalog.topics().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["/default/failed", "/default/jobs"], "no `-dlq` that nobody uses");
     let jobs = topic("/default/jobs");
-    let policy = catalog.topic(&jobs).and_then(|topic| topic.default_failure_policy(&jobs)).expect("reliable");
+    let policy = catalog
+        .topic(&jobs)
+        .and_then(|topic| topic.default_failure_policy(&jobs))
+        .expect("reliable");
     assert_eq!(policy.dead_letter_topic, Some(topic("/default/failed")));
     let settings = catalog.topic(&topic("/default/failed")).expect("made").settings.as_ref();
     assert_eq!(settings.and_then(|own| own.dlq_suffix.as_ref()), None, "they end there");
@@ -378,7 +382,10 @@ fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_el
     apply(&mut catalog, &declared(", dlq: broken"), &options);
     assert!(catalog.topic(&topic("/default/broken")).is_some());
     apply(&mut catalog, &declared(""), &options);
-    let policy = catalog.topic(&jobs).and_then(|topic| topic.default_failure_policy(&jobs)).expect("reliable");
+    let policy = catalog
+        .topic(&jobs)
+        .and_then(|topic| topic.default_failure_policy(&jobs))
+        .expect("reliable");
     assert_eq!(policy.dead_letter_topic, Some(topic("/default/jobs-dlq")));
 }
 
@@ -505,8 +512,11 @@ fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gav
 fn prune_can_be_kept_to_some_kinds() {
     let mut catalog = Catalog::default();
     apply(&mut catalog, "namespaces: [shop]\ntopics: [{name: /shop/t}]", &PlanOptions::default());
-    let topics =
-        PlanOptions { prune: true, prune_kinds: ["topic".to_owned()].into(), ..PlanOptions::default() };
+    let topics = PlanOptions {
+        prune: true,
+        prune_kinds: ["topic".to_owned()].into(),
+        ..PlanOptions::default()
+    };
     let plan = apply(&mut catalog, "topics: []", &topics);
     assert_eq!(shown(&plan), "prune topic `/shop/t`\n");
     assert_eq!(plan.undeclared.len(), 1, "the namespace stays");

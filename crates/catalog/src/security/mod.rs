@@ -168,7 +168,12 @@ impl Catalog {
     }
 
     /// Returns whether a role binding grants the principal `permission` on `target`.
-    pub fn allows(&self, principal: &Principal, permission: Permission, target: Target<'_>) -> bool {
+    pub fn allows(
+        &self,
+        principal: &Principal,
+        permission: Permission,
+        target: Target<'_>,
+    ) -> bool {
         // Subjects belong to no namespace, and a client needs the schemas of the messages that it
         // reads.
         if let (Permission::Lookup, Target::Subject(subject)) = (permission, target) {
@@ -190,7 +195,9 @@ impl Catalog {
     ) -> impl Iterator<Item = &'a Binding> {
         let request = AccessRequest::new(permission, target);
         let own = self.bindings().filter(move |binding| binding.principal == *principal);
-        own.filter(move |binding| request.is_granted_by(&binding.scope, self.binding_permissions(binding)))
+        own.filter(move |binding| {
+            request.is_granted_by(&binding.scope, self.binding_permissions(binding))
+        })
     }
 
     /// Returns the union of the permissions of the binding's roles.

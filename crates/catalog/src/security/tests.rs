@@ -99,7 +99,8 @@ fn access_is_denied_by_default() {
 #[test]
 fn attack_26_the_last_administrator_stays() {
     let ann = binding("ann", "admin", "cluster", "");
-    let mut catalog = catalog_with_bindings(&[ann.clone(), binding("bob", "admin", "namespace", "a")]);
+    let mut catalog =
+        catalog_with_bindings(&[ann.clone(), binding("bob", "admin", "namespace", "a")]);
     let unbind = |super_admins| DeleteBinding { binding: ann.key(), super_admins };
     let revoke = RevokeSubject { subject: principal("ann").name, super_admins: vec![] };
     for change in [Change::from(unbind(vec![])), revoke.clone().into()] {

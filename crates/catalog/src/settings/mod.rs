@@ -11,7 +11,7 @@ mod tests;
 mod unsubscribed;
 
 pub use crate::limits::{Authority, LIMITS, Limit, Limits, ScopedLimits};
-pub use explain::{SettingExplanation, Explanation, explain};
+pub use explain::{Explanation, SettingExplanation, explain};
 pub use unsubscribed::UnsubscribedOutcome;
 
 use crate::limits::{ScopedLimit, exceeds};
@@ -176,7 +176,10 @@ impl TopicSettings {
                 topic.persistence(),
                 if own.persistence.is_some() { Override } else { profile },
             ),
-            retention_time_ms: layered(own.retention_time_ms.or(finished_ms), default_retention.time_ms),
+            retention_time_ms: layered(
+                own.retention_time_ms.or(finished_ms),
+                default_retention.time_ms,
+            ),
             retention_bytes: layered(own.retention_bytes, default_retention.bytes),
             drop_finished: match finished_ms {
                 Some(_) => Setting::new(false, Override),

@@ -127,7 +127,10 @@ fn durability_and_retention_are_read_back_from_each_level() {
         ("retention_bytes", "10737418240", "no limit", "no limit"),
     ] {
         let explain_setting = |changes| explained(changes, None, name);
-        assert_eq!(explain_setting(vec![create(None)]), (of_broker.to_owned(), Origin::BrokerDefault));
+        assert_eq!(
+            explain_setting(vec![create(None)]),
+            (of_broker.to_owned(), Origin::BrokerDefault)
+        );
         assert_eq!(explain_setting(vec![create(queue)]), (of_intent.to_owned(), Origin::Intent));
         let changes = vec![create(queue), configure(own.clone())];
         assert_eq!(explain_setting(changes), (of_override.to_owned(), Origin::Override), "{name}");
@@ -139,7 +142,11 @@ fn durability_and_retention_are_read_back_from_each_level() {
     assert_eq!(settings.retention(true).bytes, None);
     assert!(settings.retention(true).drop_finished, "the intent still says so");
     let unsubscribed = settings.retention(false);
-    assert_eq!((unsubscribed.time_ms, unsubscribed.drop_finished), (None, true), "jobs wait for a worker");
+    assert_eq!(
+        (unsubscribed.time_ms, unsubscribed.drop_finished),
+        (None, true),
+        "jobs wait for a worker"
+    );
 }
 
 #[test]
@@ -204,7 +211,8 @@ fn explain_describes_publish_and_ack_durability() {
     let modes = [WalSyncMode::Async, WalSyncMode::OsCacheFlush, WalSyncMode::FsyncBatch];
     for mode in modes {
         let set = TopicOverrides { wal_sync_mode: Some(mode), ..TopicOverrides::default() };
-        let catalog = catalog_after(vec![create(Some(Intent::TaskQueue)), configure(set), subscribe()]);
+        let catalog =
+            catalog_after(vec![create(Some(Intent::TaskQueue)), configure(set), subscribe()]);
         let record = catalog.topic(&topic()).expect("made");
         let found = explain(&catalog, &topic(), record, &broker());
         text += &format!("{}\n{}\n", found.publish, found.ack);

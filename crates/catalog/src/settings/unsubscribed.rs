@@ -27,7 +27,8 @@ impl UnsubscribedOutcome {
         if !topic.subscriptions.is_empty() {
             return None;
         }
-        let waits = holds_for_next_subscription(name, topic) || catalog.expires_after_idle_ms(name).is_some();
+        let waits = holds_for_next_subscription(name, topic)
+            || catalog.expires_after_idle_ms(name).is_some();
         Some(match topic.delivery {
             Delivery::NonReliable => UnsubscribedOutcome::Lost,
             Delivery::Reliable if waits => UnsubscribedOutcome::Waits,
@@ -71,7 +72,12 @@ impl Catalog {
     /// subscription that finds no other starts at the first message published with no subscription.
     /// On a topic that expires when idle, every subscription starts at the earliest offset, because
     /// it may have existed before the topic last expired.
-    pub fn default_start_offset(&self, name: &TopicName, topic: &Topic, retained: Range<Offset>) -> Offset {
+    pub fn default_start_offset(
+        &self,
+        name: &TopicName,
+        topic: &Topic,
+        retained: Range<Offset>,
+    ) -> Offset {
         if self.expires_after_idle_ms(name).is_some() {
             retained.start
         } else if topic.subscriptions.is_empty() && holds_for_next_subscription(name, topic) {

@@ -43,21 +43,31 @@ impl PeerConnections {
     /// A message for the operator if other brokers could not authenticate this one with these
     /// settings.
     pub fn new(security: &SecurityOptions, host: String) -> Result<PeerConnections, String> {
-        let (credentials, introduction, secured) = match (&security.tls, &security.tokens, &security.authority) {
+        let (credentials, introduction, secured) = match (
+            &security.tls,
+            &security.tokens,
+            &security.authority,
+        ) {
             (None, None, _) => (Credentials::default(), host, None),
             (Some(tls), Some(key), Some(path)) => {
                 let unreadable = |why: String| format!("cannot read {}: {why}", path.display());
                 let ca = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
-                let trust = BrokerTrust::new(&ca, key.clone()).map_err(|error| unreadable(error.to_string()))?;
+                let trust = BrokerTrust::new(&ca, key.clone())
+                    .map_err(|error| unreadable(error.to_string()))?;
                 trust.check_own(&tls.certificate(), &host, Clock::wall()).map_err(|why| {
-                    format!("other brokers would reject this broker's certificate for `{host}`: \
-                         {why}; use another certificate (--tls-cert)")
+                    format!(
+                        "other brokers would reject this broker's certificate for `{host}`: \
+                         {why}; use another certificate (--tls-cert)"
+                    )
                 })?;
                 let credentials = Credentials { tls: true, ca: Some(ca), ..Credentials::default() };
                 (credentials, trust.peer_credential(&host), Some((tls.clone(), trust)))
             }
-            _ => return Err("brokers of a secured cluster need a CA certificate to verify each other; set it \
-                 with --ca-cert".to_owned()),
+            _ => return Err(
+                "brokers of a secured cluster need a CA certificate to verify each other; set it \
+                 with --ca-cert"
+                    .to_owned(),
+            ),
         };
         let introduction = Some(
             introduction.parse().map(Arc::new).map_err(|_| "--advertised-addr names no host")?,
@@ -70,7 +80,12 @@ impl PeerConnections {
             introduction,
         };
         let (tls, trust) = secured.unzip();
-        Ok(PeerConnections { connector, tls, auth: Arc::new(BrokerAuth::new(trust)), channels: Mutex::default() })
+        Ok(PeerConnections {
+            connector,
+            tls,
+            auth: Arc::new(BrokerAuth::new(trust)),
+            channels: Mutex::default(),
+        })
     }
 
     /// Returns the check for calls from other brokers.
@@ -82,15 +97,18 @@ impl PeerConnections {
     /// runtime of the first caller.
     pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel, PeerConnectError> {
         let certificate = self.tls.as_ref().map(TlsServer::certificate);
-        let is_current =
-            |link: &&CachedChannel| link.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr);
+        let is_current = |link: &&CachedChannel| {
+            link.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr)
+        };
         if let Some(link) = self.channels.lock().get(address).filter(is_current) {
             return Ok(link.channel.clone());
         }
         let mut connector = self.connector.clone();
         connector.credentials.identity = certificate.as_deref().map(Certificate::identity);
         let channel = connector.connect_to_peer(address).await?;
-        self.channels.lock().insert(address.to_owned(), CachedChannel { channel: channel.clone(), certificate });
+        self.channels
+            .lock()
+            .insert(address.to_owned(), CachedChannel { channel: channel.clone(), certificate });
         Ok(channel)
     }
 }

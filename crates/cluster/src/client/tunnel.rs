@@ -53,7 +53,9 @@ impl Drop for PendingCallGuard<'_> {
 impl Tunnel {
     /// Returns the tunnel to the broker at `url`, opening one if necessary.
     pub(super) async fn get_or_open(peers: &Peers, url: &str) -> Result<Arc<Tunnel>, Status> {
-        if let Some(open) = peers.tunnels.lock().get(url).filter(|tunnel| !tunnel.ended.is_cancelled()) {
+        if let Some(open) =
+            peers.tunnels.lock().get(url).filter(|tunnel| !tunnel.ended.is_cancelled())
+        {
             return Ok(Arc::clone(open));
         }
         let client = peers.rpc_client(url).await?;
@@ -100,10 +102,15 @@ impl Tunnel {
                 .ok()?;
             rx.await.ok()
         });
-        let response = response.await.flatten().ok_or_else(|| owner_unreachable("the tunnel stream to the broker has closed"))?;
+        let response = response
+            .await
+            .flatten()
+            .ok_or_else(|| owner_unreachable("the tunnel stream to the broker has closed"))?;
         match Code::from(response.code) {
             Code::Ok => Ok(Response::new(response.body)),
-            code => Err(Status::with_metadata(code, response.text, unpack_metadata(&response.metadata))),
+            code => {
+                Err(Status::with_metadata(code, response.text, unpack_metadata(&response.metadata)))
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 
 pub mod session;
 
-use super::{Gateway, TopicRoute, forwarded_metadata, wait_for_retry, is_retryable, owner_changed};
+use super::{Gateway, TopicRoute, forwarded_metadata, is_retryable, owner_changed, wait_for_retry};
 use crate::client::owner_unreachable;
 use bytes::Bytes;
 use danube_broker_access::guard;
@@ -129,7 +129,8 @@ impl ConsumerRelay {
                         }
                         // The owner is stopping or has died, or the topic has moved.
                         ended => {
-                            (self.upstream, self.deadline) = (None, Instant::now() + OWNER_WAIT_TIMEOUT);
+                            (self.upstream, self.deadline) =
+                                (None, Instant::now() + OWNER_WAIT_TIMEOUT);
                             match ended {
                                 Some(Err(status)) => owner_unreachable(status.message()),
                                 _ => continue,
@@ -142,7 +143,9 @@ impl ConsumerRelay {
                 return self.end(status);
             }
 
-            if let Err(status) = wait_for_retry(&self.gateway, (self.deadline, 0), status.message()).await {
+            if let Err(status) =
+                wait_for_retry(&self.gateway, (self.deadline, 0), status.message()).await
+            {
                 return self.end(status);
             }
         }

@@ -38,7 +38,8 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
             Ok(match result {
                 Ok(body) => Tunnelled { number, body, ..Tunnelled::default() },
                 Err(status) => {
-                    let (text, metadata) = (status.message().to_owned(), pack_metadata(status.metadata()));
+                    let (text, metadata) =
+                        (status.message().to_owned(), pack_metadata(status.metadata()));
                     Tunnelled {
                         number,
                         text,

@@ -1,6 +1,7 @@
 //! The Access page: roles, role bindings and tokens.
 
 use crate::admin::{OpResult, expect_op};
+use crate::display::{StatusLevel, chip};
 use crate::form::{self, button};
 use crate::layout::ConsolePage;
 use crate::links::{table_header, topic};
@@ -8,13 +9,15 @@ use crate::model::{Binding, Identity, Role};
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip};
 use maud::{Markup, html};
 use serde_json::json;
 
 const HERE: &str = "/access";
 
-pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn show(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<ConsolePage, ConsoleError> {
     let (who, on) = (request.query("who"), request.query("on"));
     let arguments = json!({"principal": who, "on": on});
     let OpResult { data: bindings, command: line } =

@@ -2,13 +2,13 @@
 
 use crate::access::Access;
 use crate::admin::{OpResult, expect_op};
+use crate::display::{StatusLevel, chip, count, sentence};
 use crate::form;
 use crate::layout::ConsolePage;
 use crate::model::{Field, Plan, PlanItem};
 use crate::problem::ConsoleError;
 use crate::request::PageRequest;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, count, sentence};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
@@ -51,13 +51,17 @@ fn fields(shared: &ConsoleState, manifest: &str) -> Markup {
 ///
 /// # Errors
 /// The manifest is missing or invalid.
-pub(crate) async fn plan(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
-    let manifest = request
-        .field("manifest")
-        .ok_or_else(|| ConsoleError::invalid("the manifest is empty").with_remedy("go back and paste one"))?;
+pub(crate) async fn plan(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<ConsolePage, ConsoleError> {
+    let manifest = request.field("manifest").ok_or_else(|| {
+        ConsoleError::invalid("the manifest is empty").with_remedy("go back and paste one")
+    })?;
     let dry_run_arguments = json!({"manifest": manifest, "dry_run": true});
     let op = expect_op(("", "apply"));
-    let OpResult { data, command: line } = shared.admin.read::<Plan>(("", "apply"), dry_run_arguments).await?;
+    let OpResult { data, command: line } =
+        shared.admin.read::<Plan>(("", "apply"), dry_run_arguments).await?;
     let arguments = crate::admin::arguments(json!({"manifest": manifest}));
     let is_secret = op.holds_secret("manifest", &arguments["manifest"]);
     let summary = &data.summary;

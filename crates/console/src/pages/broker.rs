@@ -4,13 +4,13 @@ use super::charts;
 use crate::access::Access;
 use crate::admin::{OpResult, expect_op};
 use crate::chart::Unit;
+use crate::display::{StatusLevel, bytes, chip, count, number, span, table_time, time};
 use crate::form;
 use crate::layout::ConsolePage;
 use crate::links::{self, number_cell, table_header};
-use crate::model::{Cluster, ConnectionList, Connection, LogLine, BrokerOverview};
+use crate::model::{BrokerOverview, Cluster, Connection, ConnectionList, LogLine};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, bytes, chip, count, table_time, number, span, time};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -21,11 +21,13 @@ const CONNECTIONS: u32 = 20;
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
     let cluster: OpResult<Cluster> = shared.admin.read(("cluster", "status"), json!({})).await?;
-    let status: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), json!({"limit": 0})).await?;
+    let status: OpResult<BrokerOverview> =
+        shared.admin.read(("", "overview"), json!({"limit": 0})).await?;
     let arguments = json!({"level": "warn", "limit": WARNINGS});
     let logged: OpResult<Vec<LogLine>> = shared.admin.read(("brokers", "logs"), arguments).await?;
     let arguments = json!({"limit": CONNECTIONS});
-    let connected: OpResult<ConnectionList> = shared.admin.read(("brokers", "connections"), arguments).await?;
+    let connected: OpResult<ConnectionList> =
+        shared.admin.read(("brokers", "connections"), arguments).await?;
     let specs = [
         ("Connections", Unit::Count, None, "danube_connections"),
         ("Memory", Unit::Bytes, None, "process_resident_memory_bytes"),

@@ -5,7 +5,7 @@
 
 use crate::admin::OpResult;
 use crate::chart::{TimeAxis, Unit, chart};
-use crate::model::{TopicStats, Series, Topic};
+use crate::model::{Series, Topic, TopicStats};
 use crate::problem::ConsoleError;
 use crate::state::ConsoleState;
 use maud::{Markup, html};
@@ -63,7 +63,8 @@ async fn charts(
 ) -> Result<Markup, ConsoleError> {
     let history: OpResult<Vec<Series>> =
         shared.admin.read(("brokers", "figures"), json!({"metrics": metrics})).await?;
-    let frame = TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
+    let frame =
+        TimeAxis { now, span_ms: span(now, &history.data), interval_ms: SAMPLE_INTERVAL_MS };
     Ok(html! {
         div.charts { @for one in specs { (draw(one, frame, &history.data)) } }
     })

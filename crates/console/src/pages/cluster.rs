@@ -1,25 +1,26 @@
 //! The Cluster page: health, the load of each broker, and topic moves in progress.
 
 use crate::admin::{OpResult, expect_op};
+use crate::display::{StatusLevel, chip, number};
 use crate::form::{self, button};
 use crate::layout::ConsolePage;
 use crate::links::{self, number_cell, table_header};
-use crate::model::{Cluster, Moves, LoadDistribution, MemberStatusRow};
+use crate::model::{Cluster, LoadDistribution, MemberStatusRow, Moves};
 use crate::problem::ConsoleError;
 use crate::request::with_query;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, number};
 use maud::{Markup, html};
 use serde_json::json;
 
 const HERE: &str = "/cluster";
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
-    let (cluster, spread, moves): (OpResult<Cluster>, OpResult<LoadDistribution>, OpResult<Moves>) = tokio::try_join!(
-        shared.admin.read(("cluster", "status"), json!({})),
-        shared.admin.read(("brokers", "balance"), json!({})),
-        shared.admin.read(("brokers", "moves"), json!({})),
-    )?;
+    let (cluster, spread, moves): (OpResult<Cluster>, OpResult<LoadDistribution>, OpResult<Moves>) =
+        tokio::try_join!(
+            shared.admin.read(("cluster", "status"), json!({})),
+            shared.admin.read(("brokers", "balance"), json!({})),
+            shared.admin.read(("brokers", "moves"), json!({})),
+        )?;
     let is_standalone = cluster.data.mode == "standalone";
     let live = html! {
         (health(&cluster.data))
@@ -57,7 +58,11 @@ fn health(cluster: &Cluster) -> Markup {
     }
 }
 
-fn brokers(shared: &ConsoleState, members: &[MemberStatusRow], spread: &LoadDistribution) -> Markup {
+fn brokers(
+    shared: &ConsoleState,
+    members: &[MemberStatusRow],
+    spread: &LoadDistribution,
+) -> Markup {
     html! {
         section aria-labelledby="brokers" {
             h2 #brokers { "Brokers" }
@@ -76,9 +81,10 @@ fn broker(shared: &ConsoleState, member: &MemberStatusRow, spread: &LoadDistribu
     let (level, action) = match member.state.as_str() {
         "active" => (StatusLevel::Good, op_link(("brokers", "unload"), "broker_id", "Drain …")),
         "silent" => (StatusLevel::Warn, html! {}),
-        "away" if member.pinned > 0 => {
-            (StatusLevel::Bad, op_link(("topics", "force-move"), "broker_id", "Force-move its topics …"))
-        }
+        "away" if member.pinned > 0 => (
+            StatusLevel::Bad,
+            op_link(("topics", "force-move"), "broker_id", "Force-move its topics …"),
+        ),
         "away" => (StatusLevel::Bad, op_link(("cluster", "remove-node"), "node_id", "Remove …")),
         _ => {
             let activate = expect_op(("brokers", "activate"));

@@ -124,7 +124,10 @@ fn choice(purpose: &IntentChoice, chosen: Option<&str>) -> Markup {
     }
 }
 
-fn advanced_options(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -> Markup {
+fn advanced_options(
+    given: &(dyn Fn(&str) -> Option<String> + Sync),
+    subjects: &[Subject],
+) -> Markup {
     let (partitions, subject) = (given("partitions"), given("schema_subject"));
     let all = with_query(&form::path(expect_op(("topics", "create"))), &[("then", "/topics")]);
     html! {
@@ -158,7 +161,11 @@ mod tests {
     #[test]
     fn every_offered_intent_has_a_description() {
         for purpose in &INTENT_CHOICES {
-            assert!(!crate::display::intent_description(purpose.intent).is_empty(), "{}", purpose.intent);
+            assert!(
+                !crate::display::intent_description(purpose.intent).is_empty(),
+                "{}",
+                purpose.intent
+            );
         }
     }
 }

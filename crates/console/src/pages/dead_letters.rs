@@ -4,6 +4,7 @@
 use super::messages::{editable, metadata, read};
 use super::{TopicTabs, breadcrumbs_above};
 use crate::admin::{OpResult, expect_op};
+use crate::display::{StatusLevel, chip, count, number, table_time};
 use crate::form::{self, button};
 use crate::layout::ConsolePage;
 use crate::links::{self, base_topic, table_header};
@@ -12,7 +13,6 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, count, table_time, number};
 use danube_ops::Effect;
 use maud::{Markup, html};
 use serde_json::json;
@@ -91,7 +91,8 @@ async fn fetch_messages(
     // The range can include dead letters that were already replayed. They are fetched but not
     // shown.
     let count = (last.offset - first.offset).saturating_add(1).min(DEAD_LETTERS_MAX * 2);
-    let arguments = json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
+    let arguments =
+        json!({"topic": name, "from": format!("offset:{}", first.offset), "count": count});
     let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
     Ok(answer.data.into_iter().map(|message| (message.offset, message)).collect())
 }
@@ -141,7 +142,12 @@ fn group(
     }
 }
 
-fn row(shared: &ConsoleState, name: &str, letter: &DeadLetterEntry, message: Option<&Message>) -> Markup {
+fn row(
+    shared: &ConsoleState,
+    name: &str,
+    letter: &DeadLetterEntry,
+    message: Option<&Message>,
+) -> Markup {
     let offset = letter.offset.to_string();
     let path = topic_path(name, &["dead-letters", &offset]);
     let here = topic_path(name, &["dead-letters"]);
@@ -181,7 +187,11 @@ fn truncate_reason(text: &str) -> String {
 }
 
 /// Builds the page of one dead letter, with a form to edit and replay its payload.
-pub(super) async fn detail(shared: &ConsoleState, name: &str, offset: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn detail(
+    shared: &ConsoleState,
+    name: &str,
+    offset: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let OpResult { data, command: line } = read(shared, name, offset).await?;
     let op = expect_op(("topics", "replay-dlq"));
     let here = topic_path(name, &["dead-letters"]);

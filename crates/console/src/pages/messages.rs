@@ -2,17 +2,17 @@
 //! affecting any subscription.
 
 use super::topic::describe;
-use super::{TopicTabs, breadcrumbs_including, breadcrumbs_above};
+use super::{TopicTabs, breadcrumbs_above, breadcrumbs_including};
 use crate::admin::{OpResult, expect_op};
+use crate::display::{bytes, table_time, time};
 use crate::form;
 use crate::layout::ConsolePage;
-use crate::links::{self, table_header, partition};
+use crate::links::{self, partition, table_header};
 use crate::model::{Message, Partition, Topic};
 use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
 use crate::state::ConsoleState;
-use crate::display::{bytes, table_time, time};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use std::collections::VecDeque;
@@ -45,7 +45,11 @@ fn to_rfc3339(time: &str) -> String {
     }
 }
 
-pub(super) async fn list(shared: &ConsoleState, request: &PageRequest, name: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn list(
+    shared: &ConsoleState,
+    request: &PageRequest,
+    name: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let described = describe(shared, name).await?;
     let topic = &described.data;
     let (body, lines) = match request.query("subscription") {
@@ -113,8 +117,12 @@ async fn newest(
     }
     lines.truncate(1);
     let rows = merge(heads);
-    let left: Vec<u64> =
-        topic.partitions.iter().zip(&ends).map(|(part, end)| next_end_offset(&rows, part, *end)).collect();
+    let left: Vec<u64> = topic
+        .partitions
+        .iter()
+        .zip(&ends)
+        .map(|(part, end)| next_end_offset(&rows, part, *end))
+        .collect();
     let has_older = topic.partitions.iter().zip(&left).any(|(part, end)| *end > part.start_offset);
     let is_newest = topic.partitions.iter().zip(&ends).all(|(part, end)| *end >= part.next_offset);
     let here = topic_path(&topic.topic, &["messages"]);
@@ -161,7 +169,8 @@ async fn end_offsets(
             // The message at a requested offset is the newest one shown.
             (Some(from), by) => {
                 let arguments = json!({"topic": part.name, "from": from, "count": 1});
-                let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
+                let answer =
+                    shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
                 lines.push(answer.command);
                 let found_offset = answer.data.first().map(|message| message.offset);
                 found_offset.map_or(whole(part), |offset| offset + u64::from(by == Some("offset")))
@@ -312,15 +321,20 @@ pub(super) async fn read(
     let answer = shared.admin.read::<Vec<Message>>(("topics", "peek"), arguments).await?;
     let found = answer.data.into_iter().find(|message| message.offset == requested);
     let data = found.ok_or_else(|| {
-        ConsoleError::not_found(format!("topic `{name}` has no message at offset {requested}")).with_remedy(
-            "it may have been removed by retention or not be published yet; the topic's page \
+        ConsoleError::not_found(format!("topic `{name}` has no message at offset {requested}"))
+            .with_remedy(
+                "it may have been removed by retention or not be published yet; the topic's page \
                  shows the available offsets",
-        )
+            )
     })?;
     Ok(OpResult { data, command: answer.command })
 }
 
-pub(super) async fn detail(shared: &ConsoleState, name: &str, offset: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn detail(
+    shared: &ConsoleState,
+    name: &str,
+    offset: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let OpResult { data, command: line } = read(shared, name, offset).await?;
     let message_path = |offset: u64| topic_path(name, &["messages", &offset.to_string()]);
     let body = html! {

@@ -34,7 +34,10 @@ use danube_ops::Op;
 ///
 /// # Errors
 /// No page has that path, or an operation that the page needs fails.
-pub(crate) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
+pub(crate) async fn show(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<ConsolePage, ConsoleError> {
     let parts: Vec<&str> = request.parts.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => overview::show(shared).await,
@@ -122,7 +125,8 @@ impl<'a> TopicTabs<'a> {
 
     fn tabs(&self, here: &str) -> Vec<Tab> {
         let own = |below: &[&str]| topic_path(self.topic, below);
-        let letters = self.dead_letter_topic.as_ref().map(|name| topic_path(name, &["dead-letters"]));
+        let letters =
+            self.dead_letter_topic.as_ref().map(|name| topic_path(name, &["dead-letters"]));
         let tabs = [
             ("Status", Some(own(&[]))),
             ("Messages", Some(own(&["messages"]))),

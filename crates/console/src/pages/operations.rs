@@ -2,12 +2,12 @@
 //! tool name.
 
 use crate::admin::find;
+use crate::display::{StatusLevel, capitalize, chip, sentence};
 use crate::form::{self, name, verb};
 use crate::layout::{ConsolePage, error_notice};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, local_target};
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, capitalize, chip, sentence};
 use danube_ops::tools::{ToolAccess as Caller, tools};
 use danube_ops::{Effect, NOUNS, OPS, Op};
 use maud::{Markup, html};
@@ -27,7 +27,12 @@ pub(super) fn list() -> ConsolePage {
             }
         }
     };
-    ConsolePage { title: "Operations".to_owned(), section: "/operations", body, ..ConsolePage::default() }
+    ConsolePage {
+        title: "Operations".to_owned(),
+        section: "/operations",
+        body,
+        ..ConsolePage::default()
+    }
 }
 
 fn example(op: &Op) -> String {

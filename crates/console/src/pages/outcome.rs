@@ -28,5 +28,11 @@ pub(super) fn show(shared: &ConsoleState, number: &str) -> Result<ConsolePage, C
         div.actions { a.action href=(then) { "Continue" } }
     };
     let section = "/operations";
-    Ok(ConsolePage { title: title.to_owned(), section, body, commands: vec![line], ..ConsolePage::default() })
+    Ok(ConsolePage {
+        title: title.to_owned(),
+        section,
+        body,
+        commands: vec![line],
+        ..ConsolePage::default()
+    })
 }

@@ -5,13 +5,13 @@ use super::charts;
 use super::topics::{first_steps, table};
 use crate::admin::OpResult;
 use crate::chart::Unit;
+use crate::display::{self, bytes, chip, count, describe_status, number, sentence, span};
 use crate::layout::ConsolePage;
 use crate::links::{self, base_topic};
 use crate::model::{AttentionItem, BrokerOverview};
 use crate::problem::ConsoleError;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use crate::display::{self, bytes, chip, count, number, describe_status, sentence, span};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -20,7 +20,8 @@ const ROWS: u32 = 10;
 
 pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleError> {
     let arguments = json!({"limit": ROWS, "sort": "backlog"});
-    let OpResult { data, command: line } = shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
+    let OpResult { data, command: line } =
+        shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
     let total = &data.total;
     let specs = [
         ("Published", Unit::PerSecond, Some(total.in_per_s), "danube_broker_messages_in_total"),
@@ -45,7 +46,13 @@ pub(super) async fn show(shared: &ConsoleState) -> Result<ConsolePage, ConsoleEr
         }
     };
     let title = "Overview".to_owned();
-    Ok(ConsolePage { title, section: "/", live: Some(live), commands: vec![line], ..ConsolePage::default() })
+    Ok(ConsolePage {
+        title,
+        section: "/",
+        live: Some(live),
+        commands: vec![line],
+        ..ConsolePage::default()
+    })
 }
 
 /// One entry of the "Needs attention" list. The same problem on several partitions of a topic is
@@ -70,7 +77,12 @@ fn group_attention(attention: &[AttentionItem]) -> Vec<AttentionGroup<'_>> {
                 line.partitions += 1;
                 line.backlog += one.backlog;
             }
-            None => lines.push(AttentionGroup { first: one, topic, partitions: 1, backlog: one.backlog }),
+            None => lines.push(AttentionGroup {
+                first: one,
+                topic,
+                partitions: 1,
+                backlog: one.backlog,
+            }),
         }
     }
     lines

@@ -1,6 +1,7 @@
 //! The schema pages: subjects, their versions, and a diff between two versions.
 
 use crate::admin::{OpResult, expect_op};
+use crate::display::table_time;
 use crate::form;
 use crate::layout::ConsolePage;
 use crate::links::table_header;
@@ -8,7 +9,6 @@ use crate::model::{ListedVersion, Subject, Version};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, path, with_query};
 use crate::state::ConsoleState;
-use crate::display::table_time;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
@@ -95,7 +95,11 @@ pub(super) async fn detail(
     })
 }
 
-async fn version(shared: &ConsoleState, subject: &str, version: u32) -> Result<OpResult<Version>, ConsoleError> {
+async fn version(
+    shared: &ConsoleState,
+    subject: &str,
+    version: u32,
+) -> Result<OpResult<Version>, ConsoleError> {
     shared.admin.read(("schemas", "get"), json!({"subject": subject, "version": version})).await
 }
 

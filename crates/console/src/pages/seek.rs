@@ -1,9 +1,10 @@
 //! The Seek page: choose a new cursor position for a subscription, preview the effect, then move
 //! the cursor.
 
-use super::messages::{position_form, position};
 use super::breadcrumbs_including;
+use super::messages::{position, position_form};
 use crate::admin::{OpResult, expect_op};
+use crate::display::{count, number, time};
 use crate::form::button;
 use crate::layout::ConsolePage;
 use crate::links::{number_cell, table_header};
@@ -12,7 +13,6 @@ use crate::payload::PayloadView;
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path};
 use crate::state::ConsoleState;
-use crate::display::{count, number, time};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -32,7 +32,8 @@ pub(super) async fn show(
         Some(to) => {
             let arguments =
                 json!({"topic": topic, "subscription": subscription, "to": to, "dry_run": true});
-            let dry_run: OpResult<SeekPreview> = shared.admin.read(("topics", "seek"), arguments).await?;
+            let dry_run: OpResult<SeekPreview> =
+                shared.admin.read(("topics", "seek"), arguments).await?;
             let next = first_message(shared, &dry_run.data).await?;
             let done = json!({"topic": topic, "subscription": subscription, "to": to});
             lines = vec![op.command_line(&crate::admin::arguments(done))];
@@ -58,7 +59,14 @@ pub(super) async fn show(
     };
     let mut trail = breadcrumbs_including(topic);
     trail.push((subscription.to_owned(), topic_path(topic, &["subscriptions", subscription])));
-    Ok(ConsolePage { title: "Seek".to_owned(), section: "/topics", breadcrumbs: trail, body, commands: lines, ..ConsolePage::default() })
+    Ok(ConsolePage {
+        title: "Seek".to_owned(),
+        section: "/topics",
+        breadcrumbs: trail,
+        body,
+        commands: lines,
+        ..ConsolePage::default()
+    })
 }
 
 /// Renders a subscription's current cursor and backlog in each partition.
@@ -117,7 +125,10 @@ fn describe_seek(topic: &Topic, part: &crate::model::PartitionSeekPreview) -> Ma
 
 /// Fetches the first message that would be delivered after the seek. Returns `None` if the topic
 /// has several partitions.
-async fn first_message(shared: &ConsoleState, sought: &SeekPreview) -> Result<Option<Message>, ConsoleError> {
+async fn first_message(
+    shared: &ConsoleState,
+    sought: &SeekPreview,
+) -> Result<Option<Message>, ConsoleError> {
     let [part] = sought.partitions.as_slice() else { return Ok(None) };
     let arguments =
         json!({"topic": part.topic, "from": format!("offset:{}", part.new_offset), "count": 1});

@@ -3,29 +3,41 @@
 
 use super::breadcrumbs_including;
 use crate::admin::{OpResult, expect_op};
+use crate::display::{
+    StatusLevel, chip, count, describe_status, describe_subscription_type, number, sentence, span,
+    time_of_day,
+};
 use crate::form::{self, button};
 use crate::layout::ConsolePage;
-use crate::links::{self, base_topic, number_cell, table_header, partition};
-use crate::model::{Consumer, SubscriptionExplanation, TopicExplanation, FailingMessage, Subscription, Topic};
+use crate::links::{self, base_topic, number_cell, partition, table_header};
+use crate::model::{
+    Consumer, FailingMessage, Subscription, SubscriptionExplanation, Topic, TopicExplanation,
+};
 use crate::problem::ConsoleError;
 use crate::request::{topic_path, with_query};
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, time_of_day, count, number, describe_status, sentence, describe_subscription_type, span};
 use axum::http::StatusCode;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) async fn show(shared: &ConsoleState, topic: &str, name: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn show(
+    shared: &ConsoleState,
+    topic: &str,
+    name: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let arguments = json!({"topic": topic});
     let described: OpResult<Topic> =
         shared.admin.read(("topics", "describe"), arguments.clone()).await?;
-    let explained: OpResult<TopicExplanation> = shared.admin.read(("topics", "explain"), arguments).await?;
+    let explained: OpResult<TopicExplanation> =
+        shared.admin.read(("topics", "explain"), arguments).await?;
     let per_partition: Vec<&Subscription> =
         described.data.subscriptions.iter().filter(|entry| entry.name == name).collect();
     let Some(first) = per_partition.first() else {
-        return Err(ConsoleError::not_found(format!("topic `{topic}` has no subscription `{name}`"))
-            .with_remedy("the topic's page lists its subscriptions"));
+        return Err(ConsoleError::not_found(format!(
+            "topic `{topic}` has no subscription `{name}`"
+        ))
+        .with_remedy("the topic's page lists its subscriptions"));
     };
     let now = now_ms();
     let letters = dead_letter_topic_name(first);
@@ -70,7 +82,9 @@ fn partitions_to_report<'a>(per_partition: &[&'a Subscription]) -> Vec<&'a Subsc
     for one in sorted {
         let has_same_reason = |entry: &&Subscription| entry.why_code == one.why_code;
         let is_calm = describe_status(&one.why_code).level < StatusLevel::Warn;
-        if is_blocked(one) || !selected.iter().any(has_same_reason) && (selected.is_empty() || !is_calm) {
+        if is_blocked(one)
+            || !selected.iter().any(has_same_reason) && (selected.is_empty() || !is_calm)
+        {
             selected.push(one);
         }
     }
@@ -110,7 +124,13 @@ fn now_ms() -> u64 {
 
 /// Renders the status panel of one partition: why delivery is not progressing, and what the
 /// operator can do.
-fn status_panel(shared: &ConsoleState, topic: &str, one: &Subscription, to: &DeadLetterTarget<'_>, now: u64) -> Markup {
+fn status_panel(
+    shared: &ConsoleState,
+    topic: &str,
+    one: &Subscription,
+    to: &DeadLetterTarget<'_>,
+    now: u64,
+) -> Markup {
     let blocking = one.failing.iter().find(|failing| failing.blocked);
     let code = match (blocking, one.why_code.as_str()) {
         // A blocking message takes precedence over other reasons, such as having no consumer.
@@ -214,7 +234,12 @@ fn retry_summary(failing: &FailingMessage, now: u64) -> Markup {
     }
 }
 
-fn remedies(shared: &ConsoleState, one: &Subscription, failing: &FailingMessage, to: &DeadLetterTarget<'_>) -> Markup {
+fn remedies(
+    shared: &ConsoleState,
+    one: &Subscription,
+    failing: &FailingMessage,
+    to: &DeadLetterTarget<'_>,
+) -> Markup {
     let here = topic_path(&one.topic, &["subscriptions", &one.name]);
     let offset = failing.offset.to_string();
     let next = failing.offset.saturating_add(1).to_string();
@@ -272,7 +297,9 @@ fn failing(per_partition: &[&Subscription], now: u64) -> Markup {
 
 fn state(failing: &FailingMessage, now: u64) -> Markup {
     match (failing.blocked, failing.blocked_since, failing.due_at) {
-        (true, Some(at), _) => html! { (chip(StatusLevel::Bad, "Blocked")) " since " (time_of_day(at)) },
+        (true, Some(at), _) => {
+            html! { (chip(StatusLevel::Bad, "Blocked")) " since " (time_of_day(at)) }
+        }
         (true, None, _) => chip(StatusLevel::Bad, "Blocked"),
         (false, _, Some(at)) => html! {
             (chip(StatusLevel::Info, "Retrying")) " in " (span(at.saturating_sub(now)))

@@ -1,6 +1,7 @@
 //! The Tasks page: state, worker and progress of all unfinished tasks, or of one task tree.
 
 use crate::admin::{OpResult, expect_op};
+use crate::display::{StatusLevel, chip, number, table_time};
 use crate::form::{self, button};
 use crate::layout::{ConsolePage, Tab};
 use crate::links::table_header;
@@ -8,7 +9,6 @@ use crate::model::{Task, Tasks};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, table_time, number};
 use danube_ops::tasks::{STATES, has_ended};
 use maud::{Markup, html};
 use serde_json::json;
@@ -22,7 +22,10 @@ const TABS: [(&str, Option<&str>); 5] = [
     ("Delayed", Some("delayed")),
 ];
 
-pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn show(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<ConsolePage, ConsoleError> {
     if let Some(root) = request.query("root") {
         return tree(shared, root).await;
     }

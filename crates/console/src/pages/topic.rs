@@ -1,18 +1,21 @@
 //! The pages of one topic: its status (intent, rates, subscriptions, blocked messages, partitions)
 //! and its settings.
 
-use super::{TopicTabs, charts, topics, breadcrumbs_above};
+use super::{TopicTabs, breadcrumbs_above, charts, topics};
 use crate::admin::{OpResult, expect_op};
+use crate::display::{
+    StatusLevel, chip, describe_status, describe_subscription_type, durability, intent_description,
+    intent_label, number, rate, sentence, time_of_day,
+};
 use crate::form;
 use crate::layout::ConsolePage;
-use crate::links::{self, number_cell, table_header, partition};
-use crate::model::{TopicExplanation, TopicStats, TopicRow, Setting, BrokerOverview, Subscription, Topic};
+use crate::links::{self, number_cell, partition, table_header};
+use crate::model::{
+    BrokerOverview, Setting, Subscription, Topic, TopicExplanation, TopicRow, TopicStats,
+};
 use crate::problem::ConsoleError;
 use crate::request::topic_path;
 use crate::state::ConsoleState;
-use crate::display::{
-    StatusLevel, chip, time_of_day, intent_description, number, intent_label, rate, describe_status, sentence, describe_subscription_type, durability,
-};
 use danube_ops::Op;
 use maud::{Markup, html};
 use serde_json::json;
@@ -49,7 +52,10 @@ pub(super) async fn show(shared: &ConsoleState, name: &str) -> Result<ConsolePag
 }
 
 /// Runs `topics describe` for the topic `name`.
-pub(super) async fn describe(shared: &ConsoleState, name: &str) -> Result<OpResult<Topic>, ConsoleError> {
+pub(super) async fn describe(
+    shared: &ConsoleState,
+    name: &str,
+) -> Result<OpResult<Topic>, ConsoleError> {
     shared.admin.read(("topics", "describe"), json!({"topic": name})).await
 }
 
@@ -217,10 +223,14 @@ fn partitions(data: &Topic, rows: &[TopicRow]) -> Markup {
 
 /// Builds a topic's Settings tab: each setting with its source, and the actions that change the
 /// topic.
-pub(super) async fn settings_page(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn settings_page(
+    shared: &ConsoleState,
+    name: &str,
+) -> Result<ConsolePage, ConsoleError> {
     let OpResult { data, .. } = describe(shared, name).await?;
     let arguments = json!({"topic": name});
-    let explained: OpResult<TopicExplanation> = shared.admin.read(("topics", "explain"), arguments).await?;
+    let explained: OpResult<TopicExplanation> =
+        shared.admin.read(("topics", "explain"), arguments).await?;
     Ok(ConsolePage {
         title: data.topic.clone(),
         section: "/topics",

@@ -2,13 +2,15 @@
 //! ten thousand topics.
 
 use crate::admin::OpResult;
+use crate::display::{
+    StatusLevel, chip, count, durability, intent_description, intent_label, number, rate,
+};
 use crate::layout::ConsolePage;
-use crate::links::{self, base_topic, number_cell, table_header, partition};
-use crate::model::{TopicRow, BrokerOverview};
+use crate::links::{self, base_topic, number_cell, partition, table_header};
+use crate::model::{BrokerOverview, TopicRow};
 use crate::problem::ConsoleError;
 use crate::request::{PageRequest, topic_path, with_query};
 use crate::state::ConsoleState;
-use crate::display::{StatusLevel, chip, count, intent_description, number, intent_label, rate, durability};
 use maud::{Markup, html};
 use serde_json::json;
 
@@ -28,7 +30,10 @@ const ORDERS: &[(&str, &str)] = &[
     ("messages", "messages stored"),
 ];
 
-pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result<ConsolePage, ConsoleError> {
+pub(super) async fn show(
+    shared: &ConsoleState,
+    request: &PageRequest,
+) -> Result<ConsolePage, ConsoleError> {
     let number_of = |name| request.query(name).and_then(|text| text.parse::<u64>().ok());
     let page = number_of("page").unwrap_or(1).clamp(1, 1_000_000);
     let sort = request.query("sort").unwrap_or("name");
@@ -37,7 +42,8 @@ pub(super) async fn show(shared: &ConsoleState, request: &PageRequest) -> Result
         "search": search, "namespace": namespace, "sort": sort,
         "skip": (page > 1).then_some((page - 1) * ROWS), "limit": ROWS,
     });
-    let OpResult { data, command: line } = shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
+    let OpResult { data, command: line } =
+        shared.admin.read::<BrokerOverview>(("", "overview"), arguments).await?;
     let open = match request.query("open") {
         Some(topic) => Some(ExpandedTopic { topic, rows: partitions(shared, topic).await? }),
         None => None,
@@ -84,7 +90,10 @@ pub(super) struct ExpandedTopic<'a> {
 }
 
 /// Fetches the statistics of each partition of `topic`, ordered by partition number.
-pub(super) async fn partitions(shared: &ConsoleState, topic: &str) -> Result<Vec<TopicRow>, ConsoleError> {
+pub(super) async fn partitions(
+    shared: &ConsoleState,
+    topic: &str,
+) -> Result<Vec<TopicRow>, ConsoleError> {
     let arguments =
         json!({"search": format!("{topic}-part-"), "sort": "name", "limit": PARTITIONS_MAX});
     let answer: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
@@ -175,7 +184,11 @@ pub(super) fn table<'a>(
     }
 }
 
-fn topic_row(row: &TopicRow, open: Option<&ExpandedTopic<'_>>, toggle: Option<&dyn Fn(&str) -> String>) -> Markup {
+fn topic_row(
+    row: &TopicRow,
+    open: Option<&ExpandedTopic<'_>>,
+    toggle: Option<&dyn Fn(&str) -> String>,
+) -> Markup {
     let is_open = open.is_some_and(|open| open.topic == row.topic);
     let partitions = count(row.partitions.into(), "partition", "partitions");
     let letters = topic_path(&format!("{}-dlq", row.topic), &["dead-letters"]);
@@ -244,7 +257,9 @@ fn state(row: &TopicRow) -> Markup {
         () if figures.blocked > 0 => {
             chip(StatusLevel::Bad, &format!("{} blocked", number(figures.blocked)))
         }
-        () if figures.backlog > 0 && figures.consumers == 0 => chip(StatusLevel::Warn, "No consumer"),
+        () if figures.backlog > 0 && figures.consumers == 0 => {
+            chip(StatusLevel::Warn, "No consumer")
+        }
         () if figures.waiting > 0 => {
             chip(StatusLevel::Info, &format!("{} retrying", number(figures.waiting)))
         }

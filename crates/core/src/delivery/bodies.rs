@@ -9,7 +9,7 @@
 
 use super::fetch::FETCH_RETRY_MS;
 use super::slot::{SlotId, SlotState};
-use super::{EngineConfig, EngineEffect, FetchedMessage, DeliveryNotice, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineConfig, EngineEffect, FetchedMessage};
 use crate::ids::{Offset, Tick};
 use std::collections::VecDeque;
 
@@ -104,7 +104,9 @@ impl DeliveryEngine {
                 continue;
             }
             let mut end = from.next();
-            while self.bodies.refetch_queue.front() == Some(&end) && end.0 - from.0 < READ_LEN_MAX.into() {
+            while self.bodies.refetch_queue.front() == Some(&end)
+                && end.0 - from.0 < READ_LEN_MAX.into()
+            {
                 self.bodies.refetch_queue.pop_front();
                 end = end.next();
             }
@@ -149,7 +151,8 @@ impl DeliveryEngine {
             return self.refetch_failed(now, from);
         }
         let end = self.bodies.reads.swap_remove(index).end;
-        for offset in (from.0..end.0).map(Offset).filter(|o| self.is_body_requested(*o)).collect::<Vec<_>>()
+        for offset in
+            (from.0..end.0).map(Offset).filter(|o| self.is_body_requested(*o)).collect::<Vec<_>>()
         {
             if offset < next {
                 self.skip_missing(offset, out);

@@ -7,8 +7,8 @@
 //! Invariant: for each key, at most one message has started and at most one more waits for it.
 //! Evaluating a message again, after a restart or a refetch, gives the same result.
 
-use super::records::{EndReason, DedupEntry, TaskStep};
-use super::{EngineEffect, DeliveryEngine};
+use super::records::{DedupEntry, EndReason, TaskStep};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, WallMs};
 use crate::task::{Keep, KeyHash, TaskOptions};
 
@@ -19,7 +19,12 @@ pub const DEDUP_KEYS_MAX: usize = 100_000;
 impl DeliveryEngine {
     /// Applies deduplication to a message that was just read. Returns `true` if the message is
     /// dropped as a duplicate or must wait for an earlier one with the same key.
-    pub(super) fn deduplicate(&mut self, offset: Offset, task: &TaskOptions, out: &mut Vec<EngineEffect>) -> bool {
+    pub(super) fn deduplicate(
+        &mut self,
+        offset: Offset,
+        task: &TaskOptions,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
         let Some(key) = task.dedup_key else { return false };
         let after = match self.progress.tasks().keys.get(&key).copied() {
             Some(existing) if offset < existing.offset => None,
@@ -53,8 +58,11 @@ impl DeliveryEngine {
     ) -> Option<DedupEntry> {
         let (policy, published) = (&self.config.queue, self.published(task));
         let window_ms = task.dedup_window_ms.unwrap_or(policy.dedup_window_ms);
-        let mut entry =
-            DedupEntry { offset, after: None, until: WallMs(published.0.saturating_add(window_ms)) };
+        let mut entry = DedupEntry {
+            offset,
+            after: None,
+            until: WallMs(published.0.saturating_add(window_ms)),
+        };
         let Some(existing) = existing else { return Some(entry) };
         let is_finished = self.progress.is_finished(existing.offset);
         // A job that failed permanently or was cancelled may be resubmitted immediately.
@@ -89,7 +97,8 @@ impl DeliveryEngine {
     fn expire_dedup_keys(&mut self, now: WallMs, out: &mut Vec<EngineEffect>) {
         for _ in 0..2 {
             let is_full = self.dedup_expiries.len() >= DEDUP_KEYS_MAX;
-            let Some(&(at, key)) = self.dedup_expiries.first().filter(|(at, _)| is_full || *at <= now)
+            let Some(&(at, key)) =
+                self.dedup_expiries.first().filter(|(at, _)| is_full || *at <= now)
             else {
                 return;
             };
@@ -103,7 +112,11 @@ impl DeliveryEngine {
 
     fn needed_until(&self, key: KeyHash, now: WallMs) -> Option<WallMs> {
         let existing = self.progress.tasks().keys.get(&key)?;
-        match existing.after.into_iter().chain([existing.offset]).all(|offset| self.progress.is_finished(offset))
+        match existing
+            .after
+            .into_iter()
+            .chain([existing.offset])
+            .all(|offset| self.progress.is_finished(offset))
         {
             true => Some(existing.until).filter(|until| now < *until),
             false => Some(WallMs(now.0.saturating_add(self.config.queue.dedup_window_ms))),

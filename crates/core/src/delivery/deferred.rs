@@ -11,7 +11,7 @@
 
 use super::dispatcher::Dispatcher;
 use super::records::take_range;
-use super::{EngineEffect, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::rate::RateLimit;
 use std::cmp::Reverse;
@@ -44,7 +44,14 @@ pub(super) struct DeferredMessages {
 impl Default for DeferredMessages {
     fn default() -> DeferredMessages {
         let (by_time, overdue, followers, recalled) = Default::default();
-        DeferredMessages { by_time, overdue, overdue_limit: RateLimit::new(0), followers, recalled, timer: None }
+        DeferredMessages {
+            by_time,
+            overdue,
+            overdue_limit: RateLimit::new(0),
+            followers,
+            recalled,
+            timer: None,
+        }
     }
 }
 
@@ -107,7 +114,8 @@ impl DeliveryEngine {
         self.deferred.overdue_limit.set(self.config.queue.overdue_per_second);
         // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
         // them.
-        let is_full = matches!(self.dispatcher, Dispatcher::InOrder(_)) && self.bodies.is_full(&self.config);
+        let is_full =
+            matches!(self.dispatcher, Dispatcher::InOrder(_)) && self.bodies.is_full(&self.config);
         while self.members.any_open()
             && !is_full
             && self.lookahead_capacity() > 0
@@ -156,7 +164,12 @@ impl DeliveryEngine {
 
     /// Defers a message that was just read if its delivery time `at` is in the future, or passed
     /// before the engine started. Returns whether it was deferred.
-    pub(super) fn defer_if_not_due(&mut self, at: WallMs, offset: Offset, is_recalled: bool) -> bool {
+    pub(super) fn defer_if_not_due(
+        &mut self,
+        at: WallMs,
+        offset: Offset,
+        is_recalled: bool,
+    ) -> bool {
         let is_overdue = !is_recalled
             && offset < self.first_tail
             && at < self.wall(self.started_at.unwrap_or_default());

@@ -9,9 +9,9 @@
 
 use super::bodies::READ_LEN_MAX;
 use super::fair::FairDispatcher;
-use super::per_key::PerKeyDispatcher;
 use super::list::SlotList;
-use super::members::{ConsumerSet, ConsumerPick};
+use super::members::{ConsumerPick, ConsumerSet};
+use super::per_key::PerKeyDispatcher;
 use super::slot::{KeyId, SlotId, Slots, StreamId};
 use super::stream::{ConsumerStream, ConsumerStreams};
 use crate::ids::{ConsumerId, Offset};
@@ -89,7 +89,8 @@ impl Dispatcher {
             Dispatcher::InOrder(dispatcher) => {
                 let slot = slots.get(id);
                 let is_read_first = was_delayed && !slot.has_body;
-                let ready = if is_read_first { &mut dispatcher.due } else { &mut dispatcher.returned };
+                let ready =
+                    if is_read_first { &mut dispatcher.due } else { &mut dispatcher.returned };
                 ready.insert(slot.offset, id);
             }
             Dispatcher::PerKey(dispatcher) => dispatcher.requeue(slots, id),
@@ -109,7 +110,9 @@ impl Dispatcher {
     /// Removes a message that the engine no longer tracks, whatever its state.
     pub fn remove(&mut self, slots: &mut Slots, id: SlotId) {
         match self {
-            Dispatcher::InOrder(dispatcher) if slots.get(id).is_ready() => dispatcher.remove_ready(slots, id),
+            Dispatcher::InOrder(dispatcher) if slots.get(id).is_ready() => {
+                dispatcher.remove_ready(slots, id)
+            }
             Dispatcher::InOrder(dispatcher) => {
                 dispatcher.blocked.remove(&slots.get(id).offset);
             }
@@ -151,7 +154,11 @@ impl Dispatcher {
             Dispatcher::Fair(_) | Dispatcher::PerKey(_) => return vec![id],
         };
         let offset = slots.get(id).offset;
-        let ready = if dispatcher.due.contains_key(&offset) { &dispatcher.due } else { &dispatcher.returned };
+        let ready = if dispatcher.due.contains_key(&offset) {
+            &dispatcher.due
+        } else {
+            &dispatcher.returned
+        };
         ready.range(offset..).take(READ_LEN_MAX as usize).map(|(_, id)| *id).collect()
     }
 
@@ -171,12 +178,18 @@ impl Dispatcher {
 
     /// Picks the next message and its consumer. The caller must act on the decision before calling
     /// again: dispatch the message, skip it, or request its body.
-    pub fn next(&mut self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+    pub fn next(
+        &mut self,
+        slots: &Slots,
+        members: &mut ConsumerSet,
+        streams: &ConsumerStreams,
+    ) -> DispatchDecision {
         match self {
             Dispatcher::InOrder(dispatcher) => dispatcher.next(slots, members, streams),
             Dispatcher::PerKey(dispatcher) => dispatcher.next(slots, members, streams),
             Dispatcher::Fair(dispatcher) => {
-                let next = offer(dispatcher.first(), SubscriptionType::Shared, slots, members, streams);
+                let next =
+                    offer(dispatcher.first(), SubscriptionType::Shared, slots, members, streams);
                 if let DispatchDecision::Send(id, _) = next {
                     dispatcher.charge(slots, id);
                 }
@@ -189,7 +202,9 @@ impl Dispatcher {
     /// capacity.
     pub fn has_sendable(&self, slots: &Slots) -> bool {
         match self {
-            Dispatcher::InOrder(dispatcher) => dispatcher.first(slots).or(dispatcher.first_due(slots)).is_some(),
+            Dispatcher::InOrder(dispatcher) => {
+                dispatcher.first(slots).or(dispatcher.first_due(slots)).is_some()
+            }
             Dispatcher::PerKey(dispatcher) => dispatcher.sendable() > 0,
             Dispatcher::Fair(dispatcher) => dispatcher.first().is_some(),
         }
@@ -197,14 +212,21 @@ impl Dispatcher {
 
     /// Returns whether dispatch could proceed right now, given space in the unacked window. If this
     /// stays true after a step, the engine has stalled.
-    pub fn can_dispatch(&self, slots: &Slots, members: &ConsumerSet, streams: &ConsumerStreams) -> bool {
+    pub fn can_dispatch(
+        &self,
+        slots: &Slots,
+        members: &ConsumerSet,
+        streams: &ConsumerStreams,
+    ) -> bool {
         let has_capacity = |c: ConsumerId| streams.of(c).is_some_and(ConsumerStream::has_capacity);
         match self {
             Dispatcher::InOrder(dispatcher) => {
                 let can_go = dispatcher.first(slots).is_some_and(|id| slots.get(id).has_body);
-                let can_be_read =
-                    || dispatcher.first_due(slots).is_some_and(|id| !slots.get(id).is_body_requested);
-                (can_go || can_be_read()) && members.has_available_consumer(dispatcher.kind, has_capacity)
+                let can_be_read = || {
+                    dispatcher.first_due(slots).is_some_and(|id| !slots.get(id).is_body_requested)
+                };
+                (can_go || can_be_read())
+                    && members.has_available_consumer(dispatcher.kind, has_capacity)
             }
             Dispatcher::PerKey(dispatcher) => dispatcher.can_dispatch(slots),
             Dispatcher::Fair(dispatcher) => {
@@ -294,7 +316,12 @@ impl InOrderDispatcher {
         self.blocked.first().is_none_or(|blocked| offset < *blocked)
     }
 
-    fn next(&self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+    fn next(
+        &self,
+        slots: &Slots,
+        members: &mut ConsumerSet,
+        streams: &ConsumerStreams,
+    ) -> DispatchDecision {
         let has_capacity = |c: ConsumerId| streams.of(c).is_some_and(ConsumerStream::has_capacity);
         if let Some(due) = self.first_due(slots)
             && !slots.get(due).is_body_requested
@@ -332,6 +359,8 @@ fn offer(
     }
     match members.pick(kind, "", has_capacity) {
         ConsumerPick::To(consumer) => DispatchDecision::Send(id, consumer),
-        ConsumerPick::Full(_) | ConsumerPick::NoMatch | ConsumerPick::NoConsumer => DispatchDecision::Wait,
+        ConsumerPick::Full(_) | ConsumerPick::NoMatch | ConsumerPick::NoConsumer => {
+            DispatchDecision::Wait
+        }
     }
 }

@@ -13,7 +13,7 @@ use super::bodies::READ_LEN_MAX;
 use super::list::SlotList;
 use super::slot::{KeyId, NIL, SlotId, Slots};
 use crate::ids::Tick;
-use crate::task::{KeyLimits, PriorityMode, Priority, QueuePolicy, TaskOptions};
+use crate::task::{KeyLimits, Priority, PriorityMode, QueuePolicy, TaskOptions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -122,7 +122,8 @@ impl FairDispatcher {
         self.ranks.resize(self.ranks.len().max(id as usize + 1), rank);
         self.ranks[id as usize] = rank;
         let queue = &mut self.queues[slot.key as usize];
-        queue.requested_limits = task.map_or(queue.requested_limits, |task| task.limits.or(queue.requested_limits));
+        queue.requested_limits =
+            task.map_or(queue.requested_limits, |task| task.limits.or(queue.requested_limits));
         queue.held += 1;
         queue.out += u32::from(slot.state().is_out());
         if slot.is_ready() {
@@ -242,7 +243,8 @@ impl FairDispatcher {
     fn refresh(&mut self, key: KeyId) {
         let limit = self.limit(key);
         let queue = &mut self.queues[key as usize];
-        for ((level, position), ready) in self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
+        for ((level, position), ready) in
+            self.levels.iter_mut().zip(&mut queue.positions).zip(queue.ready)
         {
             let (is_scheduled, belongs) = (position.1 > 0, limit.is_none() && !ready.is_empty());
             if belongs && !is_scheduled {

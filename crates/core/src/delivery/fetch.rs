@@ -7,10 +7,10 @@
 //! recorded as skipped.
 
 use super::deferred::DEFERRED_MAX;
-use super::dispatcher::{FetchDemand, Dispatcher};
+use super::dispatcher::{Dispatcher, FetchDemand};
 use super::records::EndReason;
 use super::slot::SlotId;
-use super::{EngineEffect, FetchedMessage, DeliveryNotice, ProgressStep, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, FetchedMessage, ProgressStep};
 use crate::ids::{Offset, Tick};
 
 /// Maximum number of messages per fetch from the log.
@@ -92,13 +92,17 @@ impl DeliveryEngine {
         let lookahead_max = self.config.lookahead_max.max(1);
         let capacity = self.fetch_capacity();
         let is_waiting = self.reader.pending.is_some() || self.reader.retry.is_some();
-        if capacity == 0 || is_waiting || self.tail <= self.reader.next || !self.members.any_open() {
+        if capacity == 0 || is_waiting || self.tail <= self.reader.next || !self.members.any_open()
+        {
             return;
         }
         let from = self.progress.first_unfinished(self.reader.next);
         let left = self.tail.0.saturating_sub(from.0);
         let worthwhile = FETCH_LEN_MIN.min(lookahead_max.div_ceil(2));
-        if left == 0 || (capacity < worthwhile && u64::from(capacity) < left) || !self.should_fetch() {
+        if left == 0
+            || (capacity < worthwhile && u64::from(capacity) < left)
+            || !self.should_fetch()
+        {
             return;
         }
         let max = u32::try_from(left).map_or(capacity, |left| left.min(capacity));
@@ -108,13 +112,17 @@ impl DeliveryEngine {
 
     /// Returns how many more messages the look-ahead can hold.
     pub(super) fn lookahead_capacity(&self) -> u32 {
-        let held =
-            self.slots.len() + self.deferred.recalled.len() - self.delayed_outside_window() as usize;
+        let held = self.slots.len() + self.deferred.recalled.len()
+            - self.delayed_outside_window() as usize;
         self.config.lookahead_max.max(1).saturating_sub(u32::try_from(held).unwrap_or(u32::MAX))
     }
 
     fn fetch_capacity(&self) -> u32 {
-        if self.deferred.len() < DEFERRED_MAX { self.lookahead_capacity().min(FETCH_LEN_MAX) } else { 0 }
+        if self.deferred.len() < DEFERRED_MAX {
+            self.lookahead_capacity().min(FETCH_LEN_MAX)
+        } else {
+            0
+        }
     }
 
     /// Returns whether fair scheduling must first read more of the backlog, which built up without
@@ -146,7 +154,8 @@ impl DeliveryEngine {
         next: Offset,
         out: &mut Vec<EngineEffect>,
     ) {
-        let pending = self.reader.pending.filter(|pending| !pending.is_stale && pending.from < next);
+        let pending =
+            self.reader.pending.filter(|pending| !pending.is_stale && pending.from < next);
         let Some(PendingFetch { from, .. }) = pending else {
             // Treat a result as a failed read if it was not requested, predates a seek, or makes no
             // progress.
@@ -209,7 +218,12 @@ impl DeliveryEngine {
 
     /// Returns whether a message that was just read needs a slot. It does not if it already has
     /// one, or is finished or deferred. Applies cancellation and deduplication on the way.
-    fn needs_slot(&mut self, item: &FetchedMessage, is_recalled: bool, out: &mut Vec<EngineEffect>) -> bool {
+    fn needs_slot(
+        &mut self,
+        item: &FetchedMessage,
+        is_recalled: bool,
+        out: &mut Vec<EngineEffect>,
+    ) -> bool {
         let (offset, task) = (item.offset, item.task.as_deref());
         if task.is_some_and(|task| task.is_cancelled) {
             self.finish_unacked(offset, EndReason::Cancelled, out);
@@ -262,7 +276,8 @@ impl DeliveryEngine {
         self.tail = self.tail.max(end);
         let is_new = self.gaps.insert(end, first).is_none();
         if is_new && first < self.maybe_delivered_end {
-            self.maybe_delivered_end = self.maybe_delivered_end.plus(end.0 - first.0).min(self.tail);
+            self.maybe_delivered_end =
+                self.maybe_delivered_end.plus(end.0 - first.0).min(self.tail);
         }
         self.progress.apply(&ProgressStep::Finished { first, end });
     }

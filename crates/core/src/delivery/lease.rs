@@ -6,11 +6,11 @@
 //!
 //! Invariant: a journaled lease exists exactly while its message is dispatched to that holder.
 
-use super::event::{EventOutcome, AttemptId, TaskHeartbeat};
+use super::event::{AttemptId, EventOutcome, TaskHeartbeat};
 use super::on_extend::saturating_ms;
 use super::records::{Lease, TaskStep};
 use super::slot::{DISCONNECTED, SlotId, SlotState, StreamId};
-use super::{EngineEffect, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::SubscriptionType;
 
@@ -36,9 +36,18 @@ impl DeliveryEngine {
             let key = self.dispatcher.key_id(&lease.key);
             let id = self.slots.insert(offset, key, lease.attempt, 0);
             self.dispatcher.insert(&mut self.slots, id, None);
-            self.transition(id, SlotState::InFlight { stream: DISCONNECTED, until: now.after_ms(RECONNECT_GRACE_MS_MAX) });
-            let held_ms =
-                self.wall(now).0.saturating_sub(lease.since.0).saturating_add(RECONNECT_GRACE_MS_MAX);
+            self.transition(
+                id,
+                SlotState::InFlight {
+                    stream: DISCONNECTED,
+                    until: now.after_ms(RECONNECT_GRACE_MS_MAX),
+                },
+            );
+            let held_ms = self
+                .wall(now)
+                .0
+                .saturating_sub(lease.since.0)
+                .saturating_add(RECONNECT_GRACE_MS_MAX);
             let slot = self.slots.get_mut(id);
             (slot.has_body, slot.held_ms) = (false, saturating_ms(held_ms));
         }
@@ -174,7 +183,8 @@ impl DeliveryEngine {
     /// Treats the never-extended leases of a reconnected prefetching client as still buffered, so
     /// that their ack timeouts start one after another as before.
     pub(super) fn reattach_prefetched(&mut self, number: StreamId) {
-        let inherited = self.streams.get(number).into_iter().flat_map(|stream| &stream.unrenewed_leases);
+        let inherited =
+            self.streams.get(number).into_iter().flat_map(|stream| &stream.unrenewed_leases);
         let granted = |offset: &Offset| {
             let lease = self.lease(*offset).filter(|lease| !lease.is_extended())?;
             let id = self.slots.find(*offset)?;
@@ -188,7 +198,9 @@ impl DeliveryEngine {
             let (slot, ticket) = (self.slots.get_mut(id), self.tickets);
             slot.attempts = slot.attempts.saturating_sub(1);
             self.transition(id, SlotState::Queued { stream: number, ticket });
-            if let Some(ahead) = self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut()) {
+            if let Some(ahead) =
+                self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut())
+            {
                 ahead.push_back((id, ticket));
             }
         }
@@ -196,7 +208,8 @@ impl DeliveryEngine {
 
     pub(super) fn on_reclaimed(&mut self, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
         let stream = self.streams.number(consumer).and_then(|number| self.streams.get_mut(number));
-        for offset in stream.map(|stream| std::mem::take(&mut stream.unrenewed_leases)).unwrap_or_default()
+        for offset in
+            stream.map(|stream| std::mem::take(&mut stream.unrenewed_leases)).unwrap_or_default()
         {
             if let Some(id) = self.slots.find(offset)
                 && self.lease(offset).is_some_and(|lease| lease.consumer == consumer)
@@ -218,7 +231,9 @@ impl DeliveryEngine {
     ) -> EventOutcome {
         let answer = self.on_extended(now, offset, attempt, by_ms, out);
         if let EventOutcome::Extended { for_ms } = answer
-            && self.lease(offset).is_some_and(|lease| for_ms >= RECORDED_MS_MIN || lease.is_extended())
+            && self
+                .lease(offset)
+                .is_some_and(|lease| for_ms >= RECORDED_MS_MIN || lease.is_extended())
             && let Some(id) = self.slots.find(offset)
         {
             self.record_extension(id, now.after_ms(for_ms), out);

@@ -102,7 +102,12 @@ impl ConsumerSet {
                 self.leave_ring(consumer, &member);
                 AttachedConsumer { key_filters, ..member }
             }
-            None => AttachedConsumer { key_filters, position: self.next_position(), is_open: false, expected_until: None },
+            None => AttachedConsumer {
+                key_filters,
+                position: self.next_position(),
+                is_open: false,
+                expected_until: None,
+            },
         };
         if member.is_open {
             self.join_ring(consumer, &member);
@@ -176,9 +181,15 @@ impl ConsumerSet {
 
     /// Returns whether an eligible consumer has capacity for the next message. Not for `KeyShared`
     /// subscriptions.
-    pub fn has_available_consumer(&self, kind: SubscriptionType, has_capacity: impl Fn(ConsumerId) -> bool) -> bool {
+    pub fn has_available_consumer(
+        &self,
+        kind: SubscriptionType,
+        has_capacity: impl Fn(ConsumerId) -> bool,
+    ) -> bool {
         match kind {
-            SubscriptionType::Shared => self.open_by_position.values().any(|consumer| has_capacity(*consumer)),
+            SubscriptionType::Shared => {
+                self.open_by_position.values().any(|consumer| has_capacity(*consumer))
+            }
             _ => self.active.is_some_and(has_capacity),
         }
     }
@@ -243,7 +254,8 @@ impl ConsumerSet {
 
     fn next_in_turn(&mut self, has_capacity: impl Fn(ConsumerId) -> bool) -> ConsumerPick {
         let start = self.served.map_or(0, |position| position.saturating_add(1));
-        let mut turn = self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
+        let mut turn =
+            self.open_by_position.range(start..).chain(self.open_by_position.range(..start));
         let Some((_, first)) = turn.clone().next() else { return ConsumerPick::NoConsumer };
         match turn.find(|(_, consumer)| has_capacity(**consumer)) {
             Some((position, consumer)) => {
@@ -265,7 +277,8 @@ impl ConsumerSet {
             }
             rings
         });
-        let accepts_key = |consumer: ConsumerId| by_id.get(&consumer).is_some_and(|m| m.accepts(key));
+        let accepts_key =
+            |consumer: ConsumerId| by_id.get(&consumer).is_some_and(|m| m.accepts(key));
         rings.filtered.owner(key, accepts_key).or_else(|| rings.unfiltered.owner(key, |_| true))
     }
 
@@ -336,10 +349,17 @@ mod tests {
         let mut members = open(&[A, B, C]);
         let mut turn = |full: ConsumerId| members.pick(Shared, "k", |c| c != full);
         let none = ConsumerId(0);
-        assert_eq!([turn(none), turn(none), turn(none), turn(none)], [A, B, C, A].map(ConsumerPick::To));
+        assert_eq!(
+            [turn(none), turn(none), turn(none), turn(none)],
+            [A, B, C, A].map(ConsumerPick::To)
+        );
         assert_eq!([turn(B), turn(none)], [C, A].map(ConsumerPick::To));
         assert_eq!(members.pick(Shared, "k", |_| false), ConsumerPick::Full(B));
-        assert_eq!(members.pick(Shared, "k", |_| true), ConsumerPick::To(B), "a refused turn is not lost");
+        assert_eq!(
+            members.pick(Shared, "k", |_| true),
+            ConsumerPick::To(B),
+            "a refused turn is not lost"
+        );
         assert_eq!(open(&[]).pick(Shared, "k", |_| true), ConsumerPick::NoConsumer);
     }
 
@@ -404,7 +424,11 @@ mod tests {
         let mut members = filtered(&[(A, &["a*"]), (B, &["b*"])]);
         assert_eq!(members.pick(KeyShared, "c", |_| true), ConsumerPick::NoMatch);
         members.close(A);
-        assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoConsumer, "it may come back");
+        assert_eq!(
+            members.pick(KeyShared, "a1", |_| true),
+            ConsumerPick::NoConsumer,
+            "it may come back"
+        );
         assert_eq!(members.pick(KeyShared, "c", |_| true), ConsumerPick::NoMatch);
         members.detach(A);
         assert_eq!(members.pick(KeyShared, "a1", |_| true), ConsumerPick::NoMatch);

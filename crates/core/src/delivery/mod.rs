@@ -27,15 +27,14 @@
 mod bodies;
 mod dedup;
 mod deferred;
+mod dispatcher;
 mod effect;
 mod event;
 mod failing;
 mod fair;
 mod fetch;
-mod dispatcher;
 pub mod glob;
 mod index;
-mod per_key;
 mod lease;
 mod list;
 pub mod members;
@@ -46,33 +45,34 @@ mod on_extend;
 mod on_nack;
 mod on_stream;
 mod on_task;
+mod per_key;
 mod poison;
 pub mod progress;
 pub mod records;
 pub mod ring;
 mod slot;
 mod stall;
-mod task_status;
 mod stream;
+mod task_status;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod wait_reason;
 
 pub use dedup::DEDUP_KEYS_MAX;
-pub use effect::{EngineEffect, DeliveryNotice};
-pub use event::{EventOutcome, AttemptId, EngineEvent, FetchedMessage, ParkOptions, TaskHeartbeat};
+pub use effect::{DeliveryNotice, EngineEffect};
+pub use event::{AttemptId, EngineEvent, EventOutcome, FetchedMessage, ParkOptions, TaskHeartbeat};
 pub use failing::FailingMessage;
 pub use fair::KeyLimit;
 pub use fetch::LOOKAHEAD_MAX;
 pub use lease::RECONNECT_GRACE_MS_MAX;
-pub use members::{ConsumerSet, ConsumerPick, ExclusiveConflict};
+pub use members::{ConsumerPick, ConsumerSet, ExclusiveConflict};
 pub use on_nack::REASON_LEN_MAX;
 pub use progress::{Attempts, Progress, ProgressRecord, ProgressStep};
 pub use stall::OVERDUE_MS;
-pub use task_status::{TaskPhase, TaskDeliveryStatus};
+pub use task_status::{TaskDeliveryStatus, TaskPhase};
 pub use timers::DELAYED_MAX;
-pub use wait_reason::{OverdueOperation, DeliveryStats, WaitReason};
+pub use wait_reason::{DeliveryStats, OverdueOperation, WaitReason};
 
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
 use crate::policy::{FailurePolicy, SubscriptionType};
@@ -81,11 +81,11 @@ use crate::rate::RateLimit;
 use crate::task::{KeyHash, QueuePolicy};
 use bodies::BodyCache;
 use deferred::DeferredMessages;
+use dispatcher::{DispatchDecision, Dispatcher};
 use fetch::ReadAhead;
-use dispatcher::{Dispatcher, DispatchDecision};
 use poison::DeadLetterFailure;
 use records::take_range;
-use slot::{SlotId, Slots, SlotState, StreamId};
+use slot::{SlotId, SlotState, Slots, StreamId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use stream::ConsumerStreams;
@@ -264,7 +264,12 @@ impl DeliveryEngine {
     }
 
     /// Handles one event and appends the resulting effects to `out`. `now` must never decrease.
-    pub fn step(&mut self, now: Tick, event: EngineEvent, out: &mut Vec<EngineEffect>) -> EventOutcome {
+    pub fn step(
+        &mut self,
+        now: Tick,
+        event: EngineEvent,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
         let mut answer = EventOutcome::Unchanged;
         self.step_all(now, std::iter::once(event), |result| answer = result, out);
         answer
@@ -299,7 +304,12 @@ impl DeliveryEngine {
         self.fetch(now, out);
     }
 
-    fn handle_event(&mut self, now: Tick, event: EngineEvent, out: &mut Vec<EngineEffect>) -> EventOutcome {
+    fn handle_event(
+        &mut self,
+        now: Tick,
+        event: EngineEvent,
+        out: &mut Vec<EngineEffect>,
+    ) -> EventOutcome {
         match event {
             EngineEvent::Tail { next } => self.tail = self.tail.max(next),
             EngineEvent::Gap { first, end } => self.on_gap(first, end),
@@ -313,15 +323,21 @@ impl DeliveryEngine {
                 self.members.attach(now, consumer, key_filters);
                 self.dispatcher.members_changed(&self.slots);
             }
-            EngineEvent::Opened { consumer, capacity } => self.on_opened(now, consumer, capacity, out),
+            EngineEvent::Opened { consumer, capacity } => {
+                self.on_opened(now, consumer, capacity, out)
+            }
             EngineEvent::ReadsAhead { consumer } => self.on_reads_ahead(consumer),
-            EngineEvent::WorkerOpened { consumer, concurrency } => self.on_worker_opened(consumer, concurrency),
+            EngineEvent::WorkerOpened { consumer, concurrency } => {
+                self.on_worker_opened(consumer, concurrency)
+            }
             EngineEvent::WorkerBusy { consumer } => self.on_worker_busy(consumer, out),
             EngineEvent::LeasesReclaimed { consumer } => self.on_reclaimed(consumer, out),
             EngineEvent::Drained { consumer, count } => self.on_drained(now, consumer, count, out),
             EngineEvent::Closed { consumer, clean } => self.on_closed(now, consumer, clean, out),
             EngineEvent::Detached { consumer } => self.on_detached(now, consumer, out),
-            EngineEvent::Acked { offset, attempt } => return self.on_acked(now, offset, attempt, out),
+            EngineEvent::Acked { offset, attempt } => {
+                return self.on_acked(now, offset, attempt, out);
+            }
             EngineEvent::Nacked { offset, attempt, delay_ms, reason } => {
                 return self.on_nacked(now, offset, attempt, delay_ms, reason, out);
             }
@@ -355,7 +371,11 @@ impl DeliveryEngine {
 
     /// Returns when the driver must send [`EngineEvent::Deadline`]. Any step can change this time.
     pub fn next_deadline(&self) -> Option<Tick> {
-        let bucket = if let Dispatcher::Fair(dispatcher) = &self.dispatcher { dispatcher.next_timer() } else { None };
+        let bucket = if let Dispatcher::Fair(dispatcher) = &self.dispatcher {
+            dispatcher.next_timer()
+        } else {
+            None
+        };
         let retries = [self.reader.retry(), self.bodies.retry(), self.deferred.timer, bucket];
         let waits = retries.into_iter().flatten().chain(self.paused_until);
         self.timers.next().into_iter().chain(waits).min()
@@ -413,18 +433,22 @@ impl DeliveryEngine {
             let wait_ms = self.rate.wait_ms(now);
             if wait_ms > 0 {
                 // Set a timer only if the rate limit is the sole obstacle.
-                let can_dispatch = self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
+                let can_dispatch =
+                    self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
                 self.paused_until = can_dispatch.then(|| now.after_ms(wait_ms));
                 return;
             }
             match self.dispatcher.next(&self.slots, &mut self.members, &self.streams) {
                 DispatchDecision::Send(id, consumer) => self.deliver(now, id, consumer, out),
                 DispatchDecision::Unmatched(id) => {
-                    out.push(EngineEffect::Note(DeliveryNotice::Unmatched(self.slots.get(id).offset)));
+                    out.push(EngineEffect::Note(DeliveryNotice::Unmatched(
+                        self.slots.get(id).offset,
+                    )));
                     self.finish(id, out);
                 }
                 DispatchDecision::Read(id) => {
-                    for id in self.dispatcher.to_read(&self.slots, id, self.bodies.is_full(&self.config))
+                    for id in
+                        self.dispatcher.to_read(&self.slots, id, self.bodies.is_full(&self.config))
                     {
                         self.request_body(id);
                     }
@@ -434,7 +458,13 @@ impl DeliveryEngine {
         }
     }
 
-    fn deliver(&mut self, now: Tick, id: SlotId, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
+    fn deliver(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        consumer: ConsumerId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let number = self.streams.number(consumer).expect("the gate sends to open streams");
         self.tickets += 1;
         self.rate.take(1);

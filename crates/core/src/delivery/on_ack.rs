@@ -9,9 +9,9 @@
 //! Invariant: an ack has no effect if its message is finished or cannot have been delivered since
 //! the last seek, or if it names an attempt that has ended.
 
-use super::event::{EventOutcome, AttemptId};
+use super::event::{AttemptId, EventOutcome};
 use super::slot::{SlotId, SlotState};
-use super::{EngineEffect, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 
 impl DeliveryEngine {
@@ -24,7 +24,9 @@ impl DeliveryEngine {
     ) -> EventOutcome {
         let maybe_delivered = offset < self.maybe_delivered_end;
         match (self.slots.find(offset), attempt) {
-            (Some(id), None) if !self.slots.get(id).was_dispatched && !maybe_delivered => EventOutcome::Unchanged,
+            (Some(id), None) if !self.slots.get(id).was_dispatched && !maybe_delivered => {
+                EventOutcome::Unchanged
+            }
             (Some(id), Some(attempt)) if !self.is_current(id, attempt) => EventOutcome::Stale,
             (Some(id), _) => {
                 if let SlotState::Queued { stream, ticket } = self.slots.get(id).state() {

@@ -5,7 +5,7 @@
 
 use super::bodies::BodyCache;
 use super::slot::{Slot, SlotId, SlotState};
-use super::{EngineEffect, ProgressStep, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::policy::FailurePolicy;
 

@@ -4,7 +4,7 @@
 //! meantime, with the same result.
 
 use super::slot::{DISCONNECTED, SlotState};
-use super::{EngineEffect, DeliveryNotice, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect};
 use crate::ids::{Offset, Tick};
 
 /// The failure reason that is recorded for a delivery that was not acknowledged in time.

@@ -3,9 +3,9 @@
 //! Invariant: only the current holder can extend a lease, never beyond the configured total, and an
 //! expired lease cannot be revived.
 
-use super::event::{EventOutcome, AttemptId};
+use super::event::{AttemptId, EventOutcome};
 use super::slot::{SlotId, SlotState, StreamId};
-use super::{EngineEffect, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 
 impl DeliveryEngine {
@@ -54,7 +54,12 @@ impl DeliveryEngine {
 
     /// Changes the stream or the lease expiry of an in-flight message, and keeps its original
     /// delivery time.
-    pub(super) fn update_lease(&mut self, id: SlotId, stream: StreamId, end: impl FnOnce(Tick) -> Tick) {
+    pub(super) fn update_lease(
+        &mut self,
+        id: SlotId,
+        stream: StreamId,
+        end: impl FnOnce(Tick) -> Tick,
+    ) {
         let slot = self.slots.get_mut(id);
         let SlotState::InFlight { until: before, .. } = slot.state() else { return };
         let until = end(before);

@@ -3,9 +3,9 @@
 //! Invariant: each delivery attempt fails at most once, and each failure is journaled with the
 //! attempt count.
 
-use super::event::{EventOutcome, AttemptId};
+use super::event::{AttemptId, EventOutcome};
 use super::slot::{SlotId, SlotState};
-use super::{EngineEffect, DeliveryNotice, ProgressStep, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 

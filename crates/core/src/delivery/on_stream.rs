@@ -9,7 +9,7 @@
 use super::on_extend::saturating_ms;
 use super::records::Lease;
 use super::slot::{SlotId, SlotState, StreamId};
-use super::{EngineEffect, DeliveryNotice, ProgressStep, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 
@@ -73,7 +73,12 @@ impl DeliveryEngine {
 
     /// Starts the delivery attempt of a prefetching client's oldest buffered message, if the client
     /// has no message in flight.
-    pub(super) fn start_next_prefetched(&mut self, now: Tick, number: StreamId, out: &mut Vec<EngineEffect>) {
+    pub(super) fn start_next_prefetched(
+        &mut self,
+        now: Tick,
+        number: StreamId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         while let Some(stream) = self.streams.get_mut(number)
             && stream.in_flight == 0
             && let Some((id, ticket)) = stream.pop_prefetched(u64::MAX)
@@ -86,7 +91,13 @@ impl DeliveryEngine {
 
     /// Starts the delivery attempts of all messages that a prefetching client buffered before
     /// `ticket`. A response to that delivery shows that the application has received them.
-    pub(super) fn start_prefetched_before(&mut self, now: Tick, number: StreamId, ticket: u64, out: &mut Vec<EngineEffect>) {
+    pub(super) fn start_prefetched_before(
+        &mut self,
+        now: Tick,
+        number: StreamId,
+        ticket: u64,
+        out: &mut Vec<EngineEffect>,
+    ) {
         while let Some(stream) = self.streams.get_mut(number)
             && let Some((id, earlier)) = stream.pop_prefetched(ticket)
         {
@@ -99,7 +110,12 @@ impl DeliveryEngine {
     /// Releases a prefetching client's buffered messages after an ack timeout, without counting
     /// attempts. Applies only if other `Shared` consumers can take them, or if the expired lease
     /// predates this stream, since its messages may never have arrived.
-    pub(super) fn release_prefetched(&mut self, number: StreamId, offset: Offset, out: &mut Vec<EngineEffect>) {
+    pub(super) fn release_prefetched(
+        &mut self,
+        number: StreamId,
+        offset: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let others = self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
         let Some(stream) = self.streams.get_mut(number) else { return };
         if !stream.unrenewed_leases.remove(&offset) && !others {
@@ -126,7 +142,12 @@ impl DeliveryEngine {
         }
     }
 
-    pub(super) fn on_detached(&mut self, now: Tick, consumer: ConsumerId, out: &mut Vec<EngineEffect>) {
+    pub(super) fn on_detached(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         self.end_stream(now, consumer, false, out);
         self.members.detach(consumer);
         self.dispatcher.members_changed(&self.slots);
@@ -134,7 +155,13 @@ impl DeliveryEngine {
 
     /// Starts a delivery attempt: counts it, marks the message as in flight and starts its ack
     /// timeout.
-    pub(super) fn start_attempt(&mut self, now: Tick, id: SlotId, stream: StreamId, out: &mut Vec<EngineEffect>) {
+    pub(super) fn start_attempt(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        stream: StreamId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let timeout_ms = self.config.policy.ack_timeout_ms;
         let slot = self.slots.get_mut(id);
         let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
@@ -168,7 +195,8 @@ impl DeliveryEngine {
                 self.release_delivery(id, out);
             }
         }
-        let is_held = |state| matches!(state, SlotState::InFlight { stream, .. } if stream == number);
+        let is_held =
+            |state| matches!(state, SlotState::InFlight { stream, .. } if stream == number);
         let held = match stream.in_flight {
             0 => Vec::new(),
             _ => self.find_slots(|slot| is_held(slot.state())),

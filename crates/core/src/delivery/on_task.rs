@@ -5,12 +5,12 @@
 //! use up an attempt.
 
 use super::deferred::DeferredMessages;
-use super::event::{EventOutcome, AttemptId, ParkOptions};
-use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
 use super::dispatcher::Dispatcher;
+use super::event::{AttemptId, EventOutcome, ParkOptions};
+use super::fair::{FAIR_LOOKAHEAD, FairDispatcher};
 use super::records::{EndReason, ParkState, SavedTaskState, TaskStep};
 use super::slot::{Slot, SlotId, SlotState};
-use super::{EngineEffect, DeliveryEngine};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::policy::SubscriptionType;
 use crate::task::QueuePolicy;
@@ -23,7 +23,11 @@ impl DeliveryEngine {
         root_offset: Option<Offset>,
         out: &mut Vec<EngineEffect>,
     ) {
-        let tree = self.roots.iter().filter(|(_, task_root)| ***task_root == *root).map(|(offset, _)| *offset);
+        let tree = self
+            .roots
+            .iter()
+            .filter(|(_, task_root)| ***task_root == *root)
+            .map(|(offset, _)| *offset);
         let root_offset = root_offset.filter(|offset| *offset < self.tail);
         for offset in tree.chain(root_offset).collect::<Vec<_>>() {
             self.finish_unacked(offset, EndReason::Cancelled, out);
@@ -32,7 +36,12 @@ impl DeliveryEngine {
 
     /// Finishes a message without an ack, whether or not it has been read, and revokes its current
     /// delivery.
-    pub(super) fn finish_unacked(&mut self, offset: Offset, ending: EndReason, out: &mut Vec<EngineEffect>) {
+    pub(super) fn finish_unacked(
+        &mut self,
+        offset: Offset,
+        ending: EndReason,
+        out: &mut Vec<EngineEffect>,
+    ) {
         if self.progress.is_finished(offset) {
             return;
         }
@@ -60,7 +69,8 @@ impl DeliveryEngine {
         let is_ending =
             |id: SlotId| matches!(self.slots.get(id).state(), SlotState::DeadLettering { .. });
         let is_over = self.progress.is_finished(offset) || id.is_some_and(is_ending);
-        if is_over || offset >= self.tail || attempt.is_some_and(|claimed| Some(claimed) != holder) {
+        if is_over || offset >= self.tail || attempt.is_some_and(|claimed| Some(claimed) != holder)
+        {
             return EventOutcome::Stale;
         }
         if let Some(id) = id {
@@ -71,7 +81,9 @@ impl DeliveryEngine {
             self.untrack(id, out);
         }
         out.extend(
-            holder.filter(|_| attempt.is_none()).map(|attempt| EngineEffect::Revoke { offset, attempt }),
+            holder
+                .filter(|_| attempt.is_none())
+                .map(|attempt| EngineEffect::Revoke { offset, attempt }),
         );
         let until = park.timeout_ms.map(|ms| self.wall(now.after_ms(ms)));
         let parked = ParkState { since: self.wall(now), until, reason: park.reason };
@@ -93,7 +105,9 @@ impl DeliveryEngine {
         if self.parked(offset).is_none() {
             return EventOutcome::Stale;
         }
-        self.update_saved_state(offset, out, |saved| (saved.parked, saved.answer) = (None, Some(answer)));
+        self.update_saved_state(offset, out, |saved| {
+            (saved.parked, saved.answer) = (None, Some(answer))
+        });
         self.deferred.release(offset);
         EventOutcome::Applied
     }

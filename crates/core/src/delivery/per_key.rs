@@ -8,9 +8,9 @@
 //! Invariant: at most one message per key is in flight, in offset order.
 
 use super::bodies::READ_LEN_MAX;
-use super::dispatcher::{FetchDemand, DispatchDecision};
+use super::dispatcher::{DispatchDecision, FetchDemand};
 use super::list::SlotList;
-use super::members::{ConsumerSet, ConsumerPick};
+use super::members::{ConsumerPick, ConsumerSet};
 use super::slot::{KeyId, NIL, SlotId, Slots, StreamId};
 use super::stream::ConsumerStreams;
 use crate::ids::Offset;
@@ -127,7 +127,9 @@ impl PerKeyDispatcher {
         if let Entry::Occupied(mut first) = self.key_ids.entry(hash) {
             if *first.get() != id {
                 let mut before = *first.get();
-                while let Some(next) = self.queues[before as usize].next_same_hash.filter(|next| *next != id) {
+                while let Some(next) =
+                    self.queues[before as usize].next_same_hash.filter(|next| *next != id)
+                {
                     before = next;
                 }
                 self.queues[before as usize].next_same_hash = chained;
@@ -204,7 +206,12 @@ impl PerKeyDispatcher {
         }
     }
 
-    pub fn next(&mut self, slots: &Slots, members: &mut ConsumerSet, streams: &ConsumerStreams) -> DispatchDecision {
+    pub fn next(
+        &mut self,
+        slots: &Slots,
+        members: &mut ConsumerSet,
+        streams: &ConsumerStreams,
+    ) -> DispatchDecision {
         while let Some(key) = self.unassigned.pop_front() {
             let queue = &self.queues[key as usize];
             // Skip stale queue entries.
@@ -344,7 +351,8 @@ impl PerKeyDispatcher {
         let (had_capacity, before) = (owner.has_capacity, owner.front());
         act(owner);
         let after = owner.front();
-        self.owners_with_capacity = self.owners_with_capacity + usize::from(owner.has_capacity) - usize::from(had_capacity);
+        self.owners_with_capacity =
+            self.owners_with_capacity + usize::from(owner.has_capacity) - usize::from(had_capacity);
         if before != after {
             before.map(|offset| self.front.remove(&offset));
             after.map(|offset| self.front.insert(offset, number));

@@ -5,7 +5,7 @@
 
 use super::records::EndReason;
 use super::slot::{SlotId, SlotState};
-use super::{EngineEffect, DeliveryNotice, ProgressStep, DeliveryEngine};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
@@ -26,7 +26,12 @@ pub(super) struct DeadLetterFailure {
 impl DeliveryEngine {
     /// Dead-letters, blocks or drops a message that has exhausted its redeliveries, according to
     /// the policy.
-    pub(super) fn apply_poison_policy(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
+    pub(super) fn apply_poison_policy(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let offset = self.slots.get(id).offset;
         match self.config.policy.poison_policy {
             PoisonPolicy::DeadLetter => {

@@ -159,7 +159,9 @@ impl Progress {
     pub fn snapshot_steps(&self) -> Vec<ProgressStep> {
         let mut steps = vec![ProgressStep::Moved { cursor: self.cursor }];
         steps.extend(
-            self.finished.iter().map(|(first, end)| ProgressStep::Finished { first: *first, end: *end }),
+            self.finished
+                .iter()
+                .map(|(first, end)| ProgressStep::Finished { first: *first, end: *end }),
         );
         for (offset, attempts) in &self.attempts {
             steps.push(ProgressStep::Failed {
@@ -300,7 +302,8 @@ mod tests {
     #[test]
     fn a_delivery_counts_and_ends_a_wait() {
         let offset = Offset(3);
-        let failed = ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "no".into() };
+        let failed =
+            ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "no".into() };
         let delayed = ProgressStep::Delayed { offset, delay_ms: 500 };
         let mut progress = Progress::at(Offset(0));
         progress.apply(&delayed);

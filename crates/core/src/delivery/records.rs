@@ -155,10 +155,13 @@ impl TaskRecords {
     }
 
     pub(super) fn snapshot_steps(&self) -> impl Iterator<Item = TaskStep> {
-        let leases = self.leases.iter().map(|(offset, value)| TaskStep::Leased(*offset, value.clone()));
-        let saved = self.saved.iter().map(|(offset, value)| TaskStep::Saved(*offset, value.clone()));
+        let leases =
+            self.leases.iter().map(|(offset, value)| TaskStep::Leased(*offset, value.clone()));
+        let saved =
+            self.saved.iter().map(|(offset, value)| TaskStep::Saved(*offset, value.clone()));
         let keys = self.keys.iter().map(|(key, value)| TaskStep::Dedup(*key, Some(*value)));
-        let endings = self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
+        let endings =
+            self.end_reasons.iter().map(|(offset, value)| TaskStep::Ended(*offset, *value));
         leases.chain(saved).chain(keys).chain(endings)
     }
 

@@ -122,9 +122,9 @@ impl Slot {
             StateTag::InFlight => SlotState::InFlight { stream, until: Tick(self.when) },
             StateTag::Delayed => SlotState::Delayed { until: Tick(self.when) },
             StateTag::Blocked => SlotState::Blocked { since: Tick(self.when) },
-            StateTag::DeadLettering => {
-                SlotState::DeadLettering { retry: (self.when != u64::MAX).then_some(Tick(self.when)) }
-            }
+            StateTag::DeadLettering => SlotState::DeadLettering {
+                retry: (self.when != u64::MAX).then_some(Tick(self.when)),
+            },
         }
     }
 
@@ -224,7 +224,10 @@ impl Slots {
     }
 
     pub fn cache_lines(&self) -> [CacheLines; 2] {
-        [CacheLines::list(&self.chunks), self.chunks.first().map(CacheLines::list).unwrap_or_default()]
+        [
+            CacheLines::list(&self.chunks),
+            self.chunks.first().map(CacheLines::list).unwrap_or_default(),
+        ]
     }
 
     pub fn counts(&self) -> SlotCounts {
@@ -239,8 +242,15 @@ impl Slots {
     /// Allocates a slot for a fetched message in the ready state. `offset` must not have a slot
     /// yet.
     pub fn insert(&mut self, offset: Offset, key: KeyId, attempts: u32, len: u32) -> SlotId {
-        let slot =
-            Slot { offset, key, attempts, len, was_dispatched: attempts > 0, has_body: true, ..UNUSED };
+        let slot = Slot {
+            offset,
+            key,
+            attempts,
+            len,
+            was_dispatched: attempts > 0,
+            has_body: true,
+            ..UNUSED
+        };
         let id = match self.unused {
             NIL => self.push(slot),
             id => {

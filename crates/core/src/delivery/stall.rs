@@ -32,7 +32,8 @@ impl DeliveryEngine {
             return None;
         }
         let is_reading = self.reader.retry().is_some() || self.bodies.is_reading();
-        let has_nothing = self.slots.len() == 0 && !is_reading && self.deferred_wait_reason(now).is_none();
+        let has_nothing =
+            self.slots.len() == 0 && !is_reading && self.deferred_wait_reason(now).is_none();
         let is_stalled =
             has_nothing || self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams);
         is_stalled.then_some(WaitReason::Stalled)
@@ -68,14 +69,20 @@ mod tests {
         let owed = OverdueOperation::Read { from: Offset(0) };
         assert_eq!(engine.overdue_at(), Some(Tick(10_001)));
         assert_eq!(engine.stall(Tick(10_000)), None);
-        assert_eq!(engine.stall(Tick(10_001)), Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 }));
+        assert_eq!(
+            engine.stall(Tick(10_001)),
+            Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 })
+        );
 
         let items = vec![FetchedMessage { offset: Offset(0), key: "k".into(), len: 1, task: None }];
         engine.step(Tick(20_000), EngineEvent::Fetched { items, next: Offset(1) }, &mut effects);
         engine.step(Tick(20_000), EngineEvent::Drained { consumer, count: 1 }, &mut effects);
         assert_eq!((engine.overdue_at(), engine.stall(Tick(31_000))), (None, None));
         let owed = OverdueOperation::Deadline;
-        assert_eq!(engine.stall(Tick(31_001)), Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 }));
+        assert_eq!(
+            engine.stall(Tick(31_001)),
+            Some(WaitReason::Overdue { operation: owed, for_ms: 10_001 })
+        );
         engine.step(Tick(31_001), EngineEvent::Deadline, &mut effects);
         assert_eq!(engine.stall(Tick(31_001)), None);
     }

@@ -3,8 +3,8 @@
 //! Information that is only in the message itself, such as its delivery time, is not included.
 
 use super::DeliveryEngine;
-use super::fair::KeyLimit;
 use super::dispatcher::Dispatcher;
+use super::fair::KeyLimit;
 use super::records::{EndReason, ParkState, SavedTaskState};
 use super::slot::SlotState;
 use crate::ids::{ConsumerId, Offset, Tick, WallMs};
@@ -101,8 +101,13 @@ impl DeliveryEngine {
             .iter()
             .filter(|(_, slot)| slot.state().is_out())
             .map(|(_, slot)| slot.offset);
-        let parked =
-            self.progress.tasks().saved.keys().copied().filter(|offset| self.parked(*offset).is_some());
+        let parked = self
+            .progress
+            .tasks()
+            .saved
+            .keys()
+            .copied()
+            .filter(|offset| self.parked(*offset).is_some());
         let failed = self.progress.failures().map(|(offset, _)| offset);
         let next = |offset: &Offset| Some(self.progress.first_unfinished(offset.next()));
         let oldest = std::iter::successors(Some(self.progress.cursor()), next)

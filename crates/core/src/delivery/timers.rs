@@ -9,8 +9,8 @@
 //!
 //! Invariant: a slot is in the timer map exactly while its state has a deadline.
 
-use super::slot::{NIL, SlotId, Slots, SlotState};
-use super::{EngineEffect, DeliveryEngine};
+use super::slot::{NIL, SlotId, SlotState, Slots};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::small_map::SmallMap;
 

@@ -5,8 +5,8 @@
 
 use super::DeliveryEngine;
 use super::deferred::DEFERRED_MAX;
-use super::fair::KeyLimit;
 use super::dispatcher::Dispatcher;
+use super::fair::KeyLimit;
 use super::slot::{Slot, SlotState};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
@@ -258,7 +258,9 @@ impl fmt::Display for WaitReason {
             WaitReason::Overdue { operation: owed, for_ms } => {
                 f.write_str("stalled: ")?;
                 match owed {
-                    OverdueOperation::Read { from } => write!(f, "the read of the log from offset {from}")?,
+                    OverdueOperation::Read { from } => {
+                        write!(f, "the read of the log from offset {from}")?
+                    }
                     OverdueOperation::Deadline => f.write_str("a timer")?,
                 }
                 let span = DisplaySeconds(*for_ms);
@@ -277,7 +279,9 @@ impl fmt::Display for KeyLimit {
             KeyLimit::Concurrency { max } => {
                 write!(f, "the key's concurrency limit of {max}")
             }
-            KeyLimit::Rate { in_ms } => write!(f, "the key's rate limit, {} more", DisplaySeconds(*in_ms)),
+            KeyLimit::Rate { in_ms } => {
+                write!(f, "the key's rate limit, {} more", DisplaySeconds(*in_ms))
+            }
         }
     }
 }
@@ -368,8 +372,8 @@ impl DeliveryEngine {
         if has_sendable && self.has_window() && !self.bodies.is_reading() {
             return match self.dispatcher.can_dispatch(&self.slots, &self.members, &self.streams) {
                 true => WaitReason::Stalled,
-                false => self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| WaitReason::ReadFailing {
-                    in_ms: millis_between(now, retry),
+                false => self.bodies.retry().map_or(WaitReason::ConsumersFull, |retry| {
+                    WaitReason::ReadFailing { in_ms: millis_between(now, retry) }
                 }),
             };
         }
@@ -433,9 +437,9 @@ impl DeliveryEngine {
             Some((at, offset)) => {
                 WaitReason::NotDue { offset, in_ms: at.0.saturating_sub(self.wall(now).0) }
             }
-            None => {
-                WaitReason::Parked { offset: *tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0 }
-            }
+            None => WaitReason::Parked {
+                offset: *tasks.saved.iter().find(|(_, saved)| saved.parked.is_some())?.0,
+            },
         })
     }
 
@@ -454,7 +458,9 @@ impl DeliveryEngine {
                 let in_ms = millis_between(now, until);
                 WaitReason::AwaitingAck { offset, consumer: consumer(stream), in_ms }
             }
-            SlotState::Delayed { until } => WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) },
+            SlotState::Delayed { until } => {
+                WaitReason::AwaitingRetry { offset, in_ms: millis_between(now, until) }
+            }
             SlotState::Blocked { since } => {
                 let (for_ms, attempts) = (millis_between(since, now), slot.attempts);
                 let reason = self.progress.attempts(offset).map(|a| a.reason.clone());

@@ -9,7 +9,7 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-pub use policy::{KeyLimits, PriorityMode, QUEUE_SETTINGS, QueuePolicy, KeyRate};
+pub use policy::{KeyLimits, KeyRate, PriorityMode, QUEUE_SETTINGS, QueuePolicy};
 
 use crate::fault::Fault;
 use crate::ids::{Offset, WallMs};
@@ -124,8 +124,9 @@ impl Keep {
     }
 
     fn parse(text: &str) -> Result<Keep, Fault> {
-        let found =
-            [Keep::First, Keep::Latest, Keep::OnceMore].into_iter().find(|keep| keep.as_str() == text);
+        let found = [Keep::First, Keep::Latest, Keep::OnceMore]
+            .into_iter()
+            .find(|keep| keep.as_str() == text);
         found.ok_or_else(|| invalid_value(text, "first, latest or once_more"))
     }
 }
@@ -191,7 +192,8 @@ impl TaskOptions {
     }
 
     fn apply_scheduling_attribute(&mut self, name: &str, value: &str) -> Result<bool, Fault> {
-        let ms = || value.parse().map_err(|_| invalid_value(value, "a whole number of milliseconds"));
+        let ms =
+            || value.parse().map_err(|_| invalid_value(value, "a whole number of milliseconds"));
         match name {
             attribute::DELIVER_AT => self.deliver_at = Some(WallMs(ms()?)),
             attribute::PRIORITY => self.priority = Priority::parse(value)?,

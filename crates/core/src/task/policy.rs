@@ -3,7 +3,7 @@
 //! Invariant: the topic's limits for a fairness key override those in a message, so a producer
 //! cannot raise them.
 
-use super::{Keep, parse_positive, invalid_value};
+use super::{Keep, invalid_value, parse_positive};
 use crate::fault::Fault;
 use crate::quantity::duration_ms;
 use std::collections::BTreeMap;
@@ -177,7 +177,9 @@ impl QueuePolicy {
             ("dedup_keep", _) => self.dedup_keep = Keep::parse(value)?,
             ("dedup_window", _) => self.dedup_window_ms = parse_duration_ms(value)?,
             ("overdue_per_second", _) => self.overdue_per_second = parse_positive(value)?,
-            ("lease_max", _) => (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true),
+            ("lease_max", _) => {
+                (self.lease_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
+            }
             ("lease_total_max", _) => {
                 (self.lease_total_ms_max, self.uses_leases) = (parse_duration_ms(value)?, true)
             }

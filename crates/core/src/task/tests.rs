@@ -14,7 +14,8 @@ fn an_invalid_attribute_is_rejected_with_the_accepted_values() {
         (attribute::DEDUP_KEEP, "all"),
     ];
     let mut task = TaskOptions::default();
-    let errors = wrong.map(|(name, value)| task.apply_attribute(name, value).expect_err(name).message);
+    let errors =
+        wrong.map(|(name, value)| task.apply_attribute(name, value).expect_err(name).message);
     expect![[r#"
         attribute `x-danube-deliver-at-ms`: `tomorrow` is not a whole number of milliseconds
         attribute `x-danube-priority`: `1` is not urgent, high, normal or bulk

@@ -74,10 +74,17 @@ impl UploadModel {
         self.pending.extend(request.map(|request| (requester, request)));
     }
 
-    fn respond_to_create(mut self, requester: Requester, number: u64, outcome: CreateOutcome) -> UploadModel {
+    fn respond_to_create(
+        mut self,
+        requester: Requester,
+        number: u64,
+        outcome: CreateOutcome,
+    ) -> UploadModel {
         let next = match requester {
             Requester::Owner => self.owner.on_create(number, outcome),
-            Requester::Successor(successor) => self.successors[successor].as_mut().and_then(|successor| successor.on_create(outcome)),
+            Requester::Successor(successor) => self.successors[successor]
+                .as_mut()
+                .and_then(|successor| successor.on_create(outcome)),
         };
         self.send(requester, next);
         self
@@ -109,21 +116,27 @@ impl UploadModel {
                     let found = world.store.get(&number).copied();
                     let then = match requester {
                         Requester::Owner => world.owner.on_read(number, found),
-                        Requester::Successor(successor) => {
-                            world.successors[successor].as_mut().and_then(|successor| successor.on_read(found))
-                        }
+                        Requester::Successor(successor) => world.successors[successor]
+                            .as_mut()
+                            .and_then(|successor| successor.on_read(found)),
                     };
                     world.send(requester, then);
                     next.push(world);
                 }
                 ObjectRequest::Create(number) => {
                     let exists = match (mistake, requester) {
-                        (Some(ProtocolBug::TrustsExists), Requester::Owner) => CreateOutcome::Created,
+                        (Some(ProtocolBug::TrustsExists), Requester::Owner) => {
+                            CreateOutcome::Created
+                        }
                         _ => CreateOutcome::Exists,
                     };
                     // The request arrives, and the response is either delivered or lost.
                     let mut arrived = world.clone();
-                    let outcome = if arrived.arrive(requester, number) { CreateOutcome::Created } else { exists };
+                    let outcome = if arrived.arrive(requester, number) {
+                        CreateOutcome::Created
+                    } else {
+                        exists
+                    };
                     next.push(arrived.clone().respond_to_create(requester, number, outcome));
                     next.push(arrived.respond_to_create(requester, number, CreateOutcome::Unknown));
                     // The request may arrive later, and the response is anything but success.
@@ -217,13 +230,18 @@ fn each_injected_bug_violates_the_invariant() {
 
 #[test]
 fn an_owner_stops_at_a_fence_or_a_foreign_object() {
-    for (found, end) in [(ObjectContent::Fence, UploadStop::Fenced), (ObjectContent::Batch(WriteId(9)), UploadStop::Foreign(1))]
-    {
+    for (found, end) in [
+        (ObjectContent::Fence, UploadStop::Fenced),
+        (ObjectContent::Batch(WriteId(9)), UploadStop::Foreign(1)),
+    ] {
         let mut owner = UploadTracker::default();
         assert_eq!(owner.start_upload(WriteId(1)), Some(ObjectRequest::Create(1)));
         assert_eq!(owner.on_create(1, CreateOutcome::Exists), Some(ObjectRequest::Read(1)));
         assert_eq!(owner.on_read(1, Some(found)), None);
-        assert_eq!((owner.stop_reason(), owner.start_upload(WriteId(2)), owner.stored()), (Some(end), None, 0));
+        assert_eq!(
+            (owner.stop_reason(), owner.start_upload(WriteId(2)), owner.stored()),
+            (Some(end), None, 0)
+        );
     }
 }
 
@@ -235,5 +253,8 @@ fn concurrent_uploads_are_limited() {
     assert_eq!(owner.on_create(2, CreateOutcome::Created), None);
     assert_eq!((owner.stored(), owner.start_upload(WriteId(9))), (0, None));
     assert_eq!(owner.on_create(1, CreateOutcome::Created), None);
-    assert_eq!((owner.stored(), owner.start_upload(WriteId(9))), (2, Some(ObjectRequest::Create(5))));
+    assert_eq!(
+        (owner.stored(), owner.start_upload(WriteId(9))),
+        (2, Some(ObjectRequest::Create(5)))
+    );
 }

@@ -1,11 +1,11 @@
 //! `danube bench consume`: measures how fast a pre-filled subscription is drained, from opening the
 //! stream to the last ack.
 
-use super::drive::drive;
 use super::consumer::PreparedConsumer;
+use super::drive::drive;
 use super::load::{Load, RunLimit, Subject, unique_name};
-use super::producer::open_producers;
 use super::process::UsageMeter;
+use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
 use crate::failure::Failure;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Repor
     let topic = subject.make_topic().await?;
     let outlets = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
-    let prepared = PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
+    let prepared =
+        PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let progress = Progress::new("filling");
     let filled = drive(&outlets, load, RunLimit::of_count(count), &progress).await?;
     progress.finish();

@@ -34,7 +34,8 @@ pub async fn drive(
     progress: &Progress,
 ) -> Result<Measured, Failure> {
     let pace = Arc::new(pace);
-    drive_from(producers, load, |_| PayloadSource::new(Arc::clone(&pace), load.payload()), progress).await
+    drive_from(producers, load, |_| PayloadSource::new(Arc::clone(&pace), load.payload()), progress)
+        .await
 }
 
 /// Publishes like [`drive`], with a separate message source per connection.

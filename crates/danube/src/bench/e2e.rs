@@ -5,13 +5,13 @@
 //! topic it stays in flight only until the broker responds, and dropped messages are reported as
 //! lost.
 
-use super::drive::drive_from;
 use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::drive::drive_from;
 use super::load::{Extent, Load, RunLimit, Subject, unique_name};
-use super::producer::{BenchProducer, open_producers};
 use super::process::UsageMeter;
+use super::producer::{BenchProducer, open_producers};
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, DeliveryTracker, PayloadSource, stamp};
+use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,9 +54,15 @@ pub async fn measure(
     let topic = subject.make_topic().await?;
     let opened = open_producers(subject, topic.as_str(), load).await?;
     let outlets = opened.into_iter().map(Arc::new).collect();
-    let prepared = PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
+    let prepared =
+        PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let consumer = prepared.open().await?;
-    let course = EndToEndRun { load: load.clone(), reliable: subject.is_reliable(), rate, producers: outlets };
+    let course = EndToEndRun {
+        load: load.clone(),
+        reliable: subject.is_reliable(),
+        rate,
+        producers: outlets,
+    };
     let course = Arc::new(course);
 
     let progress = Progress::new("warming up");

@@ -5,12 +5,12 @@
 //! stores nothing.
 
 use super::drive::drive;
-use super::unary_producer::UnaryProducer;
 use super::load::{Extent, Load, RunLimit};
-use super::producer::BenchProducer;
 use super::process::UsageMeter;
+use super::producer::BenchProducer;
 use super::report::{Progress, Report};
 use super::stream_echo;
+use super::unary_producer::UnaryProducer;
 use crate::channel::Target;
 use crate::failure::Failure;
 use crate::output;
@@ -60,7 +60,9 @@ async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
     let mut lanes = Vec::new();
     for index in 0..load.connections {
         let channel = Target::plain(&server.url).connect().await?;
-        lanes.push(Arc::new(BenchProducer::Compatible(Box::new(UnaryProducer::bare(channel, load, index)))));
+        lanes.push(Arc::new(BenchProducer::Compatible(Box::new(UnaryProducer::bare(
+            channel, load, index,
+        )))));
     }
     let progress = Progress::new("warming up");
     drive(&lanes, load, RunLimit::of_count(load.warm_up), &progress).await?;

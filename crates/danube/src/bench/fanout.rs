@@ -3,11 +3,11 @@
 //! The producer's lead over the slowest subscription is bounded, so a healthy broker need not drop
 //! anything. Missing messages are counted as lost.
 
-use super::drive::STALL_MAX;
 use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::drive::STALL_MAX;
 use super::load::{Extent, Load, RunLimit, Subject, unique_name};
-use super::producer::open_producers;
 use super::process::UsageMeter;
+use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
 use super::source::PayloadSource;
 use crate::failure::Failure;
@@ -99,7 +99,8 @@ pub async fn measure(
     let progress = Progress::new("delivering");
     for index in 0..subscriptions {
         let name = unique_name("bench");
-        let inlet = PreparedConsumer::new(subject, topic.as_str(), &name, "bench").await?.open().await?;
+        let inlet =
+            PreparedConsumer::new(subject, topic.as_str(), &name, "bench").await?.open().await?;
         receiving.spawn(receive(inlet, Arc::clone(&arrivals), index as usize, progress.clone()));
     }
     let watch = UsageMeter::start(subject.process())?;
@@ -139,7 +140,12 @@ pub async fn measure(
     })
 }
 
-async fn receive(mut inlet: BenchConsumer, arrivals: Arc<DeliveryCounts>, index: usize, progress: Progress) {
+async fn receive(
+    mut inlet: BenchConsumer,
+    arrivals: Arc<DeliveryCounts>,
+    index: usize,
+    progress: Progress,
+) {
     let (mut taken, mut acked) = (Vec::new(), Latencies::new());
     // The task is aborted when the run ends. An error shows up as lost messages.
     while let Ok(Ok(())) = tokio::time::timeout(STALL_MAX, inlet.take(&mut taken, &mut acked)).await

@@ -4,18 +4,17 @@
 //! the compatible API. Connecting, warm-up and pre-filling are not timed. A rejected request fails
 //! the run, and created topics are deleted afterwards.
 
+mod cleanup;
 mod consume;
+mod consumer;
 mod drive;
 mod e2e;
 mod echo;
 mod fanout;
-mod consumer;
-mod unary_producer;
 mod load;
 mod log;
-mod cleanup;
-mod producer;
 mod process;
+mod producer;
 mod publish;
 mod queue;
 mod report;
@@ -26,6 +25,7 @@ mod stream_echo;
 mod subscriber;
 mod suite;
 mod topics;
+mod unary_producer;
 
 use crate::failure::Failure;
 use crate::signals::Signals;

@@ -2,10 +2,10 @@
 //! its publish call.
 
 use super::drive::{STALL_MAX, stalled};
-use super::unary_producer::UnaryProducer;
 use super::load::{Load, Subject};
 use super::report::{Latencies, Progress};
 use super::source::PayloadSource;
+use super::unary_producer::UnaryProducer;
 use crate::channel;
 use crate::compat::SchemaTag;
 use crate::failure::Failure;
@@ -29,7 +29,11 @@ pub enum BenchProducer {
 }
 
 /// Opens one producer on `topic` for each connection of `load`.
-pub async fn open_producers(subject: &Subject, topic: &str, load: &Load) -> Result<Vec<BenchProducer>, Failure> {
+pub async fn open_producers(
+    subject: &Subject,
+    topic: &str,
+    load: &Load,
+) -> Result<Vec<BenchProducer>, Failure> {
     open_producers_with_schema(subject, topic, load, None).await
 }
 
@@ -50,7 +54,8 @@ pub async fn open_producers_with_schema(
             Wire::Compatible => {
                 let channel = subject.broker.target()?.connect().await?;
                 let (url, reliable) = (subject.broker.address(), subject.is_reliable());
-                let mut lane = UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
+                let mut lane =
+                    UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
                 schema.into_iter().for_each(|schema| lane.tag(schema));
                 BenchProducer::Compatible(Box::new(lane))
             }
@@ -114,7 +119,9 @@ impl BenchProducer {
             BenchProducer::Native(producer, batch) => {
                 stream((producer, *batch), in_flight, source, latencies, progress).await
             }
-            BenchProducer::Compatible(lane) => call(lane, in_flight, source, latencies, progress).await,
+            BenchProducer::Compatible(lane) => {
+                call(lane, in_flight, source, latencies, progress).await
+            }
         }
     }
 }
@@ -188,7 +195,9 @@ async fn stream(
     Ok(sent)
 }
 
-async fn oldest(waiting: &mut VecDeque<PendingPublish>) -> Result<(Duration, u32), danube_sdk::Error> {
+async fn oldest(
+    waiting: &mut VecDeque<PendingPublish>,
+) -> Result<(Duration, u32), danube_sdk::Error> {
     let oldest = waiting.front_mut().expect("the caller looked");
     let answered = oldest.acked().await;
     let (time, count) = (oldest.at.elapsed(), oldest.count);

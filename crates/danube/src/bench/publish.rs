@@ -3,8 +3,8 @@
 use super::drive::drive;
 use super::echo;
 use super::load::{Extent, Load, RunLimit, Subject};
-use super::producer::open_producers;
 use super::process::UsageMeter;
+use super::producer::open_producers;
 use super::report::{Progress, Report};
 use super::{schema, topics};
 use crate::failure::Failure;

@@ -1,13 +1,13 @@
 //! `danube bench queue`: concurrent producers and workers on one or many topics, each message going
 //! to one worker. Timing ends when all messages are acknowledged.
 
-use super::drive::{STALL_MAX, drive_from};
 use super::consumer::{BenchConsumer, PreparedConsumer};
+use super::drive::{STALL_MAX, drive_from};
 use super::load::{Load, RunLimit, Subject, unique_name};
-use super::producer::{client, open_producers};
 use super::process::UsageMeter;
+use super::producer::{client, open_producers};
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, DeliveryTracker, PayloadSource, stamp};
+use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
 use super::topics;
 use crate::failure::Failure;
 use crate::wire::Wire;
@@ -92,8 +92,9 @@ async fn measure_many(
     let mut prepared = Vec::new();
     for index in 0..workers {
         let client = client(subject, &pattern).await?;
-        let of =
-            |topic: &String| PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"));
+        let of = |topic: &String| {
+            PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"))
+        };
         match by_pattern {
             true => prepared.push(of(&pattern)),
             false => {
@@ -102,7 +103,8 @@ async fn measure_many(
             }
         }
     }
-    let opening = stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPENED_AT_ONCE);
+    let opening =
+        stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPENED_AT_ONCE);
     let inlets = opening.try_collect().await?;
     let publishing = |epoch, pace: Arc<RunLimit>| async move {
         let publishing = (0..).zip(&outlets).map(|(index, outlets)| {

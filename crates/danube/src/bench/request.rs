@@ -3,8 +3,8 @@
 
 use super::drive::STALL_MAX;
 use super::load::{Extent, Load, RunLimit, Subject, unique_name};
-use super::producer::client;
 use super::process::UsageMeter;
+use super::producer::client;
 use super::report::{Latencies, Report};
 use crate::failure::Failure;
 use crate::wire::{self, Wire};

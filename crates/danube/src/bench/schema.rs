@@ -31,12 +31,14 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
         subject.created.topic(&TopicName::parse(&topic(kind))?);
     }
     subject.created.subject(&name);
-    let shared = |outlets: Vec<BenchProducer>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
+    let shared =
+        |outlets: Vec<BenchProducer>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
     let plain = shared(open_producers(subject, &topic("plain"), load).await?);
     // Opening producers creates the topic.
     drop(open_producers(subject, &topic("enforced"), load).await?);
     let tag = enforce(&broker, &name, &topic("enforced")).await?;
-    let enforced = shared(open_producers_with_schema(subject, &topic("enforced"), load, Some(&tag)).await?);
+    let enforced =
+        shared(open_producers_with_schema(subject, &topic("enforced"), load, Some(&tag)).await?);
 
     let progress = Progress::new("publishing, by turns");
     let mut ratios = Vec::with_capacity(ROUNDS);

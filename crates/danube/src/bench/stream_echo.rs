@@ -16,8 +16,8 @@ use danube_wire::connect::Channel;
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::{self as proto, PublishAck};
 use danube_wire::stream::{
-    self as wire, Batch, BrokerFrame, ClientFrame, ClientFrames, EncodedMessages, Message, StreamHandler,
-    SessionServer,
+    self as wire, Batch, BrokerFrame, ClientFrame, ClientFrames, EncodedMessages, Message,
+    SessionServer, StreamHandler,
 };
 use futures::stream;
 use std::collections::VecDeque;

@@ -3,8 +3,8 @@
 
 use super::drive::drive;
 use super::load::{Extent, Load, RunLimit, Subject, unique_name};
-use super::producer::{BenchProducer, client};
 use super::process::UsageMeter;
+use super::producer::{BenchProducer, client};
 use super::report::{Latencies, Progress, Report};
 use super::source::PayloadSource;
 use crate::channel;
@@ -121,11 +121,20 @@ pub async fn open(
         let (client, shared) = (client.as_ref(), shared.clone());
         async move {
             if let Some(client) = client {
-                return BenchProducer::open(client, subject, name, (load, index)).await.map(Arc::new);
+                return BenchProducer::open(client, subject, name, (load, index))
+                    .await
+                    .map(Arc::new);
             }
             let (url, reliable) = (subject.broker.address(), subject.is_reliable());
             let shared = shared.expect("one of the two is there");
-            let lane = super::unary_producer::UnaryProducer::attach(url, shared, name, reliable, (load, index)).await;
+            let lane = super::unary_producer::UnaryProducer::attach(
+                url,
+                shared,
+                name,
+                reliable,
+                (load, index),
+            )
+            .await;
             lane.map(|lane| Arc::new(BenchProducer::Compatible(Box::new(lane))))
         }
     });

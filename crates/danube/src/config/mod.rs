@@ -14,12 +14,12 @@ mod environment;
 mod file;
 mod hidden;
 mod keys;
-mod unsupported;
 mod layer;
 mod recovery;
 #[cfg(test)]
 mod reference;
 mod resolve;
+mod unsupported;
 
 pub use auth::{Auth, TokenSecret};
 pub use hidden::Hidden;

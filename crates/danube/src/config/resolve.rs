@@ -291,7 +291,11 @@ impl ConfigValidator<'_> {
         address.copied().ok_or_else(malformed)
     }
 
-    fn distinct_addresses(&self, one: (&str, SocketAddr), other: (&str, SocketAddr)) -> Result<(), Failure> {
+    fn distinct_addresses(
+        &self,
+        one: (&str, SocketAddr),
+        other: (&str, SocketAddr),
+    ) -> Result<(), Failure> {
         if one.1 != other.1 || one.1.port() == 0 {
             return Ok(());
         }

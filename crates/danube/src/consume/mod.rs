@@ -17,7 +17,7 @@ use crate::schema::{AvroArguments, Decoder};
 use crate::signals::Signals;
 use crate::wire::Wire;
 use danube_core::{Position, SubscriptionName, TopicName, TopicPattern};
-use source::{Received, MessageSource};
+use source::{MessageSource, Received};
 use std::time::Duration;
 
 /// Subscription name used without `--subscription`.
@@ -116,7 +116,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         (subscription, _) => {
             let subscription = subscription.as_deref().unwrap_or(SUBSCRIPTION_DEFAULT);
             let subscription = SubscriptionName::parse(subscription)?;
-            let source = MessageSource::subscribe(&arguments, &broker, &topic, &subscription).await?;
+            let source =
+                MessageSource::subscribe(&arguments, &broker, &topic, &subscription).await?;
             // Later messages cannot be missed. The README's tour waits for this line before it
             // produces.
             eprint_line!("subscribed to {topic} as `{subscription}`, waiting for messages");

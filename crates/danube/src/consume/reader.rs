@@ -39,7 +39,11 @@ struct Partition {
 
 impl PollingReader {
     /// Looks up the topic's partitions and positions the reader at `from`.
-    pub async fn open(broker: &Target, topic: &str, from: Position) -> Result<PollingReader, Failure> {
+    pub async fn open(
+        broker: &Target,
+        topic: &str,
+        from: Position,
+    ) -> Result<PollingReader, Failure> {
         let mut control = broker.session().control().await?;
         let request = DescribeTopicRequest { name: topic.to_owned() };
         let described = call(control.describe_topic(request)).await.map_err(|status| {
@@ -54,7 +58,13 @@ impl PollingReader {
             },
         });
         let partitions = partitions.collect();
-        Ok(PollingReader { control, partitions, ready: VecDeque::new(), empty_polls: 0, failures: 0 })
+        Ok(PollingReader {
+            control,
+            partitions,
+            ready: VecDeque::new(),
+            empty_polls: 0,
+            failures: 0,
+        })
     }
 
     /// Waits for the next message. Cancel safe. Fails if the topic is deleted or the broker stays

@@ -75,7 +75,9 @@ impl MessageSource {
                 kind: arguments.subscription_type,
                 key_filters: arguments.key_filter.clone(),
             };
-            return Ok(MessageSource::Compatible(compat::Consumer::subscribe(&cluster, spec).await?));
+            return Ok(MessageSource::Compatible(
+                compat::Consumer::subscribe(&cluster, spec).await?,
+            ));
         }
         let doing = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&doing, &error);

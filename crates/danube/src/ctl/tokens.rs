@@ -109,7 +109,9 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
                 "expires_at": expires_at,
             });
             output::print(format, &document, &format!("{}, until {expires_at}", of.principal))?;
-            eprint_line!("note: whether it was revoked, a broker knows: `danube ctl security whoami`");
+            eprint_line!(
+                "note: whether it was revoked, a broker knows: `danube ctl security whoami`"
+            );
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The demo script: six jobs, a worker crash, and a job that is dead-lettered and replayed. Each
 //! step checks its result.
 
-use super::stage::{Narrator, EventOutcome};
+use super::stage::{EventOutcome, Narrator};
 use super::temporary::TemporaryBroker;
 use super::worker::{Job, Worker};
 use crate::channel::Target;
@@ -125,7 +125,9 @@ async fn lose_a_worker(
     let mut second = Worker::subscribe("worker-2", cluster, TOPIC, WORKERS).await?;
     let job = second.next().await?;
     let count = ledger.delivered(&job);
-    expect(job.file == CRASH_JOB && count == 2, || format!("{} came instead of {CRASH_JOB}", job.file))?;
+    expect(job.file == CRASH_JOB && count == 2, || {
+        format!("{} came instead of {CRASH_JOB}", job.file)
+    })?;
     second.done(stage, &job, " (2nd delivery)").await?;
     ledger.done(&job);
     Ok(second)
@@ -170,14 +172,18 @@ async fn exhaust_retries(
 async fn read_dead_letter(stage: &Narrator) -> Result<(), Failure> {
     stage.heading("5. The dead letter tells its story").await?;
     let until = Instant::now() + DEAD_LETTER_TIMEOUT;
-    while stage.ctl_silently(&format!("topics peek {TOPIC}-dlq")).await?.data == serde_json::json!([]) {
+    while stage.ctl_silently(&format!("topics peek {TOPIC}-dlq")).await?.data
+        == serde_json::json!([])
+    {
         expect(Instant::now() < until, || "no dead letter came".to_owned())?;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let peeked = stage.ctl(&format!("topics peek {TOPIC}-dlq --output json")).await?;
     let dead_letter = &peeked.data[0];
     let reason = &dead_letter["attributes"]["x-failure-reason"];
-    expect(dead_letter["payload"] == FAILING_JOB && reason == FAILURE_REASON, || format!("it says {dead_letter}"))?;
+    expect(dead_letter["payload"] == FAILING_JOB && reason == FAILURE_REASON, || {
+        format!("it says {dead_letter}")
+    })?;
     stage.narrate("Peeking moves nothing: no cursor, no counter, no consumer.").await
 }
 
@@ -195,7 +201,9 @@ async fn fix_and_replay(
     let job = worker.next().await?;
     ledger.delivered(&job);
     let replays = job.message().attributes.get("x-replay-count").cloned().unwrap_or_default();
-    expect(job.file == FAILING_JOB && replays == "1", || format!("{} came, replay {replays}", job.file))?;
+    expect(job.file == FAILING_JOB && replays == "1", || {
+        format!("{} came, replay {replays}", job.file)
+    })?;
     worker.done(stage, &job, ", its attempts counted anew").await?;
     ledger.done(&job);
     Ok(())

@@ -1,6 +1,6 @@
 //! The demo's simulated thumbnail workers.
 
-use super::stage::{Narrator, EventOutcome};
+use super::stage::{EventOutcome, Narrator};
 use crate::compat::{Cluster, Consumer, ConsumerSpec, Received, SubscriptionType};
 use crate::failure::Failure;
 use danube_wire::proto::danube::StreamMessage;
@@ -73,7 +73,9 @@ impl Worker {
     ) -> Result<(), Failure> {
         let nacked = self.consumer.nack(&job.received, reason).await;
         nacked.map_err(|status| self.refused(&status))?;
-        stage.event(self.name, &job.file, EventOutcome::Bad, &format!("failed: {reason}{note}")).await
+        stage
+            .event(self.name, &job.file, EventOutcome::Bad, &format!("failed: {reason}{note}"))
+            .await
     }
 
     /// Simulates a crash by disconnecting without acknowledging `job`.

@@ -160,7 +160,9 @@ async fn require_bearer_token(
 ) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = given.and_then(|value| value.strip_prefix("Bearer "));
-    let is_in = token.as_deref().is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
+    let is_in = token
+        .as_deref()
+        .is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
     match is_in {
         true => next.run(request).await,
         false => (

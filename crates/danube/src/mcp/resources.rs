@@ -14,7 +14,11 @@ const LISTED_MAX: usize = 500;
 
 /// Runs the admin operation at `path`, such as `("topics", "describe")`, and returns its JSON
 /// result.
-async fn run_operation(session: &Session, path: (&str, &str), arguments: Value) -> Result<Value, ErrorData> {
+async fn run_operation(
+    session: &Session,
+    path: (&str, &str),
+    arguments: Value,
+) -> Result<Value, ErrorData> {
     let op = OPS.iter().find(|op| op.spec.path == path).ok_or_else(|| {
         ErrorData::internal_error(format!("{path:?} is not an operation of this version"), None)
     })?;
@@ -36,7 +40,8 @@ pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> 
     }));
     let mut topics = BTreeSet::new();
     for namespace in &namespaces {
-        let members = run_operation(session, ("namespaces", "topics"), json!({"namespace": namespace}));
+        let members =
+            run_operation(session, ("namespaces", "topics"), json!({"namespace": namespace}));
         topics.extend(texts(&members.await?["topics"]));
     }
     listed.extend(topics.into_iter().take(LISTED_MAX).map(|topic| {
@@ -68,7 +73,8 @@ pub(super) async fn read(session: &Session, uri: &str) -> Result<ReadResourceRes
     let (text, mime) = if uri == METRICS {
         (danube_broker::metrics_page(), "text/markdown")
     } else if let Some(namespace) = uri.strip_prefix(MANIFESTS) {
-        let exported = run_operation(session, ("", "export"), json!({"namespace": [namespace]})).await?;
+        let exported =
+            run_operation(session, ("", "export"), json!({"namespace": [namespace]})).await?;
         (exported["manifest"].as_str().unwrap_or_default().to_owned(), "application/yaml")
     } else if let Some(topic) = uri.strip_prefix(TOPICS).filter(|topic| topic.len() > 1) {
         let arguments = json!({ "topic": topic });

@@ -125,7 +125,9 @@ impl Publisher {
     pub async fn next_acks(&mut self) -> Result<Vec<Sent>, Failure> {
         let (producer, under_way, answered) = match self {
             Publisher::Compatible { receipts: told, .. } => return Ok(std::mem::take(told)),
-            Publisher::Native { producer, pending: under_way, acked: answered } => (producer, under_way, answered),
+            Publisher::Native { producer, pending: under_way, acked: answered } => {
+                (producer, under_way, answered)
+            }
         };
         let mut receipts = Vec::new();
         while let Some(oldest) = under_way.front_mut() {

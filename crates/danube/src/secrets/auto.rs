@@ -11,7 +11,7 @@ use danube_broker::BrokerOptions;
 use danube_catalog::security::{Principal, PrincipalKind};
 use danube_core::WallMs;
 use danube_core::name::PrincipalName;
-use danube_keys::{ClusterCa, Certificate, ClusterSecret, ServerName, TokenKey, expiry};
+use danube_keys::{Certificate, ClusterCa, ClusterSecret, ServerName, TokenKey, expiry};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use zeroize::Zeroizing;
@@ -96,7 +96,11 @@ impl AutoTlsFiles {
 
     /// Creates or renews the TLS files and the admin token. Fails if the cluster secret is invalid,
     /// or is missing although a CA certificate exists.
-    pub fn open(self, given: Option<&str>, now: WallMs) -> Result<(TokenKey, CertificateIssuer), Failure> {
+    pub fn open(
+        self,
+        given: Option<&str>,
+        now: WallMs,
+    ) -> Result<(TokenKey, CertificateIssuer), Failure> {
         std::fs::create_dir_all(&self.dir).map_err(|error| {
             Failure::refused(format!("cannot make {}: {error}", self.dir.display()))
         })?;
@@ -122,7 +126,8 @@ impl AutoTlsFiles {
         }
         let tokens = TokenKey::new(&Zeroizing::new(text.as_bytes().to_vec()));
         let tokens = tokens.expect("a derived secret is long enough");
-        let found = files::read_if_exists(&self.token())?.and_then(|token| String::from_utf8(token).ok());
+        let found =
+            files::read_if_exists(&self.token())?.and_then(|token| String::from_utf8(token).ok());
         let later = WallMs(now.0 + RENEW_BEFORE_MS);
         if found.is_none_or(|token| tokens.verify(token.trim_end(), later).is_err()) {
             let admin = Principal { kind: PrincipalKind::User, name: bootstrap_admin() };

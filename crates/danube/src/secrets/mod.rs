@@ -20,7 +20,10 @@ use zeroize::Zeroizing;
 
 /// Loads or generates the credentials for `auth` and stores them in `options`. Returns the
 /// certificate reloader if TLS is on.
-pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<CertificateReloader>, Failure> {
+pub fn open(
+    auth: &Auth,
+    options: &mut BrokerOptions,
+) -> Result<Option<CertificateReloader>, Failure> {
     let (follow, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {
             let mut reached =
@@ -42,8 +45,14 @@ pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Certifica
             let (certificate, key) = (home.certificate(), home.key());
             let authority = home.authority();
             let (tokens, maker) = home.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
-            let super_admins = super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
-            (CertificateReloader::new(certificate, key, Some(maker))?, tokens, super_admins, Some(authority))
+            let super_admins =
+                super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
+            (
+                CertificateReloader::new(certificate, key, Some(maker))?,
+                tokens,
+                super_admins,
+                Some(authority),
+            )
         }
         Auth::Tls { cert, key, ca, secret, super_admins } => {
             let follow = CertificateReloader::new(cert.clone(), key.clone(), None)?;

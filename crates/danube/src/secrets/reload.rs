@@ -1,7 +1,7 @@
 //! Reloads the TLS certificate every few seconds and on SIGHUP. An invalid certificate never
 //! replaces the one in use.
 
-use super::auto::{RENEW_BEFORE_MS, CertificateIssuer};
+use super::auto::{CertificateIssuer, RENEW_BEFORE_MS};
 use super::{files, now};
 use crate::failure::Failure;
 use crate::signals;
@@ -42,7 +42,14 @@ impl CertificateReloader {
             Failure::usage(format!("cannot use {certificate} with {key}: {error}"))
         })?;
         let (tls, hangups) = (TlsServer::new(read), signals::hangups()?);
-        Ok(CertificateReloader { certificate, key, seen: [Some(pem), Some(key_pem)], tls, issuer: maker, hangups })
+        Ok(CertificateReloader {
+            certificate,
+            key,
+            seen: [Some(pem), Some(key_pem)],
+            tls,
+            issuer: maker,
+            hangups,
+        })
     }
 
     /// Returns the TLS server that presents the current certificate.

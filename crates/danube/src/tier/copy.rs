@@ -43,9 +43,11 @@ impl Source {
         let refused = |error: String| Failure::refused(error);
         let store = place.open().map_err(|error| refused(error.to_string()))?;
         let found =
-            restore(&store, &place.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {}).await;
+            restore(&store, &place.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {})
+                .await;
         let found = found.map_err(|error| refused(error.to_string()))?;
-        let catalog = Catalog::decode(&found.catalog_snapshot).map_err(|fault| refused(fault.to_string()))?;
+        let catalog =
+            Catalog::decode(&found.catalog_snapshot).map_err(|fault| refused(fault.to_string()))?;
         Ok(RestoredLog { dir, catalog, bytes: found.bytes, last_start: found.last_start })
     }
 }

@@ -4,7 +4,7 @@ use super::ObjectStoreArguments;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use danube_ops::view::{Table, time};
-use danube_tier::{StorageInventory, inventory};
+use danube_tier::{StorageInventory, take_inventory};
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Args)]

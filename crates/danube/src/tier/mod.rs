@@ -50,7 +50,8 @@ impl ObjectStoreArguments {
 /// Parses the object store location `url` with its `--store-option` values.
 pub(crate) fn location(url: &str, options: &[SecretOption]) -> Result<StorageLocation, Failure> {
     let options = SecretOption::expose_all(options)?.into_iter().map(|pair| (pair.key, pair.value));
-    StorageLocation::parse(url, options.collect()).map_err(|error| Failure::usage(error.to_string()))
+    StorageLocation::parse(url, options.collect())
+        .map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Runs a `danube tier` subcommand.

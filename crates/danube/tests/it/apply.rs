@@ -86,7 +86,11 @@ fn a_manifest_is_checked_without_a_broker() {
     };
     let run = offline(&file(&home, "good.yaml", SEED));
     assert_eq!(run.code, 0, "{run:?}");
-    assert!(run.stdout.ends_with("4 entries are valid; no broker was contacted\n"), "{}", run.stdout);
+    assert!(
+        run.stdout.ends_with("4 entries are valid; no broker was contacted\n"),
+        "{}",
+        run.stdout
+    );
     let run = offline(&file(&home, "wrong.yaml", "topics: [{name: t, intnet: audit_log}]"));
     assert_eq!(run.code, 2, "{run:?}");
     assert!(run.stderr.contains("did you mean `intent`?"), "{}", run.stderr);

@@ -51,7 +51,7 @@ async fn connections_too_many_are_refused_and_the_others_go_on() {
             .and_then(|count| count.parse::<usize>().ok());
         assert!(refused.is_some_and(|count| count > IDLE / 2 && count < IDLE), "{refused:?}");
     });
-    let told = node.stderr().matches("no more connections are taken").count();
+    let told = node.stderr().matches("connection limit reached").count();
     assert_eq!(told, 1, "{}", node.stderr());
 
     drop(idle);

@@ -76,7 +76,7 @@ async fn a_doctor_finds_names_and_repairs_damage_in_the_middle() {
     let told: Vec<String> = node
         .stderr()
         .lines()
-        .filter(|line| line.contains("the log does not have messages that were not finished"))
+        .filter(|line| line.contains("unacknowledged messages are missing from the log"))
         .map(str::to_owned)
         .collect();
     let [told] = told.as_slice() else { panic!("{told:#?}") };

@@ -45,7 +45,10 @@ async fn a_disk_that_takes_nothing_is_told_of_until_it_works_again() {
         assert_eq!(attention(&node), "log_failing");
         let metrics = get(&format!("{}/metrics", at.http));
         assert!(metrics.contains("\ndanube_wal_failing{} 1\n"), "{metrics}");
-        assert!(get(&format!("{}/", at.http)).contains("Log writes failing"), "the console says so too");
+        assert!(
+            get(&format!("{}/", at.http)).contains("Log writes failing"),
+            "the console says so too"
+        );
         let probe = danube(&["health", "--http-addr", &at.http.replace("http://", "")]);
         assert!(probe.code == 1 && probe.stderr.contains("journal-"), "{probe:?}");
     });

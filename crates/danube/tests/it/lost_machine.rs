@@ -154,10 +154,11 @@ async fn what_was_shipped_comes_back_with_all_that_belongs_to_it_and_the_old_own
         node.restart();
         wait_until_shipped(&node);
         node.terminate();
-        assert!(!node.stderr().contains("last moments"), "each stop has shipped all");
+        assert!(!node.stderr().contains("most recent log writes"), "each stop has shipped all");
         // The machine that was taken for lost comes back.
         node.lose_machine(&lost.path().join("second"), &[]);
-        std::fs::rename(lost.path().join("first"), node.data_dir()).expect("has rejoined the cluster");
+        std::fs::rename(lost.path().join("first"), node.data_dir())
+            .expect("the directory is moved back");
         node.restart();
         wait_until(&node, "it knows", |now| now["state"] == "ended");
         let why = standing(&node)["why"].to_string();
@@ -194,7 +195,7 @@ async fn while_the_store_is_away_nothing_is_promised_and_nothing_is_lost() {
     let no = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
     assert!(no.code != 0 && no.stderr.contains("/default/jobs"), "{no:?}");
     assert!(!root.exists(), "nothing is written where its volume is not mounted");
-    std::fs::rename(&away, &root).expect("has rejoined the cluster");
+    std::fs::rename(&away, &root).expect("the directory is moved back");
     block_in_place(|| wait_until_shipped(&node));
     publish(&node, "/default/jobs", "again").await.expect("all is well");
 }
@@ -223,7 +224,7 @@ async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
         wait_until(&node, "files have left", |_| away() > 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
         let no = ctl(&node, &["cluster", "storage", "local", "--force"]);
-        assert!(no.code != 0 && no.stderr.contains("local_bytes_max 0"), "{no:?}");
+        assert!(no.code != 0 && no.stderr.contains("local_bytes_max to 0"), "{no:?}");
         // With room for them they come back.
         node.terminate();
         std::fs::write(&config, storage.replace("max: 1", "max: 0")).expect("written");

@@ -74,7 +74,12 @@ impl BrokerTrust {
     ///
     /// # Errors
     /// As [`check`](Self::check).
-    pub fn check_own(&self, own: &Certificate, host: &str, now: WallMs) -> Result<(), PeerAuthError> {
+    pub fn check_own(
+        &self,
+        own: &Certificate,
+        host: &str,
+        now: WallMs,
+    ) -> Result<(), PeerAuthError> {
         self.check(&own.certified_key.cert, &self.peer_credential(host), now)
     }
 }

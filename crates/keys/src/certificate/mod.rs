@@ -71,11 +71,12 @@ impl Certificate {
         let pem = (certificate.to_vec(), Zeroizing::new(key.to_vec()));
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let expires_at = expires_at(&chain[0])?;
-        let certified_key =
-            CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(|error| match error {
+        let certified_key = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(
+            |error| match error {
                 rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
                 _ => CertificateError::Malformed,
-            })?;
+            },
+        )?;
         Ok(Certificate { pem, certified_key: Arc::new(certified_key), expires_at })
     }
 
@@ -104,7 +105,8 @@ impl Certificate {
     }
 
     fn parse_leaf(&self) -> Result<EndEntityCert<'_>, CertificateError> {
-        EndEntityCert::try_from(&self.certified_key.cert[0]).map_err(|_| CertificateError::Malformed)
+        EndEntityCert::try_from(&self.certified_key.cert[0])
+            .map_err(|_| CertificateError::Malformed)
     }
 }
 

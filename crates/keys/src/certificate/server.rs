@@ -108,7 +108,9 @@ impl TlsServer {
     /// other brokers use. The handshake proves only possession of the key;
     /// [`BrokerTrust`](super::BrokerTrust) must verify the certificate.
     pub fn mutual_config(&self) -> Arc<ServerConfig> {
-        self.config_with(Arc::new(KeyPossessionVerifier(crypto_provider().signature_verification_algorithms)))
+        self.config_with(Arc::new(KeyPossessionVerifier(
+            crypto_provider().signature_verification_algorithms,
+        )))
     }
 
     fn config_with(&self, callers: Arc<dyn ClientCertVerifier>) -> Arc<ServerConfig> {

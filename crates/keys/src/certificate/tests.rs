@@ -50,7 +50,10 @@ fn ca_certificates_from_the_same_secret_are_interchangeable() {
     assert_eq!(check(&ca, WallMs(NOW.0 - DAY)), Err(CertificateError::Time));
     let other = authority('b').certificate(NOW);
     assert_eq!(check(&other, NOW), Err(CertificateError::UntrustedIssuer));
-    assert!(authority('a').owns_certificate(ca.as_bytes()) && !authority('a').owns_certificate(other.as_bytes()));
+    assert!(
+        authority('a').owns_certificate(ca.as_bytes())
+            && !authority('a').owns_certificate(other.as_bytes())
+    );
     assert_eq!(expiry(ca.as_bytes()), Ok(WallMs(NOW.0 + 3_641 * DAY)));
 }
 

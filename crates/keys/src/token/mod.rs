@@ -244,7 +244,8 @@ impl TokenKey {
             ErrorKind::InvalidSignature | ErrorKind::InvalidAlgorithm => TokenError::Signature,
             _ => TokenError::Malformed,
         })?;
-        let JwtPayload { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } = claims.claims;
+        let JwtPayload { sub, principal_name, principal_type, iss, aud, exp, nbf, iat } =
+            claims.claims;
         if !ISSUERS.contains(&iss.as_str()) {
             return Err(TokenError::Issuer);
         }

@@ -127,7 +127,11 @@ fn a_token_for_another_audience_is_refused() {
     ] {
         let mut claims = claims();
         claims["aud"] = audience;
-        assert_eq!(key().verify(&signed_with_test_key(&claims), NOW).map(drop), expected, "{claims}");
+        assert_eq!(
+            key().verify(&signed_with_test_key(&claims), NOW).map(drop),
+            expected,
+            "{claims}"
+        );
     }
 }
 
@@ -137,9 +141,14 @@ fn times_may_have_fractions_of_a_second() {
     claims["iat"] = json!(now - 0.25);
     claims["nbf"] = json!(now - 0.125);
     claims["exp"] = json!(now + 0.5);
-    let read = key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 499)).expect("it is still valid");
+    let read = key()
+        .verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 499))
+        .expect("it is still valid");
     assert_eq!((read.issued_at, read.expires_at), (Some(WallMs(NOW.0 - 250)), WallMs(NOW.0 + 500)));
-    assert_eq!(key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 500)), Err(TokenError::Expired));
+    assert_eq!(
+        key().verify(&signed_with_test_key(&claims), WallMs(NOW.0 + 500)),
+        Err(TokenError::Expired)
+    );
     claims["nbf"] = json!(now + 5.5);
     assert_eq!(refusal(&signed_with_test_key(&claims)), TokenError::NotYet);
 }

@@ -3,8 +3,8 @@
 //! Invariant: changes run one at a time, and none may leave the cluster without a live quorum. A
 //! leader never removes itself; it steps down first.
 
-use crate::cluster::{RaftCluster, PeerContact};
-use crate::peers::{RpcResult, PeerRpc, MembershipChange, RpcRejection, NodeInfo};
+use crate::cluster::{PeerContact, RaftCluster};
+use crate::peers::{MembershipChange, NodeInfo, PeerRpc, RpcRejection, RpcResult};
 use crate::types::RaftMetrics;
 use danube_core::liveness::HEARTBEAT_TIMEOUT_MS;
 use danube_core::{Fault, NodeId};
@@ -86,7 +86,11 @@ impl RaftCluster {
     /// # Errors
     /// `Precondition` if no broker responds there.
     pub(crate) async fn node_id_at(&self, address: &str) -> Result<NodeId, Fault> {
-        let response = timeout(ALIVE_WINDOW, self.call_peer::<NodeInfo>((None, address), PeerRpc::Identify, &[])).await;
+        let response = timeout(
+            ALIVE_WINDOW,
+            self.call_peer::<NodeInfo>((None, address), PeerRpc::Identify, &[]),
+        )
+        .await;
         let why = match response {
             Ok(Ok(Ok(info))) => return Ok(NodeId(info.node)),
             Ok(Ok(Err(rejection))) => crate::cluster::into_fault(rejection).message,
@@ -109,8 +113,11 @@ impl RaftCluster {
         }
         self.finish_joint_consensus().await;
         let members = self.members();
-        *self.suspects() =
-            members.iter().filter(|member| member.silent_ms >= HEARTBEAT_TIMEOUT_MS).map(|it| it.node.0).collect();
+        *self.suspects() = members
+            .iter()
+            .filter(|member| member.silent_ms >= HEARTBEAT_TIMEOUT_MS)
+            .map(|it| it.node.0)
+            .collect();
         Some(members)
     }
 
@@ -124,7 +131,8 @@ impl RaftCluster {
         let mut members = self.members();
         for member in members.iter_mut().filter(|member| member.node.0 != self.node) {
             let at = (Some(member.node.0), &*member.address);
-            let response = timeout(PING_TIMEOUT, self.call_peer::<NodeInfo>(at, PeerRpc::Identify, &[])).await;
+            let response =
+                timeout(PING_TIMEOUT, self.call_peer::<NodeInfo>(at, PeerRpc::Identify, &[])).await;
             let is_reachable = matches!(response, Ok(Ok(Ok(_))));
             member.silent_ms = if is_reachable { 0 } else { u64::MAX };
         }
@@ -137,17 +145,26 @@ impl RaftCluster {
     /// `Precondition` if the change is not allowed; `Retry` if there is no leader or another change
     /// is in progress.
     pub(crate) async fn change_membership(&self, change: &MembershipChange) -> Result<(), Fault> {
-        self.on_leader(|| PeerRpc::ChangeMembership(change.clone()), || self.change_membership_as_leader(change)).await
+        self.on_leader(
+            || PeerRpc::ChangeMembership(change.clone()),
+            || self.change_membership_as_leader(change),
+        )
+        .await
     }
 
-    pub(crate) async fn change_membership_as_leader(&self, change: &MembershipChange) -> RpcResult<()> {
+    pub(crate) async fn change_membership_as_leader(
+        &self,
+        change: &MembershipChange,
+    ) -> RpcResult<()> {
         if !self.is_leader() {
             return Err(RpcRejection::NotLeader);
         }
         let members = self.members();
         match change {
             MembershipChange::Add { node, address } => self.add(&members, *node, address).await,
-            MembershipChange::Promote { node, voters_max } => self.promote(&members, *node, *voters_max).await,
+            MembershipChange::Promote { node, voters_max } => {
+                self.promote(&members, *node, *voters_max).await
+            }
             MembershipChange::Remove { node } => self.remove(&members, *node).await,
         }
     }
@@ -190,7 +207,8 @@ impl RaftCluster {
             return self.change(ChangeMembers::RemoveNodes([node].into())).await;
         }
         let remaining = || members.iter().filter(|other| other.is_voter && other.node.0 != node);
-        let (voters, alive) = (remaining().count(), remaining().filter(|other| other.is_alive()).count());
+        let (voters, alive) =
+            (remaining().count(), remaining().filter(|other| other.is_alive()).count());
         if alive * 2 <= voters {
             return refused(format!(
                 "broker {node} cannot be removed: only {alive} of the {voters} remaining \

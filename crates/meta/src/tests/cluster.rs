@@ -2,7 +2,10 @@
 
 use super::{create, topic};
 use crate::cluster::PeerRpcHandler;
-use crate::{ClusterOptions, MembershipChange, Meta, MetaOptions, PeerTransport, BoxedFuture, PeerTransportError, StartupWait};
+use crate::{
+    BoxedFuture, ClusterOptions, MembershipChange, Meta, MetaOptions, PeerTransport,
+    PeerTransportError, StartupWait,
+};
 use danube_core::{Fault, FaultKind, NodeId, WallMs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -44,8 +47,9 @@ impl PeerTransport for TestTransport {
         let handler = state.handlers.get(to).cloned();
         let to = to.to_owned();
         Box::pin(async move {
-            let unsent =
-                |is_refused| Err(PeerTransportError { is_refused, why: format!("{to} is unreachable") });
+            let unsent = |is_refused| {
+                Err(PeerTransportError { is_refused, why: format!("{to} is unreachable") })
+            };
             match handler {
                 _ if is_cut => unsent(false),
                 None => unsent(true),
@@ -73,7 +77,12 @@ struct NodeSetup<'a> {
     recovers: bool,
 }
 
-async fn open(net: &TestNetwork, node: &Node, how: NodeSetup<'_>, wait_tx: Option<mpsc::Sender<StartupWait>>) -> Meta {
+async fn open(
+    net: &TestNetwork,
+    node: &Node,
+    how: NodeSetup<'_>,
+    wait_tx: Option<mpsc::Sender<StartupWait>>,
+) -> Meta {
     let (taken, at) = (net.clone(), node.address.clone());
     let cluster = ClusterOptions {
         new_node: NodeId(how.number),
@@ -155,9 +164,13 @@ async fn three_seeds_form_one_cluster_and_survive_losing_the_leader() {
     close(&net, &node, meta).await;
     create_with_retry(&left[0].1, "/default/without-it").await;
     // The restarted node catches up before `open` returns.
-    let back =
-        open(&net, &node, NodeSetup { number: 99, seeds: &SEEDS, waits: false, ..NodeSetup::default() }, None)
-            .await;
+    let back = open(
+        &net,
+        &node,
+        NodeSetup { number: 99, seeds: &SEEDS, waits: false, ..NodeSetup::default() },
+        None,
+    )
+    .await;
     assert_eq!(back.node(), leader, "its number stays");
     assert!(back.view().topic(&topic("/default/without-it")).is_some());
     left.push((node, back));
@@ -206,8 +219,12 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
     // A second node waits to be added and reports its node id.
     let second = node("b");
     let (wait_tx, mut waits) = mpsc::channel(16);
-    let opening =
-        open(&net, &second, NodeSetup { number: 7, seeds: &[], waits: true, ..NodeSetup::default() }, Some(wait_tx));
+    let opening = open(
+        &net,
+        &second,
+        NodeSetup { number: 7, seeds: &[], waits: true, ..NodeSetup::default() },
+        Some(wait_tx),
+    );
     let adding = async {
         let StartupWait { node, reason: what } = waits.recv().await.expect("it says that it waits");
         assert!(what.contains("add-node --node-addr b"), "{what}");
@@ -251,7 +268,8 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
 
     // The leader steps down and is then removed.
     let removed = async {
-        while let Err(fault) = joined.change_membership(MembershipChange::Remove { node: 1 }).await {
+        while let Err(fault) = joined.change_membership(MembershipChange::Remove { node: 1 }).await
+        {
             println!("{fault}");
         }
     };
@@ -296,7 +314,8 @@ async fn node_joining_a_restored_broker_receives_the_restored_catalog() {
     catalog.apply(&old).expect("made");
     crate::restore(a.dir.path(), &catalog, NodeId::STANDALONE).expect("written");
     let _first = open(&net, &a, NodeSetup::default(), None).await;
-    let second = open(&net, &b, NodeSetup { number: 7, seeds: &["a"], ..NodeSetup::default() }, None).await;
+    let second =
+        open(&net, &b, NodeSetup { number: 7, seeds: &["a"], ..NodeSetup::default() }, None).await;
     assert!(second.view().topic(&topic("/default/old")).is_some());
 }
 
@@ -304,7 +323,8 @@ async fn until_voters_are(meta: &Meta, expected: &[u64]) {
     let reached = async {
         loop {
             let members = meta.members().await.expect("the catalog is open");
-            let voters = members.iter().filter(|member| member.is_voter).map(|member| member.node.0);
+            let voters =
+                members.iter().filter(|member| member.is_voter).map(|member| member.node.0);
             if voters.eq(expected.iter().copied()) {
                 return;
             }
@@ -328,7 +348,9 @@ async fn seed_nodes_that_join_later_get_votes_and_other_nodes_do_not() {
     close(&net, &c, third).await;
     let _replacement = open(&net, &replacement, seeded(50), None).await;
     until_voters_are(&first, &[10, 20, 30]).await;
-    let removed = async { while first.change_membership(MembershipChange::Remove { node: 30 }).await.is_err() {} };
+    let removed = async {
+        while first.change_membership(MembershipChange::Remove { node: 30 }).await.is_err() {}
+    };
     timeout(TIMEOUT, removed).await.expect("it is removed");
     until_voters_are(&first, &[10, 20, 50]).await;
 }

@@ -13,7 +13,9 @@ use tempfile::TempDir;
 struct Builder;
 
 impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, RaftLogStore, CatalogStateMachine), crate::types::StorageError> {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, RaftLogStore, CatalogStateMachine), crate::types::StorageError> {
         let dir = tempfile::tempdir().expect("a directory");
         let file = Arc::new(CatalogFile::open(dir.path(), 0).expect("the file opens"));
         let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::new(PublishedState::new()))

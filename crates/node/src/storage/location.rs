@@ -2,7 +2,7 @@
 
 use danube_catalog::{OnWaitTimeout, Storage, WriteBuffer};
 use danube_core::NodeId;
-use danube_tier::{RemoteBackend, ValkeyBuffer, StorageLocation, StorageLocationError};
+use danube_tier::{RemoteBackend, StorageLocation, StorageLocationError, ValkeyBuffer};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -21,7 +21,10 @@ pub fn buffer(config: &WriteBuffer) -> ValkeyBuffer {
 ///
 /// # Errors
 /// Fails if the storage settings do not describe a valid location.
-pub fn log_location(storage: &Storage, node: NodeId) -> Result<StorageLocation, StorageLocationError> {
+pub fn log_location(
+    storage: &Storage,
+    node: NodeId,
+) -> Result<StorageLocation, StorageLocationError> {
     let root = match node.is_alone() {
         true => storage.root.clone(),
         false => format!("{}/{}", storage.root.trim_end_matches('/'), prefix(node)),
@@ -36,7 +39,11 @@ pub fn prefix(node: NodeId) -> String {
 
 /// Extracts the broker ids from storage prefixes of the form `broker-<id>`.
 pub fn brokers(prefixes: &[String]) -> Vec<NodeId> {
-    prefixes.iter().filter_map(|prefix| prefix.strip_prefix("broker-")?.parse().ok()).map(NodeId).collect()
+    prefixes
+        .iter()
+        .filter_map(|prefix| prefix.strip_prefix("broker-")?.parse().ok())
+        .map(NodeId)
+        .collect()
 }
 
 /// Like [`log_location`], but also creates the broker's subdirectory if the backend is a file
@@ -44,7 +51,10 @@ pub fn brokers(prefixes: &[String]) -> Vec<NodeId> {
 ///
 /// # Errors
 /// As [`log_location`], or if the subdirectory cannot be created.
-pub fn prepare_log_location(storage: &Storage, node: NodeId) -> Result<StorageLocation, StorageLocationError> {
+pub fn prepare_log_location(
+    storage: &Storage,
+    node: NodeId,
+) -> Result<StorageLocation, StorageLocationError> {
     let location = log_location(storage, node)?;
     if location.backend() == RemoteBackend::Filesystem && !node.is_alone() {
         // Never create the shared root: its volume may not be mounted. Opening the location reports

@@ -4,7 +4,7 @@ mod location;
 mod status;
 mod uploader;
 
-pub use location::{brokers, buffer, log_location, prepare_log_location, prefix};
+pub use location::{brokers, buffer, log_location, prefix, prepare_log_location};
 pub use status::{FENCED_AND_ISOLATED, RemoteStorage, UploadStatus};
 pub use uploader::UploadSupervisor;
 

@@ -6,7 +6,10 @@
 use danube_core::Fault;
 use danube_core::intent::Persistence;
 use danube_store::Store;
-use danube_tier::{TieredDisk, StorageCosts, RemoteStoreHealth, RemoteRequestCounts, UploadProgress, RemoteCheckpoints};
+use danube_tier::{
+    RemoteCheckpoints, RemoteRequestCounts, RemoteStoreHealth, StorageCosts, TieredDisk,
+    UploadProgress,
+};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -132,7 +135,11 @@ impl RemoteStorage {
                 (None, Persistence::Tier) if live.health.failing().is_none() => return Ok(()),
                 (None, _) if exposed() <= lag_max => return Ok(()),
                 (behind, _) => live.health.failing().map_or_else(
-                    || behind.map_or(INITIAL_UPLOAD, |_| "it is slower than what is published").to_owned(),
+                    || {
+                        behind
+                            .map_or(INITIAL_UPLOAD, |_| "it is slower than what is published")
+                            .to_owned()
+                    },
                     |(_, why)| why,
                 ),
             },
@@ -164,7 +171,8 @@ impl RemoteStorage {
     /// lag, and as backpressure while the upload is backed up.
     pub fn must_wait_for_upload(&self, level: Persistence, log: &Store) -> bool {
         let keeps_up = |progress: &UploadProgress| {
-            progress.safe_at.is_some() && progress.backpressure_at.is_none_or(|at| log.bytes_journaled() < at)
+            progress.safe_at.is_some()
+                && progress.backpressure_at.is_none_or(|at| log.bytes_journaled() < at)
         };
         level == Persistence::WalShipped
             && !matches!(&*self.state.borrow(), UploadState::Uploading(live) if keeps_up(&live.progress.borrow()))
@@ -200,15 +208,21 @@ impl RemoteStorage {
     pub fn status(&self) -> UploadStatus {
         match self.state.borrow().clone() {
             UploadState::Local => UploadStatus { phase: "local", ..UploadStatus::default() },
-            UploadState::Opening(why) => UploadStatus { phase: "opening", why, ..UploadStatus::default() },
+            UploadState::Opening(why) => {
+                UploadStatus { phase: "opening", why, ..UploadStatus::default() }
+            }
             UploadState::Beginning(pulse) => {
                 let why = pulse.failing().map(|(_, why)| why);
                 UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
-            UploadState::CutOff => {
-                UploadStatus { phase: "opening", why: Some(FENCED_AND_ISOLATED.into()), ..UploadStatus::default() }
+            UploadState::CutOff => UploadStatus {
+                phase: "opening",
+                why: Some(FENCED_AND_ISOLATED.into()),
+                ..UploadStatus::default()
+            },
+            UploadState::Ended(why) => {
+                UploadStatus { phase: "ended", why: Some(why), ..UploadStatus::default() }
             }
-            UploadState::Ended(why) => UploadStatus { phase: "ended", why: Some(why), ..UploadStatus::default() },
             UploadState::Uploading(live) => {
                 let shipped = *live.progress.borrow();
                 let behind = shipped.safe_at.map(|at| at.elapsed());

@@ -2,15 +2,15 @@
 //! restarts the upload after a failure, a fence or a change of configuration.
 
 use super::location::{buffer, prepare_log_location};
-use super::status::{FENCED_AND_ISOLATED, ActiveUpload, RemoteStorage, UploadState};
+use super::status::{ActiveUpload, FENCED_AND_ISOLATED, RemoteStorage, UploadState};
 use crate::rejoin::mark_alive;
 use danube_broker_telemetry::Clock;
 use danube_catalog::{Catalog, OnWaitTimeout, Storage};
 use danube_meta::Meta;
 use danube_store::{LogSnapshotter, WalReader};
 use danube_tier::{
-    CatalogSnapshotFn, WriteBufferError, ValkeyWriter, LocalRetention, OwnershipError, StorageLocationError, UploadError, UploadProgress,
-    LogUploader, begin_generation, open_monitored,
+    CatalogSnapshotFn, LocalRetention, LogUploader, OwnershipError, StorageLocationError,
+    UploadError, UploadProgress, ValkeyWriter, WriteBufferError, begin_generation, open_monitored,
 };
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -90,7 +90,11 @@ impl UploadSupervisor {
 
     /// Uploads to `storage`, retrying after transient failures. Returns only when the local log is
     /// closed.
-    async fn upload_with_retries(&self, storage: &Storage, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
+    async fn upload_with_retries(
+        &self,
+        storage: &Storage,
+        store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>,
+    ) {
         while let Some((cutter, bases)) = store() {
             let Err(failed) = self.upload(storage, cutter, bases).await else { return };
             let why = failed.to_string();
@@ -114,7 +118,12 @@ impl UploadSupervisor {
         }
     }
 
-    async fn upload(&self, storage: &Storage, cutter: WalReader, bases: LogSnapshotter) -> Result<(), UploaderError> {
+    async fn upload(
+        &self,
+        storage: &Storage,
+        cutter: WalReader,
+        bases: LogSnapshotter,
+    ) -> Result<(), UploaderError> {
         let place = prepare_log_location(storage, self.meta.node())?;
         let secrets = storage.clone();
         let (store, pulse) = open_monitored(&place, move |text| secrets.redact(text))?;
@@ -122,7 +131,8 @@ impl UploadSupervisor {
         let run = begin_generation(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;
         let (tx, rx) = watched::channel(UploadProgress::default());
-        let mut shipping = LogUploader::new(store, run, catalog_snapshot_source(self.meta.clone()), tx);
+        let mut shipping =
+            LogUploader::new(store, run, catalog_snapshot_source(self.meta.clone()), tx);
         if self.has_successors {
             shipping = shipping.with_checkpoint_per_file();
         }
@@ -130,9 +140,16 @@ impl UploadSupervisor {
             Some(disk) => shipping.with_offloading(Arc::clone(disk), self.retention.clone()),
             None => shipping,
         };
-        let (wanted, costs, states) = (shipping.flush_notifier(), shipping.costs(), shipping.checkpoints());
+        let (wanted, costs, states) =
+            (shipping.flush_notifier(), shipping.costs(), shipping.checkpoints());
         let buffering = self.keep_buffering(place.to_string(), run, rx.clone());
-        self.shared.set(UploadState::Uploading(ActiveUpload { progress: rx, health: pulse, flush_requested: wanted, costs, states }));
+        self.shared.set(UploadState::Uploading(ActiveUpload {
+            progress: rx,
+            health: pulse,
+            flush_requested: wanted,
+            costs,
+            states,
+        }));
         tracing::info!(%place, run, "log uploads are working");
         tokio::select! {
             done = shipping.run(cutter, bases) => Ok(done?),
@@ -206,8 +223,7 @@ impl UploadSupervisor {
                 continue;
             };
             let (tx, rx) = watched::channel(None);
-            *self.shared.buffer.lock() =
-                Some((config.on_wait_timeout == OnWaitTimeout::Fail, rx));
+            *self.shared.buffer.lock() = Some((config.on_wait_timeout == OnWaitTimeout::Fail, rx));
             let buffering = ValkeyWriter::new(
                 buffer(config),
                 (&place, run),

@@ -56,7 +56,9 @@ impl Operation for Balance {
         let response = call(brokers.get_cluster_balance(ClusterBalanceRequest {})).await;
         let response = match response {
             Ok(response) => response,
-            Err(status) if status.code() == Code::Unimplemented => return standalone_balance(session).await,
+            Err(status) if status.code() == Code::Unimplemented => {
+                return standalone_balance(session).await;
+            }
             Err(status) => {
                 return Err(channel::error("failed to read the cluster balance", &status));
             }

@@ -89,8 +89,10 @@ impl Operation for Connections {
 impl From<Connection> for ClientConnection {
     fn from(wire: Connection) -> ClientConnection {
         let consumes = wire.consumes.into_iter();
-        let consumes =
-            consumes.map(|consumed| ConsumedSubscription { topic: consumed.topic, subscription: consumed.subscription });
+        let consumes = consumes.map(|consumed| ConsumedSubscription {
+            topic: consumed.topic,
+            subscription: consumed.subscription,
+        });
         ClientConnection {
             address: wire.address,
             client: wire.client,
@@ -176,8 +178,10 @@ mod tests {
             consumes_total: 3,
             ..Connection::default()
         });
-        let silent =
-            ClientConnection::from(Connection { address: "10.0.0.8:1".into(), ..Connection::default() });
+        let silent = ClientConnection::from(Connection {
+            address: "10.0.0.8:1".into(),
+            ..Connection::default()
+        });
         let connected = ConnectionList { connections: vec![worker, silent], total: 9 };
         expect![[r#"
             FROM           AS      SINCE                     WIRE    CLIENT        HOLDS  PUBLISHES TO  CONSUMES

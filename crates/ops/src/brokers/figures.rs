@@ -98,7 +98,8 @@ impl Operation for Figures {
         let request = GetMetricsSnapshotRequest { metric_names, window_seconds: self.window };
         let mut brokers = session.brokers().await?;
         let response = call(brokers.get_metrics_snapshot(request)).await;
-        let response = response.map_err(|status| channel::error("failed to read metrics", &status))?;
+        let response =
+            response.map_err(|status| channel::error("failed to read metrics", &status))?;
         super::check_broker_id(self.broker, response.broker_id)?;
         Ok(MetricHistory(response.series.into_iter().map(Series::from).collect()))
     }

@@ -48,7 +48,8 @@ impl Operation for List {
 pub(crate) async fn brokers(session: &Session) -> Result<Vec<Broker>, OpError> {
     let mut brokers = session.brokers().await?;
     let response = call(brokers.list_brokers(Empty {})).await;
-    let response = response.map_err(|status| channel::error("brokers cannot be listed", &status))?;
+    let response =
+        response.map_err(|status| channel::error("brokers cannot be listed", &status))?;
     let broker = |info: danube_wire::proto::danube_admin::BrokerInfo| Broker {
         broker_id: info.broker_id,
         broker_status: info.broker_status,

@@ -51,7 +51,10 @@ impl Operation for Moves {
             waits_for,
             since: since_ms.map(|ms| Rfc3339(WallMs(ms)).to_string()),
         };
-        Ok(MovesInProgress { total: cluster.moves_total, moves: cluster.moves.into_iter().map(convert).collect() })
+        Ok(MovesInProgress {
+            total: cluster.moves_total,
+            moves: cluster.moves.into_iter().map(convert).collect(),
+        })
     }
 }
 

@@ -71,7 +71,8 @@ impl Operation for Unload {
         };
         let limit = Duration::from_secs(self.timeout_seconds.into()) + RESPONSE_GRACE;
         let response = call_within(limit, brokers.unload_broker(session.request(request))).await;
-        let response = response.map_err(|status| channel::error("failed to unload the broker", &status))?;
+        let response =
+            response.map_err(|status| channel::error("failed to unload the broker", &status))?;
         Ok(Unloaded {
             broker_id,
             started: response.started,

@@ -42,8 +42,8 @@ impl Operation for ExportConfig {
     async fn run(self, session: &Session) -> Result<ConfigFile, OpError> {
         let request = ExportClusterConfigRequest { broker_id: self.broker_id, format: self.format };
         let response = call(session.cluster().await?.export_cluster_config(request)).await;
-        let response =
-            response.map_err(|status| channel::error("failed to export the configuration", &status))?;
+        let response = response
+            .map_err(|status| channel::error("failed to export the configuration", &status))?;
         Ok(ConfigFile { format: response.format, content: response.content })
     }
 }

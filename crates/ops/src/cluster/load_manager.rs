@@ -74,8 +74,8 @@ impl Operation for LoadManager {
             replace_blacklist: self.replace_blacklist,
         });
         let response = call(session.cluster().await?.configure_load_manager(request)).await;
-        let response =
-            response.map_err(|status| channel::error("failed to configure the load manager", &status))?;
+        let response = response
+            .map_err(|status| channel::error("failed to configure the load manager", &status))?;
         Ok(EffectiveSettings::from_message(&response.message))
     }
 }

@@ -34,7 +34,8 @@ impl Operation for UpgradeStatus {
 
     async fn run(self, session: &Session) -> Result<Upgrade, OpError> {
         let cluster = describe(session).await?;
-        let newest_level = cluster.members.iter().map(|member| member.level).fold(cluster.level, u32::max);
+        let newest_level =
+            cluster.members.iter().map(|member| member.level).fold(cluster.level, u32::max);
         let older = cluster.members.iter().filter(|member| member.level < newest_level);
         let older_brokers = older.map(|member| member.broker_id).collect();
         Ok(Upgrade { level: cluster.level, newest_level, older_brokers })

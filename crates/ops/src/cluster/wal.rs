@@ -66,7 +66,8 @@ impl Operation for Wal {
             clear_retention: self.clear_retention,
         });
         let response = call(session.cluster().await?.configure_wal_retention(request)).await;
-        let response = response.map_err(|status| channel::error("failed to configure the log", &status))?;
+        let response =
+            response.map_err(|status| channel::error("failed to configure the log", &status))?;
         Ok(EffectiveSettings::from_message(&response.message))
     }
 }

@@ -56,7 +56,8 @@ impl Operation for ListDrift {
     async fn run(self, session: &Session) -> Result<Drifts, OpError> {
         let mut control = session.control().await?;
         let response = call(control.list_drift(ListDriftRequest { owner: self.owner })).await;
-        let response = response.map_err(|status| channel::error("drift cannot be listed", &status))?;
+        let response =
+            response.map_err(|status| channel::error("drift cannot be listed", &status))?;
         let drift = response.drift.into_iter().map(|found| Drift {
             owner: (!found.owner.is_empty()).then_some(found.owner),
             kind: found.kind,

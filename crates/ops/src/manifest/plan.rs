@@ -124,7 +124,9 @@ pub(super) async fn submit_manifest(
     let response =
         response.map_err(|status| channel::error("the manifest cannot be applied", &status))?;
     if !response.problems.is_empty() {
-        return Err(invalid_manifest(&response.problems.iter().map(format_problem).collect::<Vec<_>>()));
+        return Err(invalid_manifest(
+            &response.problems.iter().map(format_problem).collect::<Vec<_>>(),
+        ));
     }
     Ok(Plan::from_proto(response, options.dry_run))
 }
@@ -135,8 +137,9 @@ pub(super) fn validate(manifest: &ManifestArgs) -> Result<Plan, OpError> {
     let texts = files.files.iter().map(|file| (file.name.as_str(), file.text.as_str()));
     let definitions = files.definitions.into_iter().collect();
     let parsed = Manifest::read(texts, manifest.owner.as_deref(), &definitions);
-    let parsed = parsed
-        .map_err(|problems| invalid_manifest(&problems.iter().map(ToString::to_string).collect::<Vec<_>>()))?;
+    let parsed = parsed.map_err(|problems| {
+        invalid_manifest(&problems.iter().map(ToString::to_string).collect::<Vec<_>>())
+    })?;
     let items = parsed.objects.iter().map(|declared| PlanStep {
         action: "valid".to_owned(),
         kind: declared.key.kind().to_owned(),

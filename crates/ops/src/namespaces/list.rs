@@ -45,6 +45,7 @@ impl Output for NamespaceNames {
 pub async fn names(session: &Session) -> Result<Vec<String>, OpError> {
     let mut brokers = session.brokers().await?;
     let response = call(brokers.list_namespaces(Empty {})).await;
-    let response = response.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
+    let response =
+        response.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
     Ok(response.namespaces)
 }

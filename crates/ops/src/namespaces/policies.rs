@@ -27,7 +27,10 @@ pub struct NamespaceLimits {
 }
 
 impl NamespaceLimits {
-    pub(super) fn from_proto(namespace: &NamespaceName, response: GetNamespacePoliciesResponse) -> NamespaceLimits {
+    pub(super) fn from_proto(
+        namespace: &NamespaceName,
+        response: GetNamespacePoliciesResponse,
+    ) -> NamespaceLimits {
         let policies = response.policies.into_iter().map(Setting::from).collect();
         NamespaceLimits { namespace: namespace.to_string(), policies }
     }

@@ -2,11 +2,11 @@
 
 use super::definition::{DefinitionArg, SubjectArg};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -183,7 +183,11 @@ impl Output for CompatibilityReport {
             if heading != Some(own) {
                 heading = Some(own);
                 lines.push(String::new());
-                lines.push(format!("{} version {}:", direction_heading(&found.direction), found.version));
+                lines.push(format!(
+                    "{} version {}:",
+                    direction_heading(&found.direction),
+                    found.version
+                ));
             }
             let path = if found.path.is_empty() { "(root)" } else { &found.path };
             lines.push(format!("  {path}  [{}]", found.rule));

@@ -1,7 +1,7 @@
 //! Arguments shared by the schema operations: a subject, and a definition from a file or as text.
 
-use crate::error::OpError;
 use crate::choices;
+use crate::error::OpError;
 use danube_core::{SchemaType, SubjectName};
 use std::path::PathBuf;
 
@@ -78,7 +78,8 @@ mod tests {
     use super::*;
 
     fn given(schema_type: &str, file: Option<&str>, schema: Option<&str>) -> DefinitionArg {
-        let source = DefinitionSource { file: file.map(Into::into), schema: schema.map(Into::into) };
+        let source =
+            DefinitionSource { file: file.map(Into::into), schema: schema.map(Into::into) };
         DefinitionArg { schema_type: schema_type.into(), source }
     }
 

@@ -3,10 +3,10 @@
 use super::definition::SubjectArg;
 use super::get_compatibility::with_level;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};

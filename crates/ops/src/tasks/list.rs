@@ -1,10 +1,10 @@
 //! `tasks list`: lists unfinished tasks.
 
 use super::{TaskList, TopicScopeArg, find};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 

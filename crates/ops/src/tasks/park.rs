@@ -1,6 +1,6 @@
 //! `tasks park`: suspends a task.
 
-use super::{TaskStateChange, TaskArg};
+use super::{TaskArg, TaskStateChange};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};

@@ -44,7 +44,10 @@ fn order_as_tree(mut tasks: Vec<Task>) -> Vec<Task> {
     let ids: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
     let mut children: BTreeMap<Option<String>, Vec<Task>> = BTreeMap::new();
     for task in tasks.into_iter().rev() {
-        children.entry(task.parent.clone().filter(|parent| ids.contains(parent))).or_default().push(task);
+        children
+            .entry(task.parent.clone().filter(|parent| ids.contains(parent)))
+            .or_default()
+            .push(task);
     }
     let mut ordered = Vec::new();
     while let Some((_, mut stack)) = children.pop_first() {
@@ -69,8 +72,10 @@ mod tests {
         let tasks = edges.map(|(id, parent)| {
             wire::Task { id: id.into(), parent: parent.into(), ..Default::default() }.into()
         });
-        let shown: Vec<_> =
-            order_as_tree(tasks.into()).iter().map(|task| format!("{}{}", task.id, task.depth)).collect();
+        let shown: Vec<_> = order_as_tree(tasks.into())
+            .iter()
+            .map(|task| format!("{}{}", task.id, task.depth))
+            .collect();
         assert_eq!(shown.join(" "), "a0 b1 d2 c1 e0 y0 x1");
     }
 }

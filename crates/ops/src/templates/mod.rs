@@ -57,6 +57,7 @@ async fn templates(
     let mut control = session.control().await?;
     let request = ListTemplatesRequest { pattern: pattern.map(ToString::to_string) };
     let response = call(control.list_templates(request)).await;
-    let response = response.map_err(|status| channel::error("templates cannot be read", &status))?;
+    let response =
+        response.map_err(|status| channel::error("templates cannot be read", &status))?;
     Ok(response.templates.into_iter().map(Template::from).collect())
 }

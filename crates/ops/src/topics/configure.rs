@@ -2,10 +2,10 @@
 
 use crate::args::{KeyValueArg, TopicArg, limits, pairs};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::{duration_ms, size};
 use danube_wire::proto::control::ConfigureTopicRequest;

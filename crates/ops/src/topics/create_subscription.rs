@@ -2,10 +2,10 @@
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::Position;
 use danube_wire::proto::control::CreateSubscriptionRequest;

@@ -390,7 +390,10 @@ fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     }
     for consumer in subscription.consumers.iter().filter(|consumer| consumer.connected) {
         if let Some(pattern) = &consumer.pattern {
-            add_remark(format!("consumer {} is subscribed to the pattern {pattern}", consumer.name));
+            add_remark(format!(
+                "consumer {} is subscribed to the pattern {pattern}",
+                consumer.name
+            ));
         }
     }
     remarks

@@ -130,7 +130,10 @@ impl Output for Explanation {
         let mut text = format!("Topic: {}{of}\n\n{}", self.topic, settings_table(&self.settings));
         for (name, explained) in &self.subscriptions {
             let but = if explained.is_awaited { ", which does not exist yet" } else { "" };
-            text += &format!("\n\nSubscription: {name}{but}\n\n{}", settings_table(&explained.settings));
+            text += &format!(
+                "\n\nSubscription: {name}{but}\n\n{}",
+                settings_table(&explained.settings)
+            );
             if let Some(failures) = &explained.failures {
                 text += &format!("\n\nFailures: {failures}");
             }

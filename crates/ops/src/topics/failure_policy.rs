@@ -59,7 +59,10 @@ impl SubscriptionFailurePolicyView {
         }
     }
 
-    pub(super) fn with_sources(self, sources: Vec<control::FieldSource>) -> SubscriptionFailurePolicyView {
+    pub(super) fn with_sources(
+        self,
+        sources: Vec<control::FieldSource>,
+    ) -> SubscriptionFailurePolicyView {
         let source = sources.into_iter().map(|entry| (entry.field, entry.source)).collect();
         SubscriptionFailurePolicyView { source, ..self }
     }

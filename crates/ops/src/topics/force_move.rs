@@ -60,7 +60,11 @@ impl Operation for ForceMove {
         let request = session.request(ForceMoveRequest { topic, broker_id: self.broker_id });
         let response = call(session.control().await?.force_move(request)).await;
         let response = response.map_err(|status| channel::error("nothing was moved", &status))?;
-        Ok(ForceMoved { broker_id: response.broker_id, topics: response.topics, pending: response.pending })
+        Ok(ForceMoved {
+            broker_id: response.broker_id,
+            topics: response.topics,
+            pending: response.pending,
+        })
     }
 }
 

@@ -45,7 +45,14 @@ impl Operation for GetFailurePolicy {
             ))
             .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
-        let of = |policy| SubscriptionFailurePolicyView::new(&topic, &subscription, policy, found.subscription_exists);
+        let of = |policy| {
+            SubscriptionFailurePolicyView::new(
+                &topic,
+                &subscription,
+                policy,
+                found.subscription_exists,
+            )
+        };
         let policy = found.policy.map(of);
         let policy = policy.map(|policy| policy.with_sources(found.sources));
         Ok(OptionalFailurePolicy { policy, asked: (topic, subscription) })

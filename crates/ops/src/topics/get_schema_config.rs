@@ -68,7 +68,10 @@ impl Operation for GetSchemaConfig {
 }
 
 /// Fetches a topic's current schema settings.
-pub(super) async fn fetch_schema_settings(topic: &TopicName, session: &Session) -> Result<TopicSchemaSettings, OpError> {
+pub(super) async fn fetch_schema_settings(
+    topic: &TopicName,
+    session: &Session,
+) -> Result<TopicSchemaSettings, OpError> {
     let mut schemas = session.schemas().await?;
     let request = GetTopicSchemaConfigRequest { topic_name: topic.to_string() };
     let found = call(schemas.get_topic_schema_config(request)).await.map_err(|status| {

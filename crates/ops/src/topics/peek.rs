@@ -3,11 +3,11 @@
 use super::codec::{ClientPort, avro_json};
 use crate::args::TopicArg;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view::{self, Table, one_line};
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::position::Rfc3339;
 use danube_core::{Offset, Position, SubscriptionName, TopicName, WallMs};
@@ -126,7 +126,9 @@ async fn decode_again(
         return Ok(());
     }
     let context = format!("schemas of topic `{topic}` cannot be fetched");
-    let port = ClientPort::connect(&super::describe_topic(topic, session).await?, session, &context).await?;
+    let port =
+        ClientPort::connect(&super::describe_topic(topic, session).await?, session, &context)
+            .await?;
     for (id, version) in versions {
         let codec = port.codec(Which::SchemaId(id), version).await?;
         for message in

@@ -6,10 +6,10 @@
 use super::codec::{ClientPort, avro_json};
 use crate::args::{KeyValueArg, TopicArg, pairs};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_core::task::attribute::DELIVER_AT;
@@ -139,7 +139,11 @@ impl Operation for Publish {
 }
 
 /// Picks the partition by hashing `key`, or the first partition if there is no key.
-fn choose_partition(topic: &TopicName, names: &[String], key: Option<&str>) -> Result<TopicName, OpError> {
+fn choose_partition(
+    topic: &TopicName,
+    names: &[String],
+    key: Option<&str>,
+) -> Result<TopicName, OpError> {
     let hash = key.map_or(0, |key| {
         danube_core::ids::fnv1a_64(danube_core::ids::FNV_OFFSET_BASIS, key.as_bytes())
     });

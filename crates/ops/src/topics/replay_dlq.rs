@@ -131,8 +131,11 @@ impl Operation for ReplayDlq {
         let topic = self.topic.name()?;
         let mut request = self.request(&topic)?;
         let mut control = session.control().await?;
-        let mut replay =
-            ReplayReport { topic: topic.to_string(), dry_run: self.dry_run, ..ReplayReport::default() };
+        let mut replay = ReplayReport {
+            topic: topic.to_string(),
+            dry_run: self.dry_run,
+            ..ReplayReport::default()
+        };
         let started = Instant::now();
         loop {
             let done = replay.replayed;
@@ -348,7 +351,8 @@ mod tests {
     }
 
     fn replay(dry_run: bool, errors: &[Option<&str>]) -> ReplayReport {
-        let mut replay = ReplayReport { topic: "/n/t-dlq".into(), dry_run, ..ReplayReport::default() };
+        let mut replay =
+            ReplayReport { topic: "/n/t-dlq".into(), dry_run, ..ReplayReport::default() };
         replay.add_batch(response(errors));
         replay
     }

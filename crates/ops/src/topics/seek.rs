@@ -170,7 +170,8 @@ mod tests {
             let target = SeekTargetArg { to: None, to_offset: None, to_timestamp_ns: Some(ns) };
             assert_eq!(target.position(), Ok(Position::Time(WallMs(ms))), "{ns}");
         }
-        let both = SeekTargetArg { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
+        let both =
+            SeekTargetArg { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
         assert!(both.position().is_err());
     }
 

@@ -93,7 +93,12 @@ impl Operation for SetFailurePolicy {
         };
         let response = call(topics.set_subscription_failure_policy(session.request(request))).await;
         response.map_err(|status| channel::error(&context, &status))?;
-        Ok(SubscriptionFailurePolicyView::new(&topic, &subscription, policy, found.subscription_exists))
+        Ok(SubscriptionFailurePolicyView::new(
+            &topic,
+            &subscription,
+            policy,
+            found.subscription_exists,
+        ))
     }
 }
 
@@ -168,8 +173,11 @@ mod tests {
             Backoff Strategy: exponential
             Dead Letter Topic: /default/jobs-dlq
             Poison Policy: dead_letter"#]]
-        .assert_eq(&SubscriptionFailurePolicyView::new(&topic, &subscription, policy.clone(), true).text());
-        let change = FailurePolicyChanges { dead_letter_topic: Some("no-slash".into()), ..no_changes() };
+        .assert_eq(
+            &SubscriptionFailurePolicyView::new(&topic, &subscription, policy.clone(), true).text(),
+        );
+        let change =
+            FailurePolicyChanges { dead_letter_topic: Some("no-slash".into()), ..no_changes() };
         assert!(change.apply(policy, &topic).is_err());
     }
 }

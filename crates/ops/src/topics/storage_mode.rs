@@ -3,10 +3,10 @@
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;

@@ -52,7 +52,9 @@ impl Operation for Why {
 
     async fn run(self, session: &Session) -> Result<StallReasons, OpError> {
         let (pattern, name) = self.subscription.patterns()?;
-        let Some(topic) = pattern.as_literal() else { return reasons_for_pattern(&pattern, &name, session).await };
+        let Some(topic) = pattern.as_literal() else {
+            return reasons_for_pattern(&pattern, &name, session).await;
+        };
         let reasons = reasons(&topic, &name, session).await?;
         if reasons.is_empty() {
             return Err(OpError::refused(format!("topic `{topic}` has no subscription `{name}`"))

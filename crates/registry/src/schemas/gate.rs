@@ -155,7 +155,12 @@ impl TopicValidator {
     /// Counts an invalid message, then rejects it under `enforce` or logs a rate-limited warning
     /// under `warn`.
     #[cold]
-    fn handle_failure(&self, schemas: &Schemas, rules: &ValidationRules, misfit: &ValidationFailure) -> Result<(), Fault> {
+    fn handle_failure(
+        &self,
+        schemas: &Schemas,
+        rules: &ValidationRules,
+        misfit: &ValidationFailure,
+    ) -> Result<(), Fault> {
         self.metrics.schema_violation(misfit.kind());
         if rules.policy == ValidationPolicy::Enforce {
             return Err(misfit.fault(schemas, &self.topic, rules));
@@ -184,7 +189,11 @@ impl TopicValidator {
 }
 
 impl ValidationRules {
-    fn validate(&self, schemas: &Schemas, message: TaggedPayload<'_>) -> Result<(), ValidationFailure> {
+    fn validate(
+        &self,
+        schemas: &Schemas,
+        message: TaggedPayload<'_>,
+    ) -> Result<(), ValidationFailure> {
         let gate = self.gate.as_deref().ok_or(ValidationFailure::NoSubject)?;
         let id = message.schema_id.ok_or(ValidationFailure::NoId)?;
         if id != gate.id.0 {
@@ -298,7 +307,9 @@ impl ValidationFailure {
                 "schema subject `{subject}` has no version {version}; was it deleted? Create the \
                  producer again to get the latest"
             ),
-            ValidationFailure::Payload(why) => format!("it does not fit schema subject `{subject}`, {why}"),
+            ValidationFailure::Payload(why) => {
+                format!("it does not fit schema subject `{subject}`, {why}")
+            }
             ValidationFailure::Schema(fault) => {
                 return Fault::new(fault.kind, format!("message for topic `{topic}`: {fault}"));
             }

@@ -65,7 +65,12 @@ pub(super) fn validate(
             }
         };
         unpacked_left = unpacked_left.saturating_sub(data.len());
-        work_left = validate_block(&writer, count, data, &PayloadLimits { work_max: work_left, ..*limits })?;
+        work_left = validate_block(
+            &writer,
+            count,
+            data,
+            &PayloadLimits { work_max: work_left, ..*limits },
+        )?;
         if walk.take(16)? != sync {
             return Err(inside("a block does not end with the file's sync marker".into()));
         }

@@ -1,6 +1,6 @@
 //! Validates one Avro binary datum without building a value from it.
 
-use super::{AvroSchema, AvroKind, TypeId};
+use super::{AvroKind, AvroSchema, TypeId};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 
@@ -32,7 +32,12 @@ impl<'a> DatumCursor<'a> {
         payload: &'a [u8],
         limits: &PayloadLimits,
     ) -> DatumCursor<'a> {
-        DatumCursor { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max }
+        DatumCursor {
+            schema,
+            rest: payload,
+            work_left: limits.work_max,
+            depth_left: limits.depth_max,
+        }
     }
 
     /// Validates one datum of the schema's root type.
@@ -82,9 +87,9 @@ impl<'a> DatumCursor<'a> {
                     )),
                 }
             }
-            AvroKind::Array(items) => {
-                self.blocks(|walk| walk.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]")))
-            }
+            AvroKind::Array(items) => self.blocks(|walk| {
+                walk.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]"))
+            }),
             AvroKind::Map(values) => self.blocks(|walk| {
                 let key = walk.bytes()?;
                 if std::str::from_utf8(key).is_err() {
@@ -94,7 +99,9 @@ impl<'a> DatumCursor<'a> {
             }),
             AvroKind::Record { fields, .. } => {
                 for field in fields {
-                    self.nested_datum(field.of).map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
+                    self.nested_datum(field.of).map_err(|fault| {
+                        fault.with_path_prefix(&field.name).with_path_prefix(".")
+                    })?;
                 }
                 Ok(())
             }

@@ -7,7 +7,7 @@
 //! Invariant: the size of the output is at most proportional to the payload length.
 
 use super::datum::DatumCursor;
-use super::{AvroJson, AvroSchema, AvroKind, TypeId, container};
+use super::{AvroJson, AvroKind, AvroSchema, TypeId, container};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use serde_json::{Map, Value};
@@ -26,7 +26,8 @@ pub(super) fn decode(
 ) -> Result<Value, PayloadFault> {
     let paid = FREE_VALUES_MAX.saturating_add(payload.len() as u64);
     let limits = PayloadLimits { work_max: limits.work_max.min(paid), ..*limits };
-    let mut reader = DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form };
+    let mut reader =
+        DatumDecoder { walk: DatumCursor::new(schema, payload, &limits), schema, form };
     let value = reader.datum(schema.root)?;
     match reader.walk.rest.len() {
         0 => Ok(value),
@@ -108,7 +109,11 @@ impl DatumDecoder<'_> {
             AvroKind::Array(items) => {
                 let mut listed = Vec::new();
                 self.blocks(|reader| {
-                    listed.push(reader.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]"))?);
+                    listed.push(
+                        reader
+                            .nested_datum(*items)
+                            .map_err(|fault| fault.with_path_prefix("[]"))?,
+                    );
                     Ok(())
                 })?;
                 Value::Array(listed)
@@ -117,7 +122,12 @@ impl DatumDecoder<'_> {
                 let mut entries = Map::new();
                 self.blocks(|reader| {
                     let key = text(reader.walk.bytes()?)?.to_owned();
-                    entries.insert(key, reader.nested_datum(*values).map_err(|fault| fault.with_path_prefix("{}"))?);
+                    entries.insert(
+                        key,
+                        reader
+                            .nested_datum(*values)
+                            .map_err(|fault| fault.with_path_prefix("{}"))?,
+                    );
                     Ok(())
                 })?;
                 Value::Object(entries)
@@ -126,7 +136,9 @@ impl DatumDecoder<'_> {
                 let mut entries = Map::new();
                 for field in fields {
                     let value = self.nested_datum(field.of);
-                    let value = value.map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
+                    let value = value.map_err(|fault| {
+                        fault.with_path_prefix(&field.name).with_path_prefix(".")
+                    })?;
                     self.charge_text(&field.name)?;
                     entries.insert(field.name.clone(), value);
                 }

@@ -3,7 +3,7 @@
 //! A union's default may match any branch (Avro 1.12; up to 1.11 it had to match the first). Trying
 //! the branches of nested unions multiplies, so the steps are counted.
 
-use super::{AvroSchema, AvroKind, TypeId};
+use super::{AvroKind, AvroSchema, TypeId};
 use crate::error::excerpt;
 use crate::json::text::whole_numbers;
 use serde_json::Value;
@@ -52,7 +52,8 @@ impl<'a> DefaultChecker<'a> {
     }
 
     fn fits(&mut self, of: TypeId, value: &'a Value) -> Result<(), DefaultMismatch<'a>> {
-        let mismatch = |missing_field| DefaultMismatch { of, value, missing_field, fields: Vec::new() };
+        let mismatch =
+            |missing_field| DefaultMismatch { of, value, missing_field, fields: Vec::new() };
         let kind = &self.schema.type_of(of).kind;
         let steps = match kind {
             AvroKind::Union(branches) => branches.len(),

@@ -9,7 +9,7 @@
 //! double.
 
 use super::logical::parse_uuid;
-use super::{AvroJson, AvroSchema, AvroKind, LogicalType, TypeId};
+use super::{AvroJson, AvroKind, AvroSchema, LogicalType, TypeId};
 use crate::error::{PayloadFault, excerpt};
 use crate::json::text::whole_numbers;
 use crate::limits::PayloadLimits;
@@ -133,7 +133,8 @@ impl DatumEncoder<'_> {
         size: Option<usize>,
     ) -> Result<Option<Vec<u8>>, PayloadFault> {
         let text = value.as_str();
-        let raw = text.and_then(latin1_bytes).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
+        let raw =
+            text.and_then(latin1_bytes).filter(|bytes| size.is_none_or(|size| bytes.len() == size));
         let Some(logical) = logical else { return Ok(raw) };
         // Text that would pass as raw bytes is read in its natural form from the start.
         if raw.is_none() && !self.converts {
@@ -204,7 +205,8 @@ impl DatumEncoder<'_> {
         if !listed.is_empty() {
             self.len(listed.len());
             for (at, item) in listed.iter().enumerate() {
-                self.nested_datum(items, item).map_err(|fault| fault.with_path_prefix(&format!("[{at}]")))?;
+                self.nested_datum(items, item)
+                    .map_err(|fault| fault.with_path_prefix(&format!("[{at}]")))?;
             }
         }
         self.out.push(0);
@@ -216,7 +218,8 @@ impl DatumEncoder<'_> {
             self.len(entries.len());
             for (key, value) in entries {
                 self.bytes(key.as_bytes());
-                self.nested_datum(values, value).map_err(|fault| fault.with_path_prefix(&format!("{{{key}}}")))?;
+                self.nested_datum(values, value)
+                    .map_err(|fault| fault.with_path_prefix(&format!("{{{key}}}")))?;
             }
         }
         self.out.push(0);
@@ -224,9 +227,13 @@ impl DatumEncoder<'_> {
     }
 
     fn record(&mut self, of: TypeId, entries: &Map<String, Value>) -> EncodeResult {
-        let AvroKind::Record { name, fields } = &self.schema.type_of(of).kind else { return Ok(()) };
-        let under = |field: &str, fault: PayloadFault| fault.with_path_prefix(field).with_path_prefix(".");
-        let unknown_field = entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
+        let AvroKind::Record { name, fields } = &self.schema.type_of(of).kind else {
+            return Ok(());
+        };
+        let under =
+            |field: &str, fault: PayloadFault| fault.with_path_prefix(field).with_path_prefix(".");
+        let unknown_field =
+            entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
         if let Some(strange) = unknown_field {
             let why = format!("record {} has no field `{}`", name.full, excerpt(strange));
             return Err(PayloadFault::new("", why));
@@ -291,9 +298,9 @@ impl AvroSchema {
             AvroKind::Array(_) => "array",
             AvroKind::Map(_) => "map",
             AvroKind::Union(_) => "union",
-            AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
-                &name.full
-            }
+            AvroKind::Record { name, .. }
+            | AvroKind::Enum { name, .. }
+            | AvroKind::Fixed { name, .. } => &name.full,
         }
     }
 }

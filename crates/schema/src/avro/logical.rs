@@ -8,7 +8,7 @@ pub(super) mod decimal;
 mod duration;
 mod time;
 
-use super::{Decimal, AvroKind};
+use super::{AvroKind, Decimal};
 use serde_json::Value;
 use std::fmt;
 use std::str::FromStr;
@@ -60,7 +60,9 @@ impl LogicalType {
     pub(super) fn of(name: &str, kind: &AvroKind, decimal: Option<Decimal>) -> Option<LogicalType> {
         Some(match (name, kind) {
             ("decimal", AvroKind::Bytes | AvroKind::Fixed { size: 1..=decimal::LEN_MAX, .. }) => {
-                LogicalType::Decimal(decimal.filter(|decimal| decimal.scale <= decimal::DIGITS_MAX)?)
+                LogicalType::Decimal(
+                    decimal.filter(|decimal| decimal.scale <= decimal::DIGITS_MAX)?,
+                )
             }
             ("big-decimal", AvroKind::Bytes) => LogicalType::BigDecimal,
             ("uuid", AvroKind::String | AvroKind::Fixed { size: 16, .. }) => LogicalType::Uuid,
@@ -70,9 +72,15 @@ impl LogicalType {
             ("timestamp-millis", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Millis),
             ("timestamp-micros", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Micros),
             ("timestamp-nanos", AvroKind::Long) => LogicalType::Timestamp(TimeUnit::Nanos),
-            ("local-timestamp-millis", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Millis),
-            ("local-timestamp-micros", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Micros),
-            ("local-timestamp-nanos", AvroKind::Long) => LogicalType::LocalTimestamp(TimeUnit::Nanos),
+            ("local-timestamp-millis", AvroKind::Long) => {
+                LogicalType::LocalTimestamp(TimeUnit::Millis)
+            }
+            ("local-timestamp-micros", AvroKind::Long) => {
+                LogicalType::LocalTimestamp(TimeUnit::Micros)
+            }
+            ("local-timestamp-nanos", AvroKind::Long) => {
+                LogicalType::LocalTimestamp(TimeUnit::Nanos)
+            }
             ("duration", AvroKind::Fixed { size: 12, .. }) => LogicalType::Duration,
             _ => return None,
         })
@@ -94,7 +102,9 @@ impl LogicalType {
         match self {
             LogicalType::Date => time::show_date(number),
             LogicalType::Time(unit) => time::show_time(number, unit),
-            LogicalType::Timestamp(unit) => time::show_datetime(number, unit).map(|text| text + "Z"),
+            LogicalType::Timestamp(unit) => {
+                time::show_datetime(number, unit).map(|text| text + "Z")
+            }
             LogicalType::LocalTimestamp(unit) => time::show_datetime(number, unit),
             _ => None,
         }
@@ -111,7 +121,9 @@ impl LogicalType {
         match self {
             LogicalType::Decimal(of) => decimal::encode(value, of, size),
             LogicalType::BigDecimal => decimal::encode_big(value),
-            LogicalType::Uuid => Ok(text.and_then(parse_uuid).map(|uuid| uuid.to_be_bytes().into())),
+            LogicalType::Uuid => {
+                Ok(text.and_then(parse_uuid).map(|uuid| uuid.to_be_bytes().into()))
+            }
             LogicalType::Duration => Ok(text.and_then(duration::parse)),
             _ => Ok(None),
         }

@@ -4,11 +4,14 @@
 //! Invariant: a parsed schema has no unresolved name, no union directly inside a union and no
 //! invalid default.
 
-use super::{AvroSchema, Decimal, AvroField, AvroKind, LogicalType, AvroName, AvroType, TypeId, default};
+use super::{
+    AvroField, AvroKind, AvroName, AvroSchema, AvroType, Decimal, LogicalType, TypeId, default,
+};
 use crate::error::SchemaError;
 use crate::json::text;
 use crate::limits::{
-    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, DefinitionOrigin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+    DEFINITION_NESTING_MAX, DefinitionOrigin, NAMES_LEN_MAX, NODES_MAX, REFERENCES_LEN_MAX,
+    REFERENCES_MAX,
 };
 use crate::references::References;
 use danube_core::schema::SchemaType;
@@ -209,9 +212,9 @@ impl AvroParser<'_> {
                 AvroKind::Union(_) => {
                     return Err(invalid(path, "a union holds a union; write one list of branches"));
                 }
-                AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
-                    name.full.clone()
-                }
+                AvroKind::Record { name, .. }
+                | AvroKind::Enum { name, .. }
+                | AvroKind::Fixed { name, .. } => name.full.clone(),
                 AvroKind::Array(_) => "array".to_owned(),
                 AvroKind::Map(_) => "map".to_owned(),
                 kind => format!("{kind:?}").to_ascii_lowercase(),
@@ -373,7 +376,12 @@ impl AvroParser<'_> {
         Ok((AvroField { name, aliases, of, default }, Value::Object(canonical)))
     }
 
-    fn enumeration(&mut self, object: &Map<String, Value>, namespace: &str, path: &str) -> ParsedType {
+    fn enumeration(
+        &mut self,
+        object: &Map<String, Value>,
+        namespace: &str,
+        path: &str,
+    ) -> ParsedType {
         let (id, name, _) = self.declare(object, namespace, path)?;
         let here = if path.is_empty() { name.simple().to_owned() } else { path.to_owned() };
         if !object.contains_key("symbols") {

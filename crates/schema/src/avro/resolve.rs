@@ -4,7 +4,7 @@
 //! Each pair of types is visited once. A pair reached again through recursion is assumed to match,
 //! because the first visit finds any mismatch.
 
-use super::{AvroSchema, AvroField, AvroKind, AvroName, TypeId, simple};
+use super::{AvroField, AvroKind, AvroName, AvroSchema, TypeId, simple};
 use crate::verdict::Findings;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,9 +88,9 @@ impl<'a> Resolver<'a, '_> {
     fn union_of_reader(&mut self, reader_id: TypeId, writer_id: TypeId, path: &str) {
         let AvroKind::Union(branches) = &self.reader.type_of(reader_id).kind else { return };
         let aliases = |of: &TypeId| match &self.reader.type_of(*of).kind {
-            AvroKind::Record { name, .. } | AvroKind::Enum { name, .. } | AvroKind::Fixed { name, .. } => {
-                name.aliases.len()
-            }
+            AvroKind::Record { name, .. }
+            | AvroKind::Enum { name, .. }
+            | AvroKind::Fixed { name, .. } => name.aliases.len(),
             _ => 0,
         };
         if !self.spend(branches.len() + branches.iter().map(aliases).sum::<usize>(), path) {
@@ -129,7 +129,9 @@ impl<'a> Resolver<'a, '_> {
         let (readers, writers) = (self.reader, self.writer);
         let (reader, writer) = (readers.type_of(reader_id), writers.type_of(writer_id));
         let members = |kind: &AvroKind| match kind {
-            AvroKind::Record { fields, .. } => fields.iter().map(|field| 1 + field.aliases.len()).sum(),
+            AvroKind::Record { fields, .. } => {
+                fields.iter().map(|field| 1 + field.aliases.len()).sum()
+            }
             AvroKind::Enum { symbols, .. } => symbols.len(),
             _ => 0,
         };
@@ -155,7 +157,10 @@ impl<'a> Resolver<'a, '_> {
             (AvroKind::Map(reader_side), AvroKind::Map(writer_side)) => {
                 self.pair(*reader_side, *writer_side, &format!("{path}{{}}"));
             }
-            (AvroKind::Enum { symbols: reader_side, default, .. }, AvroKind::Enum { symbols: writer_side, .. }) => {
+            (
+                AvroKind::Enum { symbols: reader_side, default, .. },
+                AvroKind::Enum { symbols: writer_side, .. },
+            ) => {
                 let known: BTreeSet<&String> = reader_side.iter().collect();
                 let missing: Vec<&str> = writer_side
                     .iter()
@@ -176,14 +181,23 @@ impl<'a> Resolver<'a, '_> {
                     );
                 }
             }
-            (AvroKind::Record { name, fields: reader_side }, AvroKind::Record { fields: writer_side, .. }) => {
+            (
+                AvroKind::Record { name, fields: reader_side },
+                AvroKind::Record { fields: writer_side, .. },
+            ) => {
                 self.fields(name, reader_side, writer_side, path);
             }
             _ => {}
         }
     }
 
-    fn fields(&mut self, name: &AvroName, reader_side: &[AvroField], writer_side: &[AvroField], path: &str) {
+    fn fields(
+        &mut self,
+        name: &AvroName,
+        reader_side: &[AvroField],
+        writer_side: &[AvroField],
+        path: &str,
+    ) {
         let here = if path.is_empty() { name.simple() } else { path };
         let by_name: BTreeMap<&String, &AvroField> =
             writer_side.iter().map(|field| (&field.name, field)).collect();
@@ -220,9 +234,10 @@ impl<'a> Resolver<'a, '_> {
         let (readers, writers) = (self.reader, self.writer);
         let (rule, why) = match (&readers.type_of(reader_id).kind, &writers.type_of(writer_id).kind)
         {
-            (AvroKind::Fixed { size: reader_side, .. }, AvroKind::Fixed { size: writer_side, .. })
-                if reader_side != writer_side =>
-            {
+            (
+                AvroKind::Fixed { size: reader_side, .. },
+                AvroKind::Fixed { size: writer_side, .. },
+            ) if reader_side != writer_side => {
                 ("fixed_size_changed", "a fixed keeps its size; add a new type instead")
             }
             (AvroKind::Record { .. }, AvroKind::Record { .. })
@@ -242,7 +257,12 @@ impl<'a> Resolver<'a, '_> {
 
 /// Returns how the writer type matches the reader type by kind and name, ignoring unions and nested
 /// types.
-fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeId) -> Option<MatchQuality> {
+fn fit(
+    readers: &AvroSchema,
+    reader: TypeId,
+    writers: &AvroSchema,
+    writer: TypeId,
+) -> Option<MatchQuality> {
     let (reader, writer) = (&readers.type_of(reader).kind, &writers.type_of(writer).kind);
     match (reader, writer) {
         (AvroKind::Null, AvroKind::Null)
@@ -260,13 +280,17 @@ fn fit(readers: &AvroSchema, reader: TypeId, writers: &AvroSchema, writer: TypeI
         | (AvroKind::Double, AvroKind::Int | AvroKind::Long | AvroKind::Float)
         | (AvroKind::String, AvroKind::Bytes)
         | (AvroKind::Bytes, AvroKind::String) => Some(MatchQuality::Promoted),
-        (AvroKind::Record { name: reader_side, .. }, AvroKind::Record { name: writer_side, .. })
+        (
+            AvroKind::Record { name: reader_side, .. },
+            AvroKind::Record { name: writer_side, .. },
+        )
         | (AvroKind::Enum { name: reader_side, .. }, AvroKind::Enum { name: writer_side, .. }) => {
             same_name(reader_side, writer_side)
         }
-        (AvroKind::Fixed { name: reader_side, size }, AvroKind::Fixed { name: writer_side, size: written }) => {
-            same_name(reader_side, writer_side).filter(|_| size == written)
-        }
+        (
+            AvroKind::Fixed { name: reader_side, size },
+            AvroKind::Fixed { name: writer_side, size: written },
+        ) => same_name(reader_side, writer_side).filter(|_| size == written),
         _ => None,
     }
 }

@@ -7,13 +7,13 @@
 mod unevaluated;
 
 use super::cycles::{Components, Edges, location_key};
-use super::documents::{SchemaDocuments, Draft, SchemaLocation, escape};
+use super::documents::{Draft, SchemaDocuments, SchemaLocation, escape};
 use super::node::{Form, Node, NodeBody, PropertySchemas, TypeSet, all, any, node, not, truth};
 use super::pattern::PatternCache;
 use super::ratio::Ratio;
 use super::text::whole_numbers;
 use crate::error::SchemaError;
-use crate::limits::{NODES_MAX, DefinitionOrigin};
+use crate::limits::{DefinitionOrigin, NODES_MAX};
 use danube_core::schema::SchemaType;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,7 +172,10 @@ fn invalid(location: &SchemaLocation, why: impl Into<String>) -> SchemaError {
 }
 
 fn child_location(location: &SchemaLocation, key: &str) -> SchemaLocation {
-    SchemaLocation { document: location.document, pointer: format!("{}/{}", location.pointer, escape(key)) }
+    SchemaLocation {
+        document: location.document,
+        pointer: format!("{}/{}", location.pointer, escape(key)),
+    }
 }
 
 impl Compiler<'_> {
@@ -331,7 +334,10 @@ impl Compiler<'_> {
             for word in words {
                 let one = word.as_str().and_then(TypeSet::parse);
                 set = set.or(one.ok_or_else(|| {
-                    invalid(&child_location(location, "type"), format!("`{word}` is not a type of JSON"))
+                    invalid(
+                        &child_location(location, "type"),
+                        format!("`{word}` is not a type of JSON"),
+                    )
                 })?);
             }
             self.literal(parts, "type", Form::Types(set))?;
@@ -370,7 +376,10 @@ impl Compiler<'_> {
                 return Err(invalid(&child_location(location, key), DRAFT_04_BOUND));
             }
             if !value.is_number() {
-                return Err(invalid(&child_location(location, key), format!("`{value}` is not a number")));
+                return Err(invalid(
+                    &child_location(location, key),
+                    format!("`{value}` is not a number"),
+                ));
             }
             let Some(at) = Ratio::of_value(value) else {
                 // Too many digits for exact arithmetic: only identical bounds can be compared.
@@ -381,7 +390,12 @@ impl Compiler<'_> {
                 "minimum" | "exclusiveMinimum" => Form::Min { at, exclusive },
                 "maximum" | "exclusiveMaximum" => Form::Max { at, exclusive },
                 _ if at.is_positive() => Form::MultipleOf(at),
-                _ => return Err(invalid(&child_location(location, key), "`multipleOf` is not above 0")),
+                _ => {
+                    return Err(invalid(
+                        &child_location(location, key),
+                        "`multipleOf` is not above 0",
+                    ));
+                }
             };
             self.literal(parts, key, form)?;
         }
@@ -415,8 +429,8 @@ impl Compiler<'_> {
         if object.get("uniqueItems") == Some(&Value::Bool(true)) {
             self.literal(parts, "uniqueItems", Form::Unique)?;
         }
-        let listed_items =
-            self.draft(location).has_item_lists() && object.get("items").is_some_and(Value::is_array);
+        let listed_items = self.draft(location).has_item_lists()
+            && object.get("items").is_some_and(Value::is_array);
         let (prefix_key, rest_key) = match (self.draft(location).has_item_lists(), listed_items) {
             (false, _) => ("prefixItems", "items"),
             (true, true) => ("items", "additionalItems"),
@@ -425,7 +439,10 @@ impl Compiler<'_> {
         let mut prefix = Vec::new();
         if let Some(Value::Array(listed)) = object.get(prefix_key) {
             for at in 0..listed.len() {
-                prefix.push(self.child_schema(&child_location(&child_location(location, prefix_key), &at.to_string()))?);
+                prefix.push(self.child_schema(&child_location(
+                    &child_location(location, prefix_key),
+                    &at.to_string(),
+                ))?);
             }
         }
         let rest = match object.get(rest_key) {
@@ -473,7 +490,13 @@ impl Compiler<'_> {
         let mut named = Vec::new();
         if let Some(Value::Object(properties)) = object.get("properties") {
             for name in properties.keys() {
-                named.push((name.clone(), self.child_schema(&child_location(&child_location(location, "properties"), name))?));
+                named.push((
+                    name.clone(),
+                    self.child_schema(&child_location(
+                        &child_location(location, "properties"),
+                        name,
+                    ))?,
+                ));
             }
         }
         let mut patterns = Vec::new();
@@ -490,7 +513,11 @@ impl Compiler<'_> {
         }
         if !(named.is_empty() && patterns.is_empty() && matches!(rest.form, Form::True)) {
             named.sort_by(|(a, _), (b, _)| a.cmp(b));
-            self.literal(parts, "properties", Form::Props(PropertySchemas { named, patterns, rest }))?;
+            self.literal(
+                parts,
+                "properties",
+                Form::Props(PropertySchemas { named, patterns, rest }),
+            )?;
         }
         if object.contains_key("propertyNames") && self.draft(location) > Draft::Draft4 {
             let names = self.child_schema(&child_location(location, "propertyNames"))?;
@@ -683,12 +710,17 @@ fn opaque(keyword: String) -> Form {
     Form::Opaque { keyword, inner: Vec::new(), children: false }
 }
 
-fn size(object: &Map<String, Value>, key: &str, location: &SchemaLocation) -> Result<Option<u64>, SchemaError> {
+fn size(
+    object: &Map<String, Value>,
+    key: &str,
+    location: &SchemaLocation,
+) -> Result<Option<u64>, SchemaError> {
     let Some(value) = object.get(key) else { return Ok(None) };
     match whole_numbers(value).as_u64() {
         Some(size) => Ok(Some(size)),
-        None => {
-            Err(invalid(&child_location(location, key), format!("`{value}` is not a whole number from 0 up")))
-        }
+        None => Err(invalid(
+            &child_location(location, key),
+            format!("`{value}` is not a whole number from 0 up"),
+        )),
     }
 }

@@ -57,7 +57,8 @@ impl<'a> Components<'a> {
     }
 
     fn is_cycle(&self, members: &BTreeSet<&SchemaLocation>) -> bool {
-        members.len() > 1 || members.iter().any(|location| self.successors(location).contains(location))
+        members.len() > 1
+            || members.iter().any(|location| self.successors(location).contains(location))
     }
 
     /// Returns a key for each recursive reference target, derived only from its location.
@@ -68,12 +69,17 @@ impl<'a> Components<'a> {
 
     /// Returns a content-based key for each recursive reference target. `nodes` must hold every
     /// target, compiled with [`Self::location_keys`].
-    pub(super) fn content_keys(&self, nodes: &BTreeMap<SchemaLocation, Node>) -> BTreeMap<SchemaLocation, u128> {
+    pub(super) fn content_keys(
+        &self,
+        nodes: &BTreeMap<SchemaLocation, Node>,
+    ) -> BTreeMap<SchemaLocation, u128> {
         let mut digests: BTreeMap<&SchemaLocation, u128> = BTreeMap::new();
         let mut keys = BTreeMap::new();
         for members in &self.sorted {
-            let content: Vec<(u128, u128)> =
-                members.iter().map(|location| (location_key(location), nodes[*location].id)).collect();
+            let content: Vec<(u128, u128)> = members
+                .iter()
+                .map(|location| (location_key(location), nodes[*location].id))
+                .collect();
             let successors = members.iter().flat_map(|location| self.successors(location));
             let reached: BTreeSet<u128> =
                 successors.filter_map(|next| digests.get(next).copied()).collect();

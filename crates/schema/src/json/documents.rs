@@ -213,7 +213,11 @@ impl SchemaDocuments {
                     if let Some(reference) = object.get(key).and_then(Value::as_str) {
                         let raw = reference.split('#').next().unwrap_or("");
                         if !raw.is_empty() {
-                            unresolved.push((step(&location, key), join(&base, raw), raw.to_owned()));
+                            unresolved.push((
+                                step(&location, key),
+                                join(&base, raw),
+                                raw.to_owned(),
+                            ));
                         }
                     }
                 }
@@ -281,7 +285,10 @@ impl SchemaDocuments {
         let location = if fragment.is_empty() {
             start.clone()
         } else if fragment.starts_with('/') {
-            SchemaLocation { document: start.document, pointer: format!("{}{fragment}", start.pointer) }
+            SchemaLocation {
+                document: start.document,
+                pointer: format!("{}{fragment}", start.pointer),
+            }
         } else {
             self.anchors.get(&(base, fragment))?.clone()
         };
@@ -289,7 +296,11 @@ impl SchemaDocuments {
     }
 
     /// Resolves a `$dynamicRef`. Returns `None` if its target depends on the dynamic scope.
-    pub(crate) fn resolve_dynamic(&self, from: &SchemaLocation, reference: &str) -> Option<SchemaLocation> {
+    pub(crate) fn resolve_dynamic(
+        &self,
+        from: &SchemaLocation,
+        reference: &str,
+    ) -> Option<SchemaLocation> {
         let anchor = reference.split_once('#').map_or("", |(_, anchor)| anchor);
         match self.dynamic_anchors.get(anchor).map(Vec::as_slice) {
             None => self.resolve(from, reference),

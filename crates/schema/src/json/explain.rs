@@ -8,7 +8,7 @@
 use super::JsonSchema;
 use super::documents::escape;
 use super::node::{Form, Node, PropertySchemas, node, truth};
-use super::solve::{SolveResult, Goal, Side, Solver};
+use super::solve::{Goal, Side, SolveResult, Solver};
 use crate::limits::{COMPARE_WORK_MAX, FAULTS_MAX};
 use crate::verdict::Findings;
 use danube_core::schema::JsonLevel;

@@ -85,7 +85,12 @@ impl JsonSchema {
     }
 
     /// Checks that everything valid under `writer` is valid under `self`.
-    pub(crate) fn check_can_read(&self, writer: &JsonSchema, level: JsonLevel, findings: &mut Findings<'_>) {
+    pub(crate) fn check_can_read(
+        &self,
+        writer: &JsonSchema,
+        level: JsonLevel,
+        findings: &mut Findings<'_>,
+    ) {
         if self.draft == Draft::Draft4 && writer.draft != Draft::Draft4 {
             findings.warn(
                 "#/$schema",

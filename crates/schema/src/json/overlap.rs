@@ -85,7 +85,8 @@ fn outline(root: &Node, targets: &Targets<'_>) -> Outline {
                 outline.types = outline.types.and(types);
                 // A large number has two spellings, with and without an exponent.
                 if values.iter().all(is_spelled_one_way) {
-                    let digests = values.iter().map(|value| hash128(text::sorted(value).as_bytes()));
+                    let digests =
+                        values.iter().map(|value| hash128(text::sorted(value).as_bytes()));
                     outline.values = Some(digests.collect());
                 }
             }

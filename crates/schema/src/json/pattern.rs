@@ -205,7 +205,11 @@ impl PatternCache {
         }
     }
 
-    fn compile(&mut self, syntax: String, expr: Result<Expr, String>) -> Result<CompiledPattern, String> {
+    fn compile(
+        &mut self,
+        syntax: String,
+        expr: Result<Expr, String>,
+    ) -> Result<CompiledPattern, String> {
         let estimated_len = expr.as_ref().map_or(AUTOMATON_LEN_MAX, automaton_len);
         let is_irregular =
             |expr: &Expr| matches!(expr, Expr::LookAround(..) | Expr::Backref { .. });
@@ -238,7 +242,11 @@ impl PatternCache {
                 program => Engine::Backtracking(program?),
             }
         };
-        Ok(CompiledPattern { engine, estimated_len, regular: RegularForm { syntax, is_exact: true } })
+        Ok(CompiledPattern {
+            engine,
+            estimated_len,
+            regular: RegularForm { syntax, is_exact: true },
+        })
     }
 
     fn automaton(&mut self, syntax: &str, estimated_len: usize) -> Result<Engine, regex::Error> {

@@ -385,7 +385,11 @@ mod tests {
         };
         match search(&query, &mut 400_000) {
             StringSearchResult::Empty => "yes",
-            StringSearchResult::Found(text) if old.matches_name(&text) && !new.matches_name(&text) => "no",
+            StringSearchResult::Found(text)
+                if old.matches_name(&text) && !new.matches_name(&text) =>
+            {
+                "no"
+            }
             StringSearchResult::Found(_) => "unconfirmed",
             StringSearchResult::Undecided => "undecided",
         }
@@ -430,7 +434,10 @@ mod tests {
         };
         assert!(matches!(wanted(5, Some(6)), StringSearchResult::Found(text) if text == "aaaaa"));
         assert!(matches!(wanted(0, Some(0)), StringSearchResult::Empty));
-        assert!(matches!(wanted(3, Some(3)), StringSearchResult::Empty), "the only one is excluded");
+        assert!(
+            matches!(wanted(3, Some(3)), StringSearchResult::Empty),
+            "the only one is excluded"
+        );
         assert!(matches!(wanted(3, None), StringSearchResult::Found(text) if text == "aaaa"));
     }
 }

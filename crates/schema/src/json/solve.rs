@@ -207,7 +207,12 @@ impl<'a> Solver<'a> {
 
     /// Expands the `pending` goals into `branch`, then resolves its choices and searches for a
     /// value.
-    fn expand(&mut self, mut pending: Vec<Goal>, mut branch: Branch, location: &[Goal]) -> SolveResult {
+    fn expand(
+        &mut self,
+        mut pending: Vec<Goal>,
+        mut branch: Branch,
+        location: &[Goal],
+    ) -> SolveResult {
         while let Some(goal) = pending.pop() {
             if !self.spend(1) {
                 return BUDGET_EXCEEDED;

@@ -35,8 +35,15 @@ pub(super) fn compare(
             return;
         }
     }
-    let mut walk =
-        ProtobufComparer { old, new, level, findings, seen: BTreeSet::new(), depth: 0, deferred: Vec::new() };
+    let mut walk = ProtobufComparer {
+        old,
+        new,
+        level,
+        findings,
+        seen: BTreeSet::new(),
+        depth: 0,
+        deferred: Vec::new(),
+    };
     walk.message(&old.root, &old.root);
     for (name, message) in &old.messages {
         if message.imported || message.is_map_entry {

@@ -6,7 +6,8 @@ use super::tokens::tokens;
 use super::{ProtobufEnum, ProtobufField, ProtobufMessage, ProtobufSchema, Reserved};
 use crate::error::SchemaError;
 use crate::limits::{
-    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, DefinitionOrigin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+    DEFINITION_NESTING_MAX, DefinitionOrigin, NAMES_LEN_MAX, NODES_MAX, REFERENCES_LEN_MAX,
+    REFERENCES_MAX,
 };
 use crate::references::References;
 use danube_core::schema::SchemaType;
@@ -152,7 +153,8 @@ impl Sources {
         references: &dyn References,
     ) -> Result<ProtobufSchema, SchemaError> {
         self.gather(definition, references)?;
-        let mut compiler = protox::Compiler::with_file_resolver(MemoryFileResolver(self.texts.clone()));
+        let mut compiler =
+            protox::Compiler::with_file_resolver(MemoryFileResolver(self.texts.clone()));
         compiler.include_imports(true).include_source_info(false);
         compiler.open_file(OWN_NAME).map_err(|error| syntax(&error))?;
         let mut files = compiler.file_descriptor_set().file;

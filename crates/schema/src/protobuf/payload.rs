@@ -14,8 +14,12 @@ pub(super) fn validate(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
-    let mut walk =
-        WireValidator { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max };
+    let mut walk = WireValidator {
+        schema,
+        rest: payload,
+        work_left: limits.work_max,
+        depth_left: limits.depth_max,
+    };
     let root = schema.messages.get(&schema.root).expect("the parser chose an existing message");
     walk.message(root, None)
         .map_err(|fault| fault.with_path_prefix(schema.root.rsplit('.').next().unwrap_or_default()))
@@ -42,7 +46,11 @@ fn fault(why: impl Into<String>) -> PayloadFault {
 impl<'a> WireValidator<'a> {
     /// Validates a message's fields up to the end of the input, or up to the end tag of group
     /// `ends_with`.
-    fn message(&mut self, message: &ProtobufMessage, ends_with: Option<u64>) -> Result<(), PayloadFault> {
+    fn message(
+        &mut self,
+        message: &ProtobufMessage,
+        ends_with: Option<u64>,
+    ) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
             .checked_sub(1)
@@ -64,8 +72,9 @@ impl<'a> WireValidator<'a> {
             match field {
                 Some((known, field)) => {
                     required.remove(known);
-                    self.field(field, number, wire)
-                        .map_err(|fault| fault.with_path_prefix(&field.name).with_path_prefix("."))?;
+                    self.field(field, number, wire).map_err(|fault| {
+                        fault.with_path_prefix(&field.name).with_path_prefix(".")
+                    })?;
                 }
                 None => self.unknown(number, wire)?,
             }

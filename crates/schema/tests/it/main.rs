@@ -15,8 +15,8 @@ mod payloads;
 mod properties;
 
 use danube_schema::{
-    Compatibility, JsonLevel, CompatibilityLevels, NoReferences, ProtobufLevel, Schema, SchemaType, Verdict,
-    check,
+    Compatibility, CompatibilityLevels, JsonLevel, NoReferences, ProtobufLevel, Schema, SchemaType,
+    Verdict, check,
 };
 use serde_json::Value;
 
@@ -46,13 +46,19 @@ pub(crate) fn proto(text: &str) -> Schema {
     parse(SchemaType::Protobuf, text)
 }
 
-pub(crate) const STRICT: CompatibilityLevels = CompatibilityLevels { json: JsonLevel::Strict, protobuf: ProtobufLevel::Wire };
+pub(crate) const STRICT: CompatibilityLevels =
+    CompatibilityLevels { json: JsonLevel::Strict, protobuf: ProtobufLevel::Wire };
 pub(crate) const LENIENT: CompatibilityLevels =
     CompatibilityLevels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Wire };
 pub(crate) const JSON_NAMES: CompatibilityLevels =
     CompatibilityLevels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Json };
 
-pub(crate) fn one(mode: Compatibility, levels: CompatibilityLevels, old: &Schema, new: &Schema) -> Verdict {
+pub(crate) fn one(
+    mode: Compatibility,
+    levels: CompatibilityLevels,
+    old: &Schema,
+    new: &Schema,
+) -> Verdict {
     check(mode, levels, &[(1, old)], new)
 }
 

@@ -4,7 +4,7 @@ use super::Consumer;
 use crate::error::Error;
 use crate::names::unique_name;
 use crate::session::cluster::{ClusterConnections, is_pattern};
-use crate::session::consumer::{ConsumerSupervisor, WorkerLeases, ConsumerSpec};
+use crate::session::consumer::{ConsumerSpec, ConsumerSupervisor, WorkerLeases};
 use danube_core::{FaultKind, SubscriptionName, TopicName, TopicPattern};
 use danube_wire::proto::stream::{
     Credit, OpenConsumer, Position as WirePosition, SubscriptionType, position::At,
@@ -91,7 +91,11 @@ pub struct ConsumerBuilder {
 }
 
 impl ConsumerBuilder {
-    pub(crate) fn new(cluster: Arc<ClusterConnections>, topic: &str, subscription: &str) -> ConsumerBuilder {
+    pub(crate) fn new(
+        cluster: Arc<ClusterConnections>,
+        topic: &str,
+        subscription: &str,
+    ) -> ConsumerBuilder {
         ConsumerBuilder {
             cluster,
             topics: vec![topic.to_owned()],
@@ -204,7 +208,11 @@ impl ConsumerBuilder {
 
     /// Configures the consumer for a worker: deliveries go to `leases` and bypass the prefetch
     /// buffer.
-    pub(crate) fn for_worker(mut self, concurrency: u32, leases: Arc<WorkerLeases>) -> ConsumerBuilder {
+    pub(crate) fn for_worker(
+        mut self,
+        concurrency: u32,
+        leases: Arc<WorkerLeases>,
+    ) -> ConsumerBuilder {
         // A task returns its credit when it ends, so only the message count limits a worker.
         self.credit = Credit { consumer: 0, messages: concurrency, bytes: u64::MAX / 4 };
         self.leases = Some(leases);
@@ -261,8 +269,12 @@ impl ConsumerBuilder {
             in_flight_max: self.in_flight_max,
             concurrency: if self.leases.is_some() { self.credit.messages } else { 0 },
         };
-        let spec =
-            ConsumerSpec { open, credit: self.credit, ack_linger: self.ack_linger, leases: self.leases };
+        let spec = ConsumerSpec {
+            open,
+            credit: self.credit,
+            ack_linger: self.ack_linger,
+            leases: self.leases,
+        };
         let (supervisor, subscribed) = ConsumerSupervisor::new(&self.cluster, spec, topics);
         let task = Some(tokio::spawn(Arc::clone(&supervisor).run()));
         // Build the consumer before waiting: if one topic fails, dropping it leaves the others.

@@ -11,7 +11,10 @@ pub use builder::{ConsumerBuilder, Position};
 use crate::error::Error;
 use crate::schema::Schema;
 use crate::session::cluster::ClusterConnections;
-use crate::session::consumer::{Ack, ReplySource, ConsumerSupervisor, Extension, Message, DeliveryQueue, DeliveryRanges, SettleTicket};
+use crate::session::consumer::{
+    Ack, ConsumerSupervisor, DeliveryQueue, DeliveryRanges, Extension, Message, ReplySource,
+    SettleTicket,
+};
 use futures::Stream;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -56,7 +59,8 @@ impl Consumer {
     /// # }
     /// ```
     pub async fn next(&self) -> Result<Message, Error> {
-        let next = std::future::poll_fn(|context| self.supervisor.prefetch().poll_next(context)).await;
+        let next =
+            std::future::poll_fn(|context| self.supervisor.prefetch().poll_next(context)).await;
         next.unwrap_or_else(|| {
             let who = format!("the consumer of topic `{}`", self.topic);
             Err(Error::Closed { who })

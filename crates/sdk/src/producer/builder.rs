@@ -4,7 +4,7 @@ use super::Producer;
 use crate::error::Error;
 use crate::names::unique_name;
 use crate::session::cluster::ClusterConnections;
-use crate::session::producer::{PartitionProducer, BatchLimits, ProducerSpec};
+use crate::session::producer::{BatchLimits, PartitionProducer, ProducerSpec};
 use danube_core::TopicName;
 use danube_wire::proto::stream::{Delivery, SchemaReference, schema_reference::Version};
 use futures::future::try_join_all;

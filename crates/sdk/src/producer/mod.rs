@@ -213,7 +213,8 @@ impl Producer {
         let flushed = self.flush().await;
         self.partitions.iter().for_each(PartitionProducer::release);
         let tasks = std::mem::take(&mut self.tasks);
-        let limit = self.partitions.first().map(|partition| partition.timeout()).unwrap_or_default();
+        let limit =
+            self.partitions.first().map(|partition| partition.timeout()).unwrap_or_default();
         // Do not wait for an unresponsive broker; it will notice when the stream ends.
         let _ = tokio::time::timeout(limit, join_all(tasks)).await;
         flushed

@@ -36,7 +36,9 @@ impl Codec {
     /// broker.
     pub(super) fn validate(&self, payload: &[u8]) -> Result<(), String> {
         let Ok(schema) = &self.0 else { return Ok(()) };
-        schema.validate(payload, &PayloadLimits::default()).map_err(|faults| summarize_faults(&faults))
+        schema
+            .validate(payload, &PayloadLimits::default())
+            .map_err(|faults| summarize_faults(&faults))
     }
 
     pub(super) fn encode<T: Serialize + ?Sized>(&self, value: &T) -> Result<Bytes, String> {

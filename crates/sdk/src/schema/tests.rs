@@ -54,8 +54,10 @@ fn avro_protobuf_and_text_are_encoded() {
     let payload = avro.encode(&order).expect("an order");
     assert_eq!(payload, &[14, 6, b't', b'w', b'o'][..], "a bare datum");
     assert_eq!(avro.decode::<Order>(&payload).expect("as it was written"), order);
-    let protobuf =
-        schema_of("protobuf", r#"syntax = "proto3"; message Order { int32 id = 1; string note = 2; }"#);
+    let protobuf = schema_of(
+        "protobuf",
+        r#"syntax = "proto3"; message Order { int32 id = 1; string note = 2; }"#,
+    );
     let payload = protobuf.encode(&order).expect("an order");
     assert_eq!(payload, &[8, 7, 18, 3, b't', b'w', b'o'][..]);
     assert_eq!(protobuf.decode::<Order>(&payload).expect("as it was written"), order);

@@ -11,8 +11,8 @@ mod pace;
 pub(crate) use pace::SendUrgency;
 
 use crate::error::{Error, SessionFailure};
-use crate::session::cluster::{ClusterConnections, BrokerRoute};
-use crate::session::consumer::{SessionConsumer, DeliveryQueue};
+use crate::session::cluster::{BrokerRoute, ClusterConnections};
+use crate::session::consumer::{DeliveryQueue, SessionConsumer};
 use crate::session::producer::{FrameBudget, PartitionProducer};
 use danube_core::prefetch::CacheLines;
 use danube_wire::stream::{self, BrokerFrame, ClientFrame};
@@ -112,7 +112,10 @@ impl SessionState {
 
 impl BrokerSession {
     /// Opens a session with the broker of `route` in a background task.
-    pub(crate) fn start(cluster: &Arc<ClusterConnections>, route: BrokerRoute) -> Arc<BrokerSession> {
+    pub(crate) fn start(
+        cluster: &Arc<ClusterConnections>,
+        route: BrokerRoute,
+    ) -> Arc<BrokerSession> {
         let session = BrokerSession::new(route);
         tokio::spawn(Arc::clone(&session).run(Arc::clone(cluster)));
         session
@@ -174,7 +177,11 @@ impl BrokerSession {
     ///
     /// The caller must wake the returned waker after releasing its locks.
     #[must_use]
-    pub(crate) fn mark_ready(&self, sender: Option<ReadySender>, urgency: SendUrgency) -> Option<Waker> {
+    pub(crate) fn mark_ready(
+        &self,
+        sender: Option<ReadySender>,
+        urgency: SendUrgency,
+    ) -> Option<Waker> {
         let mut state = self.state.lock();
         state.ready.extend(sender);
         state.pacer.sender_ready(urgency);
@@ -225,14 +232,20 @@ impl BrokerSession {
             Ok(()) => {
                 let why = "the broker ended the session".to_owned();
                 let url = self.route.broker_url.clone();
-                SessionFailure::Transient { why: Error::Unreachable { url, why }, after: Duration::ZERO }
+                SessionFailure::Transient {
+                    why: Error::Unreachable { url, why },
+                    after: Duration::ZERO,
+                }
             }
         };
         cluster.session_ended();
         self.end(&failure);
     }
 
-    async fn serve(self: &Arc<BrokerSession>, cluster: &Arc<ClusterConnections>) -> Result<(), Error> {
+    async fn serve(
+        self: &Arc<BrokerSession>,
+        cluster: &Arc<ClusterConnections>,
+    ) -> Result<(), Error> {
         let url = &self.route.connect_url;
         let mut channel = cluster.channel(url).await?;
         let doing = format!("a session with the broker at `{url}`");
@@ -283,7 +296,8 @@ impl BrokerSession {
         }
         for closed in rest.producers_closed {
             let number = closed.producer;
-            let producer = self.change(|state| (state.producers.remove(&number), state.wait_if_unused()));
+            let producer =
+                self.change(|state| (state.producers.remove(&number), state.wait_if_unused()));
             if let Some(producer) = producer {
                 producer.closed();
             }
@@ -295,10 +309,14 @@ impl BrokerSession {
                 self.state.lock().queues.insert(queue.number(), queue);
             }
         }
-        for (queue, of_queue) in self.with_recipients(deliveries, |state, item| state.queues.get(&item.queue)) {
+        for (queue, of_queue) in
+            self.with_recipients(deliveries, |state, item| state.queues.get(&item.queue))
+        {
             queue.delivered(of_queue, now);
         }
-        for (queue, settled) in self.with_recipients(rest.settled, |state, item| state.queues.get(&item.queue)) {
+        for (queue, settled) in
+            self.with_recipients(rest.settled, |state, item| state.queues.get(&item.queue))
+        {
             queue.settled(settled);
         }
         for left in rest.left {

@@ -78,7 +78,15 @@ fn is_unavailable(status: &Status) -> bool {
 impl ClusterConnections {
     pub(crate) fn new(url: String, options: ClientOptions) -> ClusterConnections {
         let (others, standalone, channels, sessions) = Default::default();
-        ClusterConnections { url, options, other_brokers: others, standalone, channels, sessions, schemas: SchemaCache::default() }
+        ClusterConnections {
+            url,
+            options,
+            other_brokers: others,
+            standalone,
+            channels,
+            sessions,
+            schemas: SchemaCache::default(),
+        }
     }
 
     /// Returns the service address that the client was configured with.
@@ -128,8 +136,9 @@ impl ClusterConnections {
     /// Returns the route to the broker that serves `topic`, or else to the first broker that
     /// responds. Any broker can resolve a pattern.
     pub(crate) async fn route(&self, topic: &str) -> Result<BrokerRoute, Error> {
-        let is_in_session =
-            |route: &BrokerRoute| self.sessions.lock().get(route).is_some_and(|session| !session.is_ended());
+        let is_in_session = |route: &BrokerRoute| {
+            self.sessions.lock().get(route).is_some_and(|session| !session.is_ended())
+        };
         let standalone = self.standalone.lock().clone();
         if let Some(route) = standalone.filter(is_in_session) {
             return Ok(route);
@@ -165,7 +174,10 @@ impl ClusterConnections {
             let response = match self.channel(&url).await {
                 Ok(channel) => {
                     let pending = call(DiscoveryClient::new(channel));
-                    Ok(self.options.call(pending.inspect_ok(|reply| self.update_brokers(reply.metadata()))).await)
+                    Ok(self
+                        .options
+                        .call(pending.inspect_ok(|reply| self.update_brokers(reply.metadata())))
+                        .await)
                 }
                 Err(error) => Err(error),
             };
@@ -207,7 +219,10 @@ impl ClusterConnections {
     }
 
     /// Returns the session with the broker of `route`, starting one if none is open.
-    pub(crate) fn session(self: &Arc<ClusterConnections>, route: &BrokerRoute) -> Arc<BrokerSession> {
+    pub(crate) fn session(
+        self: &Arc<ClusterConnections>,
+        route: &BrokerRoute,
+    ) -> Arc<BrokerSession> {
         let mut sessions = self.sessions.lock();
         if let Some(session) = sessions.get(route)
             && !session.is_ended()

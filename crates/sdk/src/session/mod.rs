@@ -4,8 +4,8 @@
 //! producers and consumers. The session pulls outgoing data from their state and routes responses
 //! back to it, so these modules form one unit.
 
+pub(crate) mod broker_session;
 pub(crate) mod cluster;
 pub(crate) mod consumer;
-pub(crate) mod broker_session;
 pub(crate) mod producer;
 mod schema_cache;

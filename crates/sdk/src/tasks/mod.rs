@@ -83,7 +83,9 @@ impl Client {
             reason: reason.unwrap_or_default().into(),
         };
         Ok(self
-            .call_with_retry(topic, request, |mut tasks, request| async move { tasks.cancel_tasks(request).await })
+            .call_with_retry(topic, request, |mut tasks, request| async move {
+                tasks.cancel_tasks(request).await
+            })
             .await?
             .interrupted)
     }
@@ -97,9 +99,11 @@ impl Client {
             answer: answer.into(),
             ..Default::default()
         };
-        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.resume_task(request).await })
-            .await
-            .map(drop)
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.resume_task(request).await
+        })
+        .await
+        .map(drop)
     }
 
     /// Creates or replaces a schedule on which the broker publishes `message`. The payload must be
@@ -147,19 +151,19 @@ impl Client {
     ) -> Result<(), Error> {
         let request =
             proto::SetScheduleRequest { topic: topic.into(), name: name.into(), schedule };
-        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.set_schedule(request).await })
-            .await
-            .map(drop)
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.set_schedule(request).await
+        })
+        .await
+        .map(drop)
     }
 
     async fn create_queue(&self, topic: &str) -> Result<(), Error> {
         if !is_pattern(topic) && self.cluster.partitions_with_retry(topic).await?.is_empty() {
             let request = proto::CreateQueueRequest { topic: topic.into() };
-            self.call_with_retry(
-                topic,
-                request,
-                |mut tasks, request| async move { tasks.create_queue(request).await },
-            )
+            self.call_with_retry(topic, request, |mut tasks, request| async move {
+                tasks.create_queue(request).await
+            })
             .await?;
         }
         Ok(())

@@ -85,7 +85,8 @@ impl Client {
         request: NewMessage,
     ) -> Result<Message, Error> {
         let cached = self.task_producer(topic).await?;
-        let has_recent_reply = cached.last_reply.lock().is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
+        let has_recent_reply =
+            cached.last_reply.lock().is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
         if !has_recent_reply && !Box::pin(self.probe(topic, None)).await?.has_consumers {
             return Err(Error::NoResponder { topic: topic.to_owned() });
         }
@@ -140,8 +141,10 @@ impl Client {
         offset: Option<u64>,
     ) -> Result<proto::ProbeTaskResponse, Error> {
         let request = proto::ProbeTaskRequest { topic: topic.into(), offset };
-        self.call_with_retry(topic, request, |mut tasks, request| async move { tasks.probe_task(request).await })
-            .await
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.probe_task(request).await
+        })
+        .await
     }
 
     async fn subscribe_to_replies(&self, topic: &str) -> Result<ReplySubscription, Error> {

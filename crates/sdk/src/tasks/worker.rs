@@ -4,7 +4,7 @@
 //! not interrupt it.
 
 use crate::message::millis;
-use crate::session::consumer::{TaskLease, WorkerLeases, TaskCommand};
+use crate::session::consumer::{TaskCommand, TaskLease, WorkerLeases};
 use crate::{Client, Consumer, ConsumerBuilder, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{CHECKPOINT_LEN_MAX, attribute};
@@ -123,10 +123,12 @@ impl Task {
         let caller =
             self.attribute(attribute::REPLY_TO).zip(self.attribute(attribute::CORRELATION_ID));
         let command = match (result, caller) {
-            (Ok(Outcome::Park(Park(park))), _) => match self.lease.send(&TaskCommand::Park(park)).await {
-                Ok(_) => return Ok(()),
-                Err(error) => TaskCommand::Nack(error.to_string()),
-            },
+            (Ok(Outcome::Park(Park(park))), _) => {
+                match self.lease.send(&TaskCommand::Park(park)).await {
+                    Ok(_) => return Ok(()),
+                    Err(error) => TaskCommand::Nack(error.to_string()),
+                }
+            }
             (Err(reason), None) => TaskCommand::Nack(reason),
             (Ok(_), None) => TaskCommand::Ack,
             (result, Some((topic, id))) => {
@@ -238,8 +240,10 @@ impl WorkerBuilder {
     {
         let WorkerBuilder { client, topic, consumer, concurrency } = self;
         client.create_queue(&topic).await?;
-        let slots =
-            Arc::new(WorkerSlots { free: Semaphore::new(concurrency as usize), busy: RwLock::new(()) });
+        let slots = Arc::new(WorkerSlots {
+            free: Semaphore::new(concurrency as usize),
+            busy: RwLock::new(()),
+        });
         let (shared, work) = (Arc::clone(&slots), Arc::new(work));
         let leases = WorkerLeases::new(move |lease| {
             let (task, work) =

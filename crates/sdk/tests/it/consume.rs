@@ -1,6 +1,6 @@
 //! Tests of consuming: deliveries, credit, leases, reconnects and closing.
 
-use crate::server::{MockBroker, MockSession, wait_for, delivered};
+use crate::server::{MockBroker, MockSession, delivered, wait_for};
 use danube_sdk::{Consumer, ConsumerBuilder, Error, FaultKind, Position};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -36,7 +36,8 @@ async fn a_received_message_has_all_its_fields() {
     });
     let mut stream = server.session().await;
     let request = stream.join().await;
-    let consumer = wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
+    let consumer =
+        wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
     let open = request.open;
     assert_eq!((request.topics, open.subscription.as_str()), (vec!["/default/t".into()], "s"));
     assert_eq!(
@@ -117,7 +118,10 @@ async fn leases_of_prefetched_messages_are_extended() {
         }
     }
     for offset in [11, 13] {
-        assert_eq!(wait_for("a message", consumer.next()).await.expect("received").offset(), offset);
+        assert_eq!(
+            wait_for("a message", consumer.next()).await.expect("received").offset(),
+            offset
+        );
     }
 }
 
@@ -178,7 +182,9 @@ async fn a_refused_subscribe_returns_the_brokers_reason() {
         );
     let mut stream = server.session().await;
     let consumer = stream.next_subscribe().await.open.consumer;
-    stream.detach_consumer(consumer, 0, proto::Refusal::Precondition, "it has a consumer already").await;
+    stream
+        .detach_consumer(consumer, 0, proto::Refusal::Precondition, "it has a consumer already")
+        .await;
     let refused = wait_for("an error", subscribing).await.expect("no panic").expect_err("refused");
     assert!(
         matches!(&refused, Error::Refused { kind: FaultKind::Precondition, .. })
@@ -245,7 +251,8 @@ async fn all_partitions_are_received() {
     for (queue, topic) in (1..).zip(&topics) {
         stream.joined(request.open.consumer, queue, topic).await;
     }
-    let consumer = wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
+    let consumer =
+        wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
     for queue in [1, 2] {
         let messages = vec![delivered(0, 1)];
         stream.deliver(Deliveries { queue, epoch: 1, lease_ms: 30_000, messages }).await;
@@ -282,8 +289,12 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     }
     let fleet = wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
 
-    stream.detach_consumer_from("/default/deleted", (number, 1), proto::Refusal::NotFound, "gone").await;
-    stream.detach_consumer_from("/default/moved", (number, 2), proto::Refusal::Moved, "unloaded").await;
+    stream
+        .detach_consumer_from("/default/deleted", (number, 1), proto::Refusal::NotFound, "gone")
+        .await;
+    stream
+        .detach_consumer_from("/default/moved", (number, 2), proto::Refusal::Moved, "unloaded")
+        .await;
     let joined = stream.next(|heard| &mut heard.rest.joins).await.topics;
     assert_eq!(
         joined,
@@ -293,8 +304,9 @@ async fn a_pattern_rejoins_moved_topics_but_not_deleted_ones() {
     stream.joined(number, 3, "/default/moved").await;
     let messages = vec![delivered(0, 1)];
     stream.deliver(Deliveries { queue: 3, epoch: 1, lease_ms: 30_000, messages }).await;
-    let message =
-        wait_for("a message", fleet.next()).await.expect("the deletion is not reported as an error");
+    let message = wait_for("a message", fleet.next())
+        .await
+        .expect("the deletion is not reported as an error");
     assert_eq!(message.topic(), "/default/moved");
 }
 

@@ -1,6 +1,6 @@
 //! Tests of opening producers, batching, flow control and timeouts.
 
-use crate::server::{MockBroker, MockSession, wait_for, messages, opened, payloads};
+use crate::server::{MockBroker, MockSession, messages, opened, payloads, wait_for};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer};
 use danube_wire::proto::stream as proto;
 use std::collections::HashMap;
@@ -140,7 +140,8 @@ async fn all_producers_share_one_session_and_the_last_one_ends_it() {
     let (one, other) = (stream.open(0).await, stream.open(0).await);
     assert_ne!(one.producer, other.producer);
     assert_ne!(one.producer_name, other.producer_name, "names of their own");
-    let (first, second, client) = wait_for("both", opening).await.expect("no panic").expect("opened");
+    let (first, second, client) =
+        wait_for("both", opening).await.expect("no panic").expect("opened");
 
     let closing = tokio::spawn(async move { first.close().await });
     stream.close().await;
@@ -278,7 +279,8 @@ async fn a_refused_open_returns_the_brokers_reason() {
         let mut stream = server.session().await;
         let open = stream.next_open_request().await;
         stream.refuse(open.producer, (0, 0), refusal, "no such thing").await;
-        let refused = wait_for("the refusal", opening).await.expect("no panic").expect_err("refused");
+        let refused =
+            wait_for("the refusal", opening).await.expect("no panic").expect_err("refused");
         match refused {
             Error::Refused { kind: found, reason, .. } => {
                 assert_eq!((found, reason.as_str()), (kind, "no such thing"));
@@ -339,7 +341,8 @@ async fn unresponsive_topics_do_not_block_others() {
         stream.open(0).await;
     }
     let producers = wait_for("the producers", opening).await.expect("no panic");
-    let producers: Vec<Producer> = producers.into_iter().map(|opened| opened.expect("opened")).collect();
+    let producers: Vec<Producer> =
+        producers.into_iter().map(|opened| opened.expect("opened")).collect();
     let (other, silent) = producers.split_last().expect("there are some");
     for producer in silent {
         drop(producer.enqueue(NewMessage::new("unanswered")).await.expect("room"));

@@ -1,6 +1,6 @@
 //! Tests of resending after refusals, broker crashes, topic moves and fencing.
 
-use crate::server::{MockBroker, MockSession, wait_for, payloads};
+use crate::server::{MockBroker, MockSession, payloads, wait_for};
 use danube_sdk::{Error, FaultKind, NewMessage, Producer, Receipt};
 use danube_wire::proto::stream::Refusal;
 

@@ -5,7 +5,9 @@ use danube_sdk::{Client, Error, FaultKind};
 use std::sync::{Arc, Mutex};
 
 /// Returns a replaceable token and a callback that reads its current value.
-fn rotating_token(token: &str) -> (Arc<Mutex<String>>, impl Fn() -> Result<String, String> + use<>) {
+fn rotating_token(
+    token: &str,
+) -> (Arc<Mutex<String>>, impl Fn() -> Result<String, String> + use<>) {
     let current_token = Arc::new(Mutex::new(token.to_owned()));
     let read = Arc::clone(&current_token);
     (current_token, move || Ok(read.lock().expect("no panic").clone()))

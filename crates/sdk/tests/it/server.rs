@@ -7,7 +7,8 @@ use danube_wire::proto::danube as compatible;
 use danube_wire::proto::stream as proto;
 use danube_wire::record::Record;
 use danube_wire::stream::{
-    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, StreamHandler, SessionServer,
+    Batch, BrokerFrame, ClientFrame, ClientFrames, Delivered, Deliveries, SessionServer,
+    StreamHandler,
 };
 use prost::Message as _;
 use proto::schemas_server::{Schemas, SchemasServer};
@@ -73,7 +74,8 @@ impl MockBroker {
         let address = own_loopback_address();
         let made = rcgen::generate_simple_self_signed([address.clone()]).expect("a certificate");
         let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
-        let server = MockBroker::start_with(&format!("{address}:0"), Some((certificate, key))).await;
+        let server =
+            MockBroker::start_with(&format!("{address}:0"), Some((certificate, key))).await;
         token.clone_into(&mut server.topology.token.lock().expect("no panic"));
         server
     }
@@ -112,7 +114,10 @@ impl MockBroker {
             serving = serving.tls_config(tls).expect("a certificate");
         }
         let serving = serving
-            .add_service(SessionServer::new(MockSessionService(begun, topology.token.clone()), 1 << 20))
+            .add_service(SessionServer::new(
+                MockSessionService(begun, topology.token.clone()),
+                1 << 20,
+            ))
             .add_service(SchemasServer::new(MockRegistry(topology.clone())))
             .add_service(DiscoveryServer::new(discovery))
             .serve_with_incoming(TcpListenerStream::new(listener));
@@ -441,7 +446,13 @@ impl MockSession {
     }
 
     /// Detaches a consumer from `/default/t` with the given refusal.
-    pub async fn detach_consumer(&self, consumer: u32, queue: u32, why: proto::Refusal, reason: &str) {
+    pub async fn detach_consumer(
+        &self,
+        consumer: u32,
+        queue: u32,
+        why: proto::Refusal,
+        reason: &str,
+    ) {
         self.detach_consumer_from("/default/t", (consumer, queue), why, reason).await;
     }
 

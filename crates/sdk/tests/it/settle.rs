@@ -1,7 +1,7 @@
 //! Tests of acks, nacks and lease extensions, and of the broker's responses to them.
 
 use crate::consume::{subscribed, subscribed_with};
-use crate::server::{MockBroker, wait_for, delivered_of};
+use crate::server::{MockBroker, delivered_of, wait_for};
 use danube_sdk::{ConsumerBuilder, Error, Message};
 use danube_wire::proto::stream as proto;
 use danube_wire::stream::Deliveries;
@@ -165,7 +165,8 @@ async fn an_ack_timeout_causes_a_reconnect() {
         tokio::spawn(async move { client.consumer("/default/t", "s").subscribe().await });
     let mut stream = server.session().await;
     stream.join().await;
-    let consumer = wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
+    let consumer =
+        wait_for("the consumer", subscribing).await.expect("no panic").expect("subscribed");
     stream.deliver_all(0..1, 30_000).await;
     let messages = receive(&consumer, 1).await;
     let lost = wait_for("an answer", consumer.ack(&messages[0])).await.expect_err("never answered");

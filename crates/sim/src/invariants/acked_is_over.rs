@@ -7,9 +7,9 @@ use danube_core::delivery::EngineEffect;
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
     match sight {
-        Sight::Effect(EngineEffect::Deliver { offset, .. } | EngineEffect::DeadLetter { offset, .. })
-            if ledger.acked.contains_key(&offset.0) =>
-        {
+        Sight::Effect(
+            EngineEffect::Deliver { offset, .. } | EngineEffect::DeadLetter { offset, .. },
+        ) if ledger.acked.contains_key(&offset.0) => {
             Err(format!("offset {offset} was acknowledged"))
         }
         _ => Ok(()),

@@ -2,7 +2,7 @@
 //! told so, and nothing changes.
 
 use crate::{Ledger, Sight};
-use danube_core::delivery::{EventOutcome, EngineEffect, EngineEvent};
+use danube_core::delivery::{EngineEffect, EngineEvent, EventOutcome};
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
@@ -17,7 +17,9 @@ pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
     if !holds && !is_stale {
         return Err(format!("{event:?} does not come from the holder and is heard"));
     }
-    let changes = |effect: &&EngineEffect| matches!(effect, EngineEffect::Record(_) | EngineEffect::Deliver { .. });
+    let changes = |effect: &&EngineEffect| {
+        matches!(effect, EngineEffect::Record(_) | EngineEffect::Deliver { .. })
+    };
     match effects.iter().find(changes) {
         Some(effect) if is_stale => Err(format!("{event:?} is stale and leads to {effect:?}")),
         _ => Ok(()),

@@ -6,7 +6,9 @@ use danube_core::delivery::EngineEffect;
 
 /// See the module.
 pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Effect(EngineEffect::Deliver { consumer, offset, .. }) = sight else { return Ok(()) };
+    let Sight::Effect(EngineEffect::Deliver { consumer, offset, .. }) = sight else {
+        return Ok(());
+    };
     if let Some(holding) = ledger.out.get(&offset.0) {
         return Err(format!("offset {offset} is out already: {holding:?}"));
     }

@@ -1,7 +1,9 @@
 //! A work queue in which ten thousand jobs wait for another try in an hour goes on with new ones, and
 //! their bodies do not fill the memory, whatever becomes of them.
 
-use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine, WaitReason};
+use danube_core::delivery::{
+    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, WaitReason,
+};
 use danube_core::{ConsumerId, FailurePolicy, Offset, PoisonPolicy, SubscriptionType, Tick};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +42,10 @@ struct Desk {
 
 impl Desk {
     fn new(kind: SubscriptionType) -> Desk {
-        let config = EngineConfig { body_bytes_max: BODIES * 1_000, ..EngineConfig::new(kind, policy(5), 64) };
+        let config = EngineConfig {
+            body_bytes_max: BODIES * 1_000,
+            ..EngineConfig::new(kind, policy(5), 64)
+        };
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
         let (now, bodies, copies) = (Tick(0), BTreeSet::new(), Vec::new());
         let mut desk = Desk { engine, now, tail: 0, bodies, bodies_max: 0, copies, acked: 0 };
@@ -92,8 +97,12 @@ impl Desk {
     fn read(&mut self, from: Offset, max: u32) -> (Vec<FetchedMessage>, Offset) {
         let end = (from.0 + u64::from(max)).min(self.tail);
         let key = |offset| Arc::from(format!("key-{offset}"));
-        let item =
-            |offset| FetchedMessage { offset: Offset(offset), key: key(offset), len: 1_000, task: None };
+        let item = |offset| FetchedMessage {
+            offset: Offset(offset),
+            key: key(offset),
+            len: 1_000,
+            task: None,
+        };
         self.bodies.extend((from.0..end).map(Offset));
         self.bodies_max = self.bodies_max.max(self.bodies.len());
         ((from.0..end).map(item).collect(), Offset(end))
@@ -114,13 +123,19 @@ fn ten_thousand_delayed_messages_hold_up_nobody() {
         assert!(desk.bodies.len() <= 64, "{kind:?}: {} bodies wait as well", desk.bodies.len());
         desk.publish(NEW);
         assert_eq!(desk.acked, NEW, "{kind:?}: new ones are held up");
-        assert!(matches!(desk.engine.wait_reason(desk.now), WaitReason::AwaitingRetry { .. }), "{kind:?}");
+        assert!(
+            matches!(desk.engine.wait_reason(desk.now), WaitReason::AwaitingRetry { .. }),
+            "{kind:?}"
+        );
 
         // All are due at the same moment, and read again as they can go.
         desk.bodies_max = 0;
         desk.now = desk.now.after_ms(HOUR_MS);
         desk.tell(EngineEvent::Deadline);
-        assert_eq!((desk.acked, desk.engine.wait_reason(desk.now)), (DELAYED + NEW, WaitReason::Drained));
+        assert_eq!(
+            (desk.acked, desk.engine.wait_reason(desk.now)),
+            (DELAYED + NEW, WaitReason::Drained)
+        );
         assert!(desk.bodies_max <= 64 + 2 * 64, "{kind:?}: {} bodies at once", desk.bodies_max);
     }
 }

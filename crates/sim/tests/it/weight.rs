@@ -4,7 +4,9 @@
 //! million messages.
 
 use super::HEAP;
-use danube_core::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
+use danube_core::delivery::{
+    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+};
 use danube_core::task::TaskOptions;
 use danube_core::{ConsumerId, FailurePolicy, Offset, SubscriptionType, Tick, WallMs};
 use std::sync::Arc;
@@ -42,7 +44,9 @@ fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) 
                     let items = (from.0..next.0).map(item).collect();
                     events.push(EngineEvent::Fetched { items, next });
                 }
-                EngineEffect::Deliver { .. } => events.push(EngineEvent::Drained { consumer, count: 1 }),
+                EngineEffect::Deliver { .. } => {
+                    events.push(EngineEvent::Drained { consumer, count: 1 })
+                }
                 _ => {}
             }
         }
@@ -101,11 +105,23 @@ fn a_million_delayed_and_one_that_is_not() -> DeliveryEngine {
     let config = EngineConfig::new(SubscriptionType::Shared, FailurePolicy::default(), 64);
     let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(MILLION + 1));
     let mut effects = Vec::new();
-    engine.step(Tick(0), EngineEvent::Opened { consumer: ConsumerId(1), capacity: 64 }, &mut effects);
+    engine.step(
+        Tick(0),
+        EngineEvent::Opened { consumer: ConsumerId(1), capacity: 64 },
+        &mut effects,
+    );
     while let Some(EngineEffect::Fetch { from, max }) = std::mem::take(&mut effects).pop() {
         let item = |offset| {
-            let task = TaskOptions { deliver_at: Some(WallMs(MILLION - offset)), ..TaskOptions::default() };
-            FetchedMessage { offset: Offset(offset), key: Arc::default(), len: 1, task: Some(Box::new(task)) }
+            let task = TaskOptions {
+                deliver_at: Some(WallMs(MILLION - offset)),
+                ..TaskOptions::default()
+            };
+            FetchedMessage {
+                offset: Offset(offset),
+                key: Arc::default(),
+                len: 1,
+                task: Some(Box::new(task)),
+            }
         };
         let next = from.plus(max.into());
         engine.step(

@@ -1,7 +1,9 @@
 //! Each thing that a queue can do, by itself and at the size that is promised.
 
 use super::{Driver, Held, LEASE_MS};
-use danube_core::delivery::{EventOutcome, DEDUP_KEYS_MAX, EngineEvent, ParkOptions, TaskHeartbeat};
+use danube_core::delivery::{
+    DEDUP_KEYS_MAX, EngineEvent, EventOutcome, ParkOptions, TaskHeartbeat,
+};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use std::collections::BTreeSet;
 
@@ -17,7 +19,9 @@ impl Driver {
     /// Acknowledges up to so many deliveries; their offsets.
     fn work(&mut self, max: usize) -> Vec<u64> {
         let one = || {
-            self.delivered.pop_front().inspect(|held| assert_eq!(self.ack(*held), EventOutcome::Applied))
+            self.delivered
+                .pop_front()
+                .inspect(|held| assert_eq!(self.ack(*held), EventOutcome::Applied))
         };
         std::iter::from_fn(one).take(max).map(|(offset, _)| offset.0).collect()
     }
@@ -253,15 +257,18 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
     queue.join(1, 1);
     queue.publish("k", "", 2);
     let (offset, attempt) = queue.next();
-    let park =
-        Box::new(ParkOptions { timeout_ms: Some(3_600_000), default: (*b"no").into(), ..ParkOptions::default() });
+    let park = Box::new(ParkOptions {
+        timeout_ms: Some(3_600_000),
+        default: (*b"no").into(),
+        ..ParkOptions::default()
+    });
     queue.tell([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
-    assert_eq!(
-        (queue.work(9), &*queue.why()),
-        (vec![1], "offset 0 is parked until it is resumed")
-    );
+    assert_eq!((queue.work(9), &*queue.why()), (vec![1], "offset 0 is parked until it is resumed"));
     queue.restart(3_600_000);
-    assert_eq!(queue.tell([EngineEvent::Resumed { offset, answer: (*b"yes").into() }]), EventOutcome::Stale);
+    assert_eq!(
+        queue.tell([EngineEvent::Resumed { offset, answer: (*b"yes").into() }]),
+        EventOutcome::Stale
+    );
     queue.join(1, 1);
     assert_eq!(queue.next().1.number, 1);
     assert_eq!(queue.journal.tasks().saved[&offset].answer.as_deref(), Some(&b"no"[..]));
@@ -291,7 +298,10 @@ fn what_an_official_client_has_read_ahead_is_its_own_after_a_restart() {
             queue.join_officially(1);
         }
         queue.wait(LEASE_MS - 1);
-        assert_eq!(queue.tell([EngineEvent::Acked { offset, attempt: None }]), EventOutcome::Applied);
+        assert_eq!(
+            queue.tell([EngineEvent::Acked { offset, attempt: None }]),
+            EventOutcome::Applied
+        );
     }
     assert_eq!(queue.delivered, []);
 }

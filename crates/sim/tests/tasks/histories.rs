@@ -4,7 +4,9 @@
 use super::model::{Entry, Model, State};
 use super::{Driver, LEASE_MS, RETRY_MS};
 use danube_core::delivery::records::EndReason;
-use danube_core::delivery::{EventOutcome, EngineEvent, ParkOptions, Progress, ProgressStep, DeliveryEngine, WaitReason};
+use danube_core::delivery::{
+    DeliveryEngine, EngineEvent, EventOutcome, ParkOptions, Progress, ProgressStep, WaitReason,
+};
 use danube_core::task::{Priority, QueuePolicy};
 use danube_core::{ConsumerId, Offset, SubscriptionType};
 use proptest::prelude::*;
@@ -173,7 +175,8 @@ impl History {
                 {
                     entry.state = State::Waiting { from: 0 };
                 }
-                self.driver.tell([EngineEvent::Resumed { offset: Offset(at as u64), answer: [].into() }]);
+                self.driver
+                    .tell([EngineEvent::Resumed { offset: Offset(at as u64), answer: [].into() }]);
             }
             Act::Cancel(root) => self.cancel(root)?,
             Act::Wait(ms) => {
@@ -331,9 +334,9 @@ fn plant(driver: &mut Driver, fault: Fault) {
     let mut steps = driver.journal.snapshot_steps();
     match fault {
         Fault::ForgetsLeases => steps.retain(|step| !matches!(step, ProgressStep::Task(_))),
-        Fault::ForgetsAcks => {
-            steps.retain(|step| !matches!(step, ProgressStep::Finished { .. } | ProgressStep::Moved { .. }))
-        }
+        Fault::ForgetsAcks => steps.retain(|step| {
+            !matches!(step, ProgressStep::Finished { .. } | ProgressStep::Moved { .. })
+        }),
         Fault::ForgetsTombstones => driver.cancelled.clear(),
         Fault::ForgetsLimits => driver.config.queue = QueuePolicy::default().into(),
         Fault::ForgetsPriorities => {

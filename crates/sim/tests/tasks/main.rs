@@ -8,7 +8,8 @@ mod histories;
 mod model;
 
 use danube_core::delivery::{
-    EventOutcome, AttemptId, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine, WaitReason,
+    AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome,
+    FetchedMessage, Progress, WaitReason,
 };
 use danube_core::task::{QueuePolicy, TaskOptions, attribute};
 use danube_core::{
@@ -162,7 +163,8 @@ impl Driver {
     fn tell(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> EventOutcome {
         let answer = self.step(events.into_iter().collect());
         while let Some(read) = self.reads.pop_front_if(|_| !self.is_slow) {
-            let (EngineEffect::Fetch { from, max } | EngineEffect::Refetch { from, max }) = read else {
+            let (EngineEffect::Fetch { from, max } | EngineEffect::Refetch { from, max }) = read
+            else {
                 continue;
             };
             let next = from.plus(max.into());
@@ -195,13 +197,17 @@ impl Driver {
                     self.delivered.push_back((offset, AttemptId { number, consumer, epoch }));
                     taken.push(EngineEvent::Drained { consumer, count: 1 });
                 }
-                EngineEffect::Fetch { .. } | EngineEffect::Refetch { .. } => self.reads.push_back(effect),
+                EngineEffect::Fetch { .. } | EngineEffect::Refetch { .. } => {
+                    self.reads.push_back(effect)
+                }
                 EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                     self.bodies.remove(&offset);
                 }
                 EngineEffect::Revoke { offset, attempt } => self.revoked.push((offset, attempt)),
                 EngineEffect::Record(step) => self.journal.apply(&step),
-                EngineEffect::CancelQueued { .. } | EngineEffect::DeadLetter { .. } | EngineEffect::Note(_) => {}
+                EngineEffect::CancelQueued { .. }
+                | EngineEffect::DeadLetter { .. }
+                | EngineEffect::Note(_) => {}
             }
         }
         if !taken.is_empty() {

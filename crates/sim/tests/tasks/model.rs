@@ -2,7 +2,7 @@
 //! which of several duplicates was dropped, and to whom a task went.
 
 use super::{ATTEMPTS_MAX, Held, LEASE_MS, RETRY_MS};
-use danube_core::delivery::{RECONNECT_GRACE_MS_MAX, AttemptId};
+use danube_core::delivery::{AttemptId, RECONNECT_GRACE_MS_MAX};
 use danube_core::task::TaskOptions;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -39,11 +39,13 @@ impl Compactor {
         });
         let files: io::Result<Vec<_>> = files.collect();
         let dir = self.shared.options.dir.clone();
-        let failed = |error| MaintenanceError::io("adopt the segments of another log into", &dir, &error);
+        let failed =
+            |error| MaintenanceError::io("adopt the segments of another log into", &dir, &error);
         let files = files.map_err(failed)?;
         // Register the files first, so that after a failure the next checkpoint deletes them.
-        let written =
-            |source: &SnapshotSegment| former.sealed.get(&source.number).copied().unwrap_or(source.len);
+        let written = |source: &SnapshotSegment| {
+            former.sealed.get(&source.number).copied().unwrap_or(source.len)
+        };
         self.sealed.extend(files.iter().map(|(source, target)| (target.number, written(source))));
         self.dirty = true;
         transfer(&files).and_then(|()| self.shared.disk.sync_dir(&dir)).map_err(failed)?;
@@ -80,8 +82,11 @@ impl TopicState {
         if self.deleted || self.recorded || from.adoptable_bytes() == 0 {
             return;
         }
-        self.extents =
-            from.extents.iter().map(|extent| Extent { file: numbers[&extent.file], ..*extent }).collect();
+        self.extents = from
+            .extents
+            .iter()
+            .map(|extent| Extent { file: numbers[&extent.file], ..*extent })
+            .collect();
         self.gaps = from.gaps.iter().copied().filter(|(_, end)| *end <= from.sealed).collect();
         self.lineage = from.lineage.clone();
         self.time = from.extents.back().map_or(0, |last| last.last_time);

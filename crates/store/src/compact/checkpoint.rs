@@ -8,7 +8,7 @@
 mod codec;
 
 use crate::disk::is_full;
-use crate::disk::{Disk, write_atomically, read_available};
+use crate::disk::{Disk, read_available, write_atomically};
 use crate::error::OpenError;
 use crate::format::directory::TopicDirectory;
 use crate::format::header::file_number;
@@ -72,7 +72,11 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
 
 /// Writes a checkpoint like [`store`]. If the disk is full, deletes the reserve file and retries
 /// once.
-pub(crate) fn store_using_reserve(disk: &dyn Disk, dir: &Path, checkpoint: &Checkpoint) -> io::Result<u64> {
+pub(crate) fn store_using_reserve(
+    disk: &dyn Disk,
+    dir: &Path,
+    checkpoint: &Checkpoint,
+) -> io::Result<u64> {
     store(disk, dir, checkpoint).or_else(|error| {
         if !is_full(&error) {
             return Err(error);

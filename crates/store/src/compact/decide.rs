@@ -81,7 +81,10 @@ impl SegmentUsage {
 
 /// Plans compaction for `files`, which must be sorted by file number. Returns the groups to merge,
 /// and the journal files that await compaction or are too recent for it.
-pub(super) fn plan_compaction(files: &[SegmentUsage], rules: &CompactionRules) -> (Vec<CompactionGroup>, BTreeSet<u64>) {
+pub(super) fn plan_compaction(
+    files: &[SegmentUsage],
+    rules: &CompactionRules,
+) -> (Vec<CompactionGroup>, BTreeSet<u64>) {
     let used = files.iter().filter(|file| file.extents > 0);
     let (journal, compacted): (Vec<&SegmentUsage>, Vec<&SegmentUsage>) =
         used.partition(|file| is_journal(file.file));
@@ -133,14 +136,25 @@ mod tests {
     use crate::format::header::compacted_number;
 
     const MIB: u64 = 1 << 20;
-    const RULES: CompactionRules =
-        CompactionRules { keep_from: 0, large_frame: 32 << 10, group_max: 128 * MIB, is_full: false };
+    const RULES: CompactionRules = CompactionRules {
+        keep_from: 0,
+        large_frame: 32 << 10,
+        group_max: 128 * MIB,
+        is_full: false,
+    };
 
     /// Returns a full 64 MiB journal file with `live` MiB retained in `extents` extents, in frames
     /// of `frame` bytes.
     fn journal(file: u64, live: u64, extents: u64, frame: u64) -> SegmentUsage {
         let (live, written) = (live * MIB, 64 * MIB);
-        SegmentUsage { file, written, live, frames: live / frame, extents, ..SegmentUsage::default() }
+        SegmentUsage {
+            file,
+            written,
+            live,
+            frames: live / frame,
+            extents,
+            ..SegmentUsage::default()
+        }
     }
 
     fn compacted(level: u8, count: u64, live: u64, extents: u64) -> SegmentUsage {
@@ -234,7 +248,8 @@ mod tests {
             };
             for keep_from in [0, u64::MAX] {
                 let is_full = keep_from == 0;
-                let rules = CompactionRules { keep_from, large_frame: u64::MAX, group_max: 0, is_full };
+                let rules =
+                    CompactionRules { keep_from, large_frame: u64::MAX, group_max: 0, is_full };
                 assert!(plan_compaction(&[file, file], &rules).0.len() <= 2);
             }
         }

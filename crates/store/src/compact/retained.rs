@@ -35,13 +35,20 @@ impl RetainedOffsets {
 
     /// Returns whether all messages of `extent` can be dropped.
     pub(super) fn can_drop(&self, extent: &Extent) -> bool {
-        let is_done = || is_fully_acked(&self.retention, &RetentionSpan::of(extent), &self.finished);
+        let is_done =
+            || is_fully_acked(&self.retention, &RetentionSpan::of(extent), &self.finished);
         extent.end <= self.keep_from || (self.trims && is_done())
     }
 
     /// Returns whether so few messages of `extent` are retained that rewriting it is worthwhile.
     pub(super) fn is_sparse(&self, extent: &Extent) -> bool {
-        self.trims && is_sparse(&self.retention, &RetentionSpan::of(extent), extent.records, &self.finished)
+        self.trims
+            && is_sparse(
+                &self.retention,
+                &RetentionSpan::of(extent),
+                extent.records,
+                &self.finished,
+            )
     }
 
     /// Returns the first retained offset at or after `offset`.

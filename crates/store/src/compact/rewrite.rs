@@ -12,7 +12,7 @@ use crate::format::directory::TopicDirectory;
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
 use crate::read::{ReadFailure, classify_failure};
-use crate::segment::{SegmentWriter, FrameMessages, ExtentReader, ExtentItem};
+use crate::segment::{ExtentItem, ExtentReader, FrameMessages, SegmentWriter};
 use crate::shared::SharedLog;
 use crate::topic::{ReadRange, Topic, TopicState};
 use danube_core::WallMs;
@@ -31,7 +31,11 @@ struct ExtentReplacement {
 
 impl Compactor {
     /// Merges the segments of `group` into one compacted file.
-    pub(super) fn rewrite(&mut self, group: &CompactionGroup, now: WallMs) -> Result<(), MaintenanceError> {
+    pub(super) fn rewrite(
+        &mut self,
+        group: &CompactionGroup,
+        now: WallMs,
+    ) -> Result<(), MaintenanceError> {
         self.count += 1;
         let number = compacted_number(group.level, self.count);
         let shared = Arc::clone(&self.shared);
@@ -133,7 +137,8 @@ impl Compactor {
             }
             let (mut written, mut lost) = (Ok(()), None);
             let file = self.files.get(extent.file);
-            let opened = file.and_then(|file| ExtentReader::open(file, topic.ancestry(), *extent, None));
+            let opened =
+                file.and_then(|file| ExtentReader::open(file, topic.ancestry(), *extent, None));
             let read = opened.and_then(|(mut open, _)| {
                 open.read(from, &mut |piece| match piece {
                     ExtentItem::Messages(messages) => {
@@ -185,7 +190,11 @@ impl Compactor {
     }
 
     /// Syncs the compacted file and renames it to its final name.
-    fn finish(&mut self, writer: SegmentWriter, path: &Path) -> Result<Vec<Extent>, MaintenanceError> {
+    fn finish(
+        &mut self,
+        writer: SegmentWriter,
+        path: &Path,
+    ) -> Result<Vec<Extent>, MaintenanceError> {
         let shared = Arc::clone(&self.shared);
         let all_topics = shared.topics.read();
         let topics = writer.topics().filter_map(|id| {

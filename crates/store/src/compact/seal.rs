@@ -27,7 +27,8 @@ impl Compactor {
 
     /// Returns the full journal files that can be sealed now.
     pub(super) fn full_files(&self) -> Vec<u64> {
-        let SharedLog { full_below, uploaded_below: shipped_below, disk_full, options, .. } = &*self.shared;
+        let SharedLog { full_below, uploaded_below: shipped_below, disk_full, options, .. } =
+            &*self.shared;
         let files = self.shared.files.lock();
         let stays = files.len() <= options.journal_files_held_max && !disk_full.load(Relaxed);
         let shipped_below = if stays { shipped_below.load(Acquire) } else { u64::MAX };

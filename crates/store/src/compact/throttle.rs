@@ -6,7 +6,7 @@
 //! the disk is full, or there is no maintenance thread.
 
 use crate::error::{AppendError, MaintenanceError};
-use crate::shared::{WriterCommand, SharedLog};
+use crate::shared::{SharedLog, WriterCommand};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::mpsc;
@@ -43,7 +43,13 @@ pub(super) struct CompactionThrottle {
 
 impl CompactionThrottle {
     pub(super) fn new(shared: Arc<SharedLog>) -> CompactionThrottle {
-        CompactionThrottle { shared, synced_at: 0, step: ThrottleStep::FASTEST, copied: 0, journal_bytes: 0 }
+        CompactionThrottle {
+            shared,
+            synced_at: 0,
+            step: ThrottleStep::FASTEST,
+            copied: 0,
+            journal_bytes: 0,
+        }
     }
 
     /// Returns the recommended maximum size of one background write, in bytes.
@@ -64,7 +70,8 @@ impl CompactionThrottle {
         }
         let SharedLog { options, counters, disk_full, wake, .. } = &*self.shared;
         let written = counters.bytes.load(Relaxed);
-        let client_bytes = written.saturating_sub(std::mem::replace(&mut self.journal_bytes, written));
+        let client_bytes =
+            written.saturating_sub(std::mem::replace(&mut self.journal_bytes, written));
         if options.background && client_bytes > 0 && !disk_full.load(Relaxed) {
             self.step = self.step.next(client_bytes, self.sleep_us_max());
             wake.sleep(Duration::from_micros(self.step.sleep_us));
@@ -135,7 +142,8 @@ impl ThrottleStep {
             return ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: sleep_us_max };
         }
         // Bytes to copy per shortest sleep. The time that copying takes is negligible.
-        let due = client_bytes.saturating_mul(COPY_RATE_FACTOR * SLEEP_US_MIN) / self.sleep_us.max(1);
+        let due =
+            client_bytes.saturating_mul(COPY_RATE_FACTOR * SLEEP_US_MIN) / self.sleep_us.max(1);
         let unit = due.clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         let rest_us = (SLEEP_US_MIN * unit / due.max(1)).clamp(SLEEP_US_MIN, sleep_us_max);
         ThrottleStep { unit, sleep_us: rest_us }
@@ -203,6 +211,9 @@ mod tests {
         }
         let hurry = ThrottleStep::FASTEST.next(1, 700);
         assert_eq!(hurry, ThrottleStep { unit: STEP_BYTES_MAX, sleep_us: 700 });
-        assert_eq!(ThrottleStep { unit: 1, sleep_us: 0 }.next(u64::MAX, SLEEP_US_MAX), ThrottleStep::FASTEST);
+        assert_eq!(
+            ThrottleStep { unit: 1, sleep_us: 0 }.next(u64::MAX, SLEEP_US_MAX),
+            ThrottleStep::FASTEST
+        );
     }
 }

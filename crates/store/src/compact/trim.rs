@@ -45,7 +45,8 @@ impl AckedOffsets {
     /// Returns the first offset at or after `from` that some subscription has not acknowledged, or
     /// `from` if there is no subscription.
     pub(super) fn next_unfinished(&self, from: u64) -> u64 {
-        let unfinished = self.subscriptions.iter().map(|progress| progress.first_unfinished(Offset(from)).0);
+        let unfinished =
+            self.subscriptions.iter().map(|progress| progress.first_unfinished(Offset(from)).0);
         unfinished.min().unwrap_or(from)
     }
 
@@ -80,7 +81,11 @@ pub(super) fn keep_from(
 }
 
 /// Returns whether `extent` can be dropped because every subscription has acknowledged all of it.
-pub(super) fn is_fully_acked(retention: &Retention, extent: &RetentionSpan, finished: &AckedOffsets) -> bool {
+pub(super) fn is_fully_acked(
+    retention: &Retention,
+    extent: &RetentionSpan,
+    finished: &AckedOffsets,
+) -> bool {
     retention.drop_finished && finished.next_unfinished(extent.base) >= extent.end
 }
 
@@ -111,7 +116,8 @@ mod tests {
     use danube_core::delivery::progress::ProgressStep;
 
     fn extents() -> Vec<RetentionSpan> {
-        let extent = |base, last_time| RetentionSpan { base, end: base + 10, bytes: 100, last_time };
+        let extent =
+            |base, last_time| RetentionSpan { base, end: base + 10, bytes: 100, last_time };
         vec![extent(0, 1_000), extent(10, 2_000), extent(20, 3_000), extent(30, 4_000)]
     }
 

@@ -27,7 +27,9 @@ pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<FileSummary>, Ope
         let file = disk.open(&path);
         let bytes = file.as_ref().ok().and_then(|file| file.len().ok()).unwrap_or(0);
         let what = match &file {
-            Ok(file) => describe_file(&**file, &path, dir).unwrap_or_else(|error| unreadable(&error)),
+            Ok(file) => {
+                describe_file(&**file, &path, dir).unwrap_or_else(|error| unreadable(&error))
+            }
             Err(error) => unreadable(error),
         };
         // The scan takes ownership of the file handle.
@@ -144,7 +146,10 @@ fn frames(mut scan: FrameScanner) -> io::Result<String> {
 
 /// Reports corrupt checkpoint copies. Recovery only logs a warning for these if the other copy is
 /// valid.
-pub(crate) fn damaged_checkpoints(disk: &dyn Disk, dir: &Path) -> Result<Vec<LogProblem>, OpenError> {
+pub(crate) fn damaged_checkpoints(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<Vec<LogProblem>, OpenError> {
     let mut problems = Vec::new();
     for copy in 0..COPIES {
         let path = checkpoint::path(dir, copy);

@@ -129,7 +129,8 @@ impl Inspection {
 
 fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError> {
     let read_only = ReadOnlyDisk(Arc::clone(disk));
-    let mut report = DoctorReport { files: explain::files(&read_only, dir)?, ..DoctorReport::default() };
+    let mut report =
+        DoctorReport { files: explain::files(&read_only, dir)?, ..DoctorReport::default() };
     report.problems.extend(explain::damaged_checkpoints(&read_only, dir)?);
     let findings = match detect(&read_only, dir)? {
         LogFormat::Format3 => unmigrated::examine_format3(&read_only, dir, report.clone()),
@@ -169,10 +170,15 @@ fn recovery_findings(
         intact.insert(*id, extents);
         // No problem in its segments, so the topic was stopped by journal damage or in an earlier
         // run.
-        if let Some(stopped) = state.damage.as_ref().filter(|_| report.problems.len() == problems_before) {
+        if let Some(stopped) =
+            state.damage.as_ref().filter(|_| report.problems.len() == problems_before)
+        {
             let lost = recovered.lost.iter().filter(|(topic, _)| topic == id);
-            let lost =
-                lost.map(|(_, Range { start, end })| LostRange { topic: *id, first: *start, end: *end });
+            let lost = lost.map(|(_, Range { start, end })| LostRange {
+                topic: *id,
+                first: *start,
+                end: *end,
+            });
             let means = format!("topic {id} is stopped; other topics are not affected");
             let Damage { file, position, what, .. } = stopped.clone();
             report.problems.push(damage(file, Some(position), what, means, lost.collect()));
@@ -190,7 +196,8 @@ fn recovery_findings(
         let torn = damage(path, Some(position), what, means, Vec::new());
         report.problems.push(LogProblem { is_damage: false, ..torn });
     }
-    report.topics = recovered.topics.iter().map(|(id, state)| summarize_topic(*id, state)).collect();
+    report.topics =
+        recovered.topics.iter().map(|(id, state)| summarize_topic(*id, state)).collect();
     report.topics.sort_by_key(|topic| topic.id);
     report.problems.sort_by(|a, b| (&a.path, a.position).cmp(&(&b.path, b.position)));
     Ok(Inspection { report, recovered: Some(recovered), intact_extents: intact })

@@ -5,7 +5,7 @@
 //! restarts after it. Every damaged file is copied to `quarantine/`. Whatever cannot be repaired
 //! safely is left alone and reported.
 
-use super::{Inspection, DoctorReport, inspect_log};
+use super::{DoctorReport, Inspection, inspect_log};
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::Disk;
 use crate::error::OpenError;
@@ -47,7 +47,8 @@ pub fn repair(disk: &Arc<dyn Disk>, dir: &Path) -> Result<RepairOutcome, OpenErr
     let mut findings = inspect_log(disk, dir)?;
     let mut before = findings.report.clone();
     let (done, left, kept) = (Vec::new(), Vec::new(), BTreeMap::new());
-    let mut repairer = Repairer { disk: &**disk, dir, done, left, quarantined: kept, checkpoint: 0 };
+    let mut repairer =
+        Repairer { disk: &**disk, dir, done, left, quarantined: kept, checkpoint: 0 };
     let result = (|| {
         match detect(&**disk, dir)? {
             LogFormat::Current => {}
@@ -144,7 +145,8 @@ impl Repairer<'_> {
             // The journal restarts, so turn its batches into extents, split where offsets are
             // missing.
             let batches: Vec<BatchLocation> = state.index.drain(..).collect();
-            let follows = |a: &BatchLocation, b: &BatchLocation| a.file == b.file && a.end() == b.first;
+            let follows =
+                |a: &BatchLocation, b: &BatchLocation| a.file == b.file && a.end() == b.first;
             for batches in batches.chunk_by(follows) {
                 let extent = ExtentBuilder::of(batches).map(|part| part.without_index());
                 extents.extend(extent);

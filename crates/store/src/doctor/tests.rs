@@ -237,9 +237,12 @@ fn a_flipped_byte_is_reported_and_repair_restarts_its_topic() {
 
 #[test]
 fn a_lost_checkpoint_is_written_again_or_rebuilt() {
-    for (copies, place) in
-        [(1, StoredIn::Compacted), (2, StoredIn::Compacted), (1, StoredIn::Sealed), (2, StoredIn::Sealed)]
-    {
+    for (copies, place) in [
+        (1, StoredIn::Compacted),
+        (2, StoredIn::Compacted),
+        (1, StoredIn::Sealed),
+        (2, StoredIn::Sealed),
+    ] {
         for how in ["removed", "zeros", "flipped"] {
             let case = CrashedLog::with(place);
             for copy in 0..copies {

@@ -1,6 +1,6 @@
 //! Inspects a log that is still in format 3, or whose migration was interrupted.
 
-use super::{Inspection, LogProblem, DoctorReport, problem, recovery_findings};
+use super::{DoctorReport, Inspection, LogProblem, problem, recovery_findings};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::migrate::{Format3Log, SegmentFlaw};

@@ -110,7 +110,13 @@ impl RecordBatchBuilder {
         // Compute the checksum while the bytes are in the CPU cache.
         let crc = crc32c::crc32c(&payload);
         let payload = payload.freeze();
-        Some(RecordBatch(Arc::new(EncodedBatch { payload, extras_len: front, starts, crc, origin })))
+        Some(RecordBatch(Arc::new(EncodedBatch {
+            payload,
+            extras_len: front,
+            starts,
+            crc,
+            origin,
+        })))
     }
 }
 
@@ -133,7 +139,15 @@ impl RecordBatch {
             at = at.checked_add(RECORD_LEN_BYTES)?.checked_add(len as usize)?;
         }
         let whole = at == payload.len();
-        whole.then(|| RecordBatch(Arc::new(EncodedBatch { payload, extras_len: front, starts, crc, origin: None })))
+        whole.then(|| {
+            RecordBatch(Arc::new(EncodedBatch {
+                payload,
+                extras_len: front,
+                starts,
+                crc,
+                origin: None,
+            }))
+        })
     }
 
     /// Returns the number of records.
@@ -156,7 +170,13 @@ impl RecordBatch {
         let payload = payload.slice(..self.start(count.max(1)));
         let starts = starts[..count.saturating_sub(1)].to_vec();
         let crc = crc32c::crc32c(&payload);
-        RecordBatch(Arc::new(EncodedBatch { payload, extras_len: *front, starts, crc, origin: None }))
+        RecordBatch(Arc::new(EncodedBatch {
+            payload,
+            extras_len: *front,
+            starts,
+            crc,
+            origin: None,
+        }))
     }
 
     /// Returns the cache lines of the batch's metadata, for prefetching.

@@ -8,7 +8,7 @@ use crate::format::input::ByteReader;
 use crate::format::lineage::Lineage;
 use crate::format::step;
 use danube_core::delivery::progress::{Progress, ProgressRecord};
-use danube_core::sequence::{SequenceRun, ProducerSequences};
+use danube_core::sequence::{ProducerSequences, SequenceRun};
 use danube_core::{Offset, ProducerId, SubscriptionId, TopicId};
 use std::collections::BTreeMap;
 
@@ -65,7 +65,9 @@ fn encode_topic(out: &mut Vec<u8>, id: TopicId, snapshot: &TopicSnapshot) {
     let flags = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum();
     out.extend(id.0.to_le_bytes());
     out.extend(snapshot.epoch.to_le_bytes());
-    out.extend([snapshot.sealed, snapshot.offset_min, snapshot.time].map(u64::to_le_bytes).concat());
+    out.extend(
+        [snapshot.sealed, snapshot.offset_min, snapshot.time].map(u64::to_le_bytes).concat(),
+    );
     out.push(flags);
     if let Some((file, position, what)) = &snapshot.damage {
         text(out, file);
@@ -159,7 +161,9 @@ fn decode_topic(input: &mut ByteReader<'_>) -> Option<(TopicId, TopicSnapshot)> 
 }
 
 /// Decodes the progress of a topic's subscriptions.
-pub(crate) fn decode_progress(input: &mut ByteReader<'_>) -> Option<Vec<(SubscriptionId, RecordedProgress)>> {
+pub(crate) fn decode_progress(
+    input: &mut ByteReader<'_>,
+) -> Option<Vec<(SubscriptionId, RecordedProgress)>> {
     let mut progress = BTreeMap::new();
     for _ in 0..input.u32()? {
         let (subscription, anchored) = (SubscriptionId(input.u32()?), input.flag()?);

@@ -93,7 +93,9 @@ pub(crate) struct ExtentBuilder {
 impl ExtentBuilder {
     /// Builds an extent from `batches`, which must be in order and in one file. Returns `None` if
     /// there are none.
-    pub(crate) fn of<'a>(batches: impl IntoIterator<Item = &'a BatchLocation>) -> Option<ExtentBuilder> {
+    pub(crate) fn of<'a>(
+        batches: impl IntoIterator<Item = &'a BatchLocation>,
+    ) -> Option<ExtentBuilder> {
         let mut part: Option<ExtentBuilder> = None;
         for batch in batches {
             match &mut part {
@@ -222,7 +224,8 @@ pub(crate) fn decode_index(file: u64, bytes: &[u8]) -> Option<Vec<IndexEntry>> {
         index.push(IndexEntry { first, time, from, to });
     }
     let is_sorted = index.is_sorted_by(|a, b| a.first < b.first && a.to <= b.from);
-    let is_valid = !index.is_empty() && is_sorted && index.iter().all(|entry| entry.from < entry.to);
+    let is_valid =
+        !index.is_empty() && is_sorted && index.iter().all(|entry| entry.from < entry.to);
     is_valid.then_some(index)
 }
 
@@ -246,7 +249,13 @@ mod tests {
         let Extent { base, end, records, frames, last_time, bytes, .. } = part.extent;
         assert_eq!((base, end, records, frames, last_time), (0, 13, 8, 4, 11));
         assert_eq!(bytes, 3 * 164 + 64 + (1 << 20));
-        assert_eq!((part.without_index().entries, ExtentBuilder::of(&[near]).expect("one").without_index().entries), (0, 1));
+        assert_eq!(
+            (
+                part.without_index().entries,
+                ExtentBuilder::of(&[near]).expect("one").without_index().entries
+            ),
+            (0, 1)
+        );
         assert_eq!(ExtentBuilder::of(&[]), None);
     }
 

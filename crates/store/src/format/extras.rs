@@ -119,10 +119,8 @@ mod tests {
             step: ProgressStep::Moved { cursor: Offset(cursor) },
         });
         let records = prop::collection::vec(record, 0..3);
-        let also = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| AttachedProgress {
-            topic: TopicId(topic),
-            epoch,
-            records,
+        let also = (any::<u32>(), any::<u32>(), records).prop_map(|(topic, epoch, records)| {
+            AttachedProgress { topic: TopicId(topic), epoch, records }
         });
         (prop::option::of(origin), prop::collection::vec(also, 0..3))
             .prop_map(|(origin, also)| FrameExtras { origin, attached: also })

@@ -106,7 +106,10 @@ mod tests {
 
     #[test]
     fn nested_branches_map_each_offset_to_its_ancestor() {
-        let first = TopicAncestry { topic: TopicId(2), lineage: TopicAncestry::from(TopicId(1)).branch(10) };
+        let first = TopicAncestry {
+            topic: TopicId(2),
+            lineage: TopicAncestry::from(TopicId(1)).branch(10),
+        };
         let second = TopicAncestry { topic: TopicId(3), lineage: first.branch(25) };
         let early = TopicAncestry { topic: TopicId(4), lineage: second.branch(7) };
         let table = [
@@ -119,7 +122,11 @@ mod tests {
             (&early, 7, (4, u64::MAX)),
         ];
         for (ancestry, offset, (topic, end)) in table {
-            assert_eq!(ancestry.framed_by(offset), (TopicId(topic), end), "{offset} of {ancestry:?}");
+            assert_eq!(
+                ancestry.framed_by(offset),
+                (TopicId(topic), end),
+                "{offset} of {ancestry:?}"
+            );
         }
         assert!(second.includes(1) && second.includes(3) && !early.includes(2));
         assert!(first.branch(0).is_empty());

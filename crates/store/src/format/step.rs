@@ -60,7 +60,9 @@ pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> 
     for _ in 0..count {
         let subscription = SubscriptionId(input.u32()?);
         let step = match input.u8()? {
-            FINISHED => ProgressStep::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) },
+            FINISHED => {
+                ProgressStep::Finished { first: Offset(input.u64()?), end: Offset(input.u64()?) }
+            }
             FAILED => ProgressStep::Failed {
                 offset: Offset(input.u64()?),
                 attempt: input.u32()?,
@@ -68,8 +70,12 @@ pub(crate) fn decode(payload: &[u8], count: u32) -> Option<Vec<ProgressRecord>> 
                 reason: input.text()?,
             },
             MOVED => ProgressStep::Moved { cursor: Offset(input.u64()?) },
-            DELIVERED => ProgressStep::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? },
-            DELAYED => ProgressStep::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? },
+            DELIVERED => {
+                ProgressStep::Delivered { offset: Offset(input.u64()?), attempt: input.u32()? }
+            }
+            DELAYED => {
+                ProgressStep::Delayed { offset: Offset(input.u64()?), delay_ms: input.u64()? }
+            }
             kind => task::decode(kind, &mut input)?.into(),
         };
         records.push(ProgressRecord { subscription, step });
@@ -107,7 +113,10 @@ mod tests {
         let offset = Offset(0x0102);
         let records = [
             ProgressRecord { subscription, step: ProgressStep::Delivered { offset, attempt: 3 } },
-            ProgressRecord { subscription, step: ProgressStep::Delayed { offset, delay_ms: 1_000 } },
+            ProgressRecord {
+                subscription,
+                step: ProgressStep::Delayed { offset, delay_ms: 1_000 },
+            },
         ];
         let delivered = [8, 0, 0, 0, 4, 2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0];
         let delayed = [8, 0, 0, 0, 5, 2, 1, 0, 0, 0, 0, 0, 0, 0xe8, 3, 0, 0, 0, 0, 0, 0];

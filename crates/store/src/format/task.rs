@@ -2,7 +2,9 @@
 //! final outcomes.
 
 use crate::format::input::ByteReader;
-use danube_core::delivery::records::{EndReason, DedupEntry, Lease, ParkState, SavedTaskState, TaskStep};
+use danube_core::delivery::records::{
+    DedupEntry, EndReason, Lease, ParkState, SavedTaskState, TaskStep,
+};
 use danube_core::task::KeyHash;
 use danube_core::{ConsumerId, Offset, WallMs};
 use std::sync::Arc;
@@ -24,7 +26,10 @@ pub(super) fn encode(step: &TaskStep, out: &mut Vec<u8>) {
             put_bytes(out, key.as_bytes());
             put_optional(out, root.as_deref().map(str::as_bytes), put_bytes);
         }
-        TaskStep::Saved(offset, SavedTaskState { reported, status, checkpoint, answer, parked }) => {
+        TaskStep::Saved(
+            offset,
+            SavedTaskState { reported, status, checkpoint, answer, parked },
+        ) => {
             out.push(SAVED);
             put_numbers(out, [offset.0, reported.0]);
             put_bytes(out, status.as_bytes());
@@ -112,7 +117,10 @@ fn bytes(input: &mut ByteReader<'_>) -> Option<Arc<[u8]>> {
     input.bytes(len as usize).map(Arc::from)
 }
 
-fn optional<T>(input: &mut ByteReader<'_>, take: fn(&mut ByteReader<'_>) -> Option<T>) -> Option<Option<T>> {
+fn optional<T>(
+    input: &mut ByteReader<'_>,
+    take: fn(&mut ByteReader<'_>) -> Option<T>,
+) -> Option<Option<T>> {
     if input.flag()? { take(input).map(Some) } else { Some(None) }
 }
 
@@ -125,7 +133,11 @@ fn parked(input: &mut ByteReader<'_>) -> Option<ParkState> {
 }
 
 fn keyed(input: &mut ByteReader<'_>) -> Option<DedupEntry> {
-    Some(DedupEntry { offset: offset(input)?, until: time(input)?, after: optional(input, offset)? })
+    Some(DedupEntry {
+        offset: offset(input)?,
+        until: time(input)?,
+        after: optional(input, offset)?,
+    })
 }
 
 #[cfg(test)]
@@ -167,7 +179,8 @@ mod tests {
             encode(&step, &mut bytes);
             assert_eq!(decode(bytes[0], &mut ByteReader(&bytes[1..])), Some(step));
             assert!(
-                (1..bytes.len()).all(|cut| decode(bytes[0], &mut ByteReader(&bytes[1..cut])).is_none())
+                (1..bytes.len())
+                    .all(|cut| decode(bytes[0], &mut ByteReader(&bytes[1..cut])).is_none())
             );
             golden.extend(bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]));
         }

@@ -9,7 +9,7 @@ use crate::error::AppendError;
 use crate::format::frame::{FRAME_HEADER_LEN, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader};
 use crate::journal::group::FrameGroup;
-use crate::journal::space::{WritePriority, Preallocation, reserve_bytes};
+use crate::journal::space::{Preallocation, WritePriority, reserve_bytes};
 use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -177,7 +177,8 @@ impl ActiveFile {
     /// small synced groups.
     fn padding_len(&self, end: u64, small: bool) -> usize {
         let least = if self.reused { END_MARKER.len() as u64 } else { 0 };
-        let room = if self.reserved.is_supported() { self.reserved.available(end, 0) } else { least };
+        let room =
+            if self.reserved.is_supported() { self.reserved.available(end, 0) } else { least };
         let zeros = if end > self.touched {
             if small { ZERO_AHEAD_BYTES } else { least }
         } else if end + least > self.zeroed_end {
@@ -235,7 +236,9 @@ impl ActiveFile {
 
     /// Truncates unused preallocated space, unless the file can be recycled at its current size.
     pub(crate) fn trim(&self, shared: &SharedLog) {
-        if shared.options.spare_files_max == 0 || !self.reserved.has_len(shared.tuned.file_bytes_max()) {
+        if shared.options.spare_files_max == 0
+            || !self.reserved.has_len(shared.tuned.file_bytes_max())
+        {
             let _ = self.file.set_len(self.len);
         }
     }

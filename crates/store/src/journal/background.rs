@@ -130,7 +130,9 @@ impl Journal {
     /// Waits for the background sync of the active file, if any, and records its result. On an
     /// error the active file is abandoned.
     pub(super) fn finish_background_sync(&mut self) -> Result<(), AppendError> {
-        let Some(BackgroundSync { len, next_lsn, sync }) = self.background_sync.take() else { return Ok(()) };
+        let Some(BackgroundSync { len, next_lsn, sync }) = self.background_sync.take() else {
+            return Ok(());
+        };
         let synced = sync.wait();
         let Some(active) = self.active.as_mut() else { return Ok(()) };
         match synced {

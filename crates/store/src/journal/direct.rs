@@ -54,7 +54,8 @@ impl BurstDetector {
     /// Records the latency of a direct write of `bytes`, and suspends direct writes if the disk is
     /// slow.
     fn record_latency(&mut self, bytes: u64, took: Duration, now: Tick) {
-        let usual = EXPECTED_LATENCY + EXPECTED_LATENCY * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
+        let usual =
+            EXPECTED_LATENCY + EXPECTED_LATENCY * u32::try_from(bytes >> 20).unwrap_or(u32::MAX);
         self.excess_latency = (self.excess_latency + took).saturating_sub(usual);
         if self.excess_latency >= EXCESS_LATENCY_MAX {
             let late = std::mem::take(&mut self.excess_latency);
@@ -80,7 +81,11 @@ pub(super) struct DirectWriter {
 
 impl DirectWriter {
     pub fn new() -> DirectWriter {
-        DirectWriter { burst: BurstDetector::default(), buffer: AlignedBuffer::with_capacity(0), end_at: None }
+        DirectWriter {
+            burst: BurstDetector::default(),
+            buffer: AlignedBuffer::with_capacity(0),
+            end_at: None,
+        }
     }
 
     /// Invalidates the buffered partial block after the journal has switched files.

@@ -37,12 +37,18 @@ impl BlankFile {
                 return Err(error);
             }
             let taken = take_reserve(shared, bytes + FILE_HEADER_LEN as u64, temporary);
-            taken.map(|(file, reserved)| BlankFile { file, reserved, reused: false }).map_err(|_| error)
+            taken
+                .map(|(file, reserved)| BlankFile { file, reserved, reused: false })
+                .map_err(|_| error)
         })
     }
 
     /// Provides a spare or new file at `temporary`, without falling back to the reserve file.
-    fn make_without_reserve(shared: &SharedLog, bytes: u64, temporary: &Path) -> io::Result<BlankFile> {
+    fn make_without_reserve(
+        shared: &SharedLog,
+        bytes: u64,
+        temporary: &Path,
+    ) -> io::Result<BlankFile> {
         let SharedLog { disk, options, .. } = shared;
         // An earlier failure may have left the temporary file behind.
         let _ = disk.remove(temporary);
@@ -120,7 +126,11 @@ impl NextFile {
 impl Journal {
     /// Returns the file that was created in advance, or else creates one at `temporary` with space
     /// for `bytes`.
-    pub(super) fn take_blank_file(&mut self, bytes: u64, temporary: &Path) -> io::Result<BlankFile> {
+    pub(super) fn take_blank_file(
+        &mut self,
+        bytes: u64,
+        temporary: &Path,
+    ) -> io::Result<BlankFile> {
         match self.next.take().and_then(NextFile::wait) {
             Some(blank) => Ok(blank),
             None => BlankFile::make(&self.shared, bytes, temporary),

@@ -7,7 +7,7 @@
 //! the previous file and its own header are durable.
 
 use super::active::ActiveFile;
-use super::background::{BackgroundSync, BackgroundIo};
+use super::background::{BackgroundIo, BackgroundSync};
 use crate::error::AppendError;
 use crate::shared::SharedLog;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ impl PreviousFile {
         running_sync: Option<BackgroundSync>,
         next: &ActiveFile,
     ) -> PreviousFile {
-        let (full, path, naming) = (Arc::clone(&active.file), active.path.clone(), next.pending_rename());
+        let (full, path, naming) =
+            (Arc::clone(&active.file), active.path.clone(), next.pending_rename());
         let common = Arc::clone(shared);
         let sync = BackgroundIo::begin(active.path.clone(), shared.options.background, move || {
             // Join the earlier sync, because the kernel reports a failure to only one of the two.

@@ -81,7 +81,10 @@ impl Journal {
     /// Rewrites all acknowledged but unsynced frames into a new journal file and syncs it. Until
     /// this succeeds, recovery reads the old files.
     pub(super) fn rewrite(&mut self, next_lsn: u64) -> Result<(), AppendError> {
-        let before = self.unsynced.first().map_or(JournalTip::default(), |frame| JournalTip::before(&frame.header));
+        let before = self
+            .unsynced
+            .first()
+            .map_or(JournalTip::default(), |frame| JournalTip::before(&frame.header));
         let tip = JournalTip { lsn: self.durable_lsn, ..before };
         // Wait for any background task that uses the temporary name.
         self.discard_next_file();

@@ -19,7 +19,11 @@ const FILE_GROWTH_FACTOR_MAX: u64 = 2;
 impl Journal {
     /// Ensures that there is an active file for a group of `bytes` starting at `tip`, rolling to a
     /// new file if necessary.
-    pub(crate) fn ensure_active_file(&mut self, bytes: u64, tip: JournalTip) -> Result<(), AppendError> {
+    pub(crate) fn ensure_active_file(
+        &mut self,
+        bytes: u64,
+        tip: JournalTip,
+    ) -> Result<(), AppendError> {
         let max = self.shared.tuned.file_bytes_max();
         let longest = max.saturating_mul(FILE_GROWTH_FACTOR_MAX);
         // The current file has headroom for small writes, so roll only if the next file gets as
@@ -61,7 +65,11 @@ impl Journal {
         }
     }
 
-    pub(super) fn create_file(&mut self, tip: JournalTip, bytes: u64) -> Result<ActiveFile, AppendError> {
+    pub(super) fn create_file(
+        &mut self,
+        tip: JournalTip,
+        bytes: u64,
+    ) -> Result<ActiveFile, AppendError> {
         let temporary = journal_new_path(&self.shared.options.dir);
         let blank = self.take_blank_file(bytes, &temporary);
         ActiveFile::begin(&self.shared, self.next_sequence, tip, blank, temporary)
@@ -75,7 +83,8 @@ impl Journal {
         if self.shared.can_defer_sync
             && let Some(full) = self.active.take_if(unsynced)
         {
-            self.previous = Some(PreviousFile::begin(&self.shared, full, self.background_sync.take(), &next));
+            self.previous =
+                Some(PreviousFile::begin(&self.shared, full, self.background_sync.take(), &next));
             self.install(next);
             return Ok(());
         }

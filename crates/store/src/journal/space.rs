@@ -38,12 +38,17 @@ pub(crate) enum WritePriority {
 }
 
 impl WritePriority {
-    pub(crate) const ALL: [WritePriority; 3] = [WritePriority::Large, WritePriority::Small, WritePriority::Progress];
+    pub(crate) const ALL: [WritePriority; 3] =
+        [WritePriority::Large, WritePriority::Small, WritePriority::Progress];
 
     pub(crate) fn of(work: &WritePayload) -> WritePriority {
         match work {
-            WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => WritePriority::Progress,
-            WritePayload::Append { .. } if frame_len(work) <= SMALL_FRAME_BYTES_MAX => WritePriority::Small,
+            WritePayload::Record { .. }
+            | WritePayload::Branch { .. }
+            | WritePayload::State { .. } => WritePriority::Progress,
+            WritePayload::Append { .. } if frame_len(work) <= SMALL_FRAME_BYTES_MAX => {
+                WritePriority::Small
+            }
             WritePayload::Append { .. } => WritePriority::Large,
         }
     }
@@ -225,7 +230,8 @@ mod tests {
         let mut reserved = Preallocation::begin(&file, 1000, 1).expect("room");
         let max = 3 * GROWTH_STEP;
         let longer = max + 1 + max / 4;
-        for (end, len) in [(900, 1000), (1001, 1001 + GROWTH_STEP), (2 * GROWTH_STEP + 1, max), (max + 1, longer)]
+        for (end, len) in
+            [(900, 1000), (1001, 1001 + GROWTH_STEP), (2 * GROWTH_STEP + 1, max), (max + 1, longer)]
         {
             reserved.extend(&file, end, max).expect("room");
             assert_eq!((DiskFile::len(&file).expect("len"), reserved.bytes), (len, len));

@@ -18,9 +18,9 @@ use crate::journal::group::FrameGroup;
 use crate::journal::space::WritePriority;
 use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::deferred::DeferredAckQueue;
-use crate::shared::{WriterCommand, LogCallback, SharedLog, WritePayload, complete};
+use crate::shared::{LogCallback, SharedLog, WritePayload, WriterCommand, complete};
 use crate::topic::cache::TailCache;
-use crate::topic::{CachedBatch, UNSYNCED_MESSAGES_MAX, Topic};
+use crate::topic::{CachedBatch, Topic, UNSYNCED_MESSAGES_MAX};
 use danube_core::{Epoch, Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -33,7 +33,7 @@ mod sorted;
 
 use framed::{FramedWrite, appended, apply_attached_progress, roll_back};
 use idempotence::{check_sequence, open_producer};
-use sorted::{CommitPlan, records, plan_commit};
+use sorted::{CommitPlan, plan_commit, records};
 
 pub(crate) use sorted::frame_len;
 
@@ -65,7 +65,10 @@ impl Writer {
         let syncs = std::mem::take(&mut sorted.syncs);
         let CommitPlan { roll, sync_soon, .. } = sorted;
         let opens = std::mem::take(&mut sorted.opens);
-        if !(sorted.before_sync.is_empty() && sorted.after_sync.is_empty() && sorted.deleted.is_empty()) {
+        if !(sorted.before_sync.is_empty()
+            && sorted.after_sync.is_empty()
+            && sorted.deleted.is_empty())
+        {
             self.write_group(sorted);
         }
         opens.into_iter().for_each(open_producer);
@@ -147,7 +150,8 @@ impl Writer {
 
     fn write_group(&mut self, mut sorted: CommitPlan) {
         let limited = self.limit_unsynced_messages(&mut sorted);
-        let ready = limited.and_then(|()| self.journal.ensure_active_file(sorted.bytes(), self.tip));
+        let ready =
+            limited.and_then(|()| self.journal.ensure_active_file(sorted.bytes(), self.tip));
         if let Err(error) = ready {
             self.record_failure(&error);
             return sorted.reject_if(&error, |_| true);
@@ -165,7 +169,8 @@ impl Writer {
             return;
         }
         let begun = self.tip;
-        let tombstones: Vec<_> = deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
+        let tombstones: Vec<_> =
+            deleted.iter().map(|topic| self.frame_tombstone(topic, file)).collect();
         let early: Vec<_> = early.into_iter().map(|w| self.frame(w, file, start)).collect();
         let early_tip = self.tip;
         let early_len = self.group.len();
@@ -282,12 +287,21 @@ impl Writer {
         }
     }
 
-    fn track_unsynced(&mut self, header: FrameHeader, work: &mut WritePayload, batch: BatchLocation) {
+    fn track_unsynced(
+        &mut self,
+        header: FrameHeader,
+        work: &mut WritePayload,
+        batch: BatchLocation,
+    ) {
         let (content, batch) = match work {
-            WritePayload::Append { batch: encoded, .. } => (FramePayload::Messages(encoded.clone()), Some(batch)),
+            WritePayload::Append { batch: encoded, .. } => {
+                (FramePayload::Messages(encoded.clone()), Some(batch))
+            }
             WritePayload::Record { payload, .. }
             | WritePayload::Branch { payload, .. }
-            | WritePayload::State { payload, .. } => (FramePayload::Payload(std::mem::take(payload)), None),
+            | WritePayload::State { payload, .. } => {
+                (FramePayload::Payload(std::mem::take(payload)), None)
+            }
         };
         self.journal.track_unsynced(UnsyncedFrame { header, content, batch });
     }
@@ -309,7 +323,8 @@ fn acknowledge<T: Send + 'static>(
     waits: Option<RemoteWait<'_>>,
     outcome: T,
 ) {
-    let Some(RemoteWait { queue: waiting, lsn, topic, epoch }) = waits.filter(|_| done.is_some()) else {
+    let Some(RemoteWait { queue: waiting, lsn, topic, epoch }) = waits.filter(|_| done.is_some())
+    else {
         return complete(done, Ok(outcome));
     };
     let topic = Arc::clone(topic);

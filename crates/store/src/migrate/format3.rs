@@ -153,8 +153,11 @@ impl Format3Log {
         });
         let journal = listing.journal.iter().map(|file| (file.path.clone(), file.len)).collect();
         // With both copies counted as intact, recovery writes no checkpoint.
-        let copies =
-            CheckpointCopies { safe_id: checkpoint.id, newest: Some(checkpoint.clone()), damaged: None };
+        let copies = CheckpointCopies {
+            safe_id: checkpoint.id,
+            newest: Some(checkpoint.clone()),
+            damaged: None,
+        };
         let recovered = replay_journal(disk, dir, copies, listing, &mut |_| {})?;
         // Format 3 deleted the segments of a deleted topic before it wrote the next checkpoint.
         let mut segments = segments.unwrap_or_default();
@@ -272,7 +275,10 @@ fn read_block(
     let is_intact = crc32c::crc32c(&payload) == payload_crc;
     let batch = RecordBatch::parse(payload, 0, count, payload_crc).filter(|_| is_intact);
     let messages = batch.map(|batch| FrameMessages { position, first, time, batch });
-    Ok((messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages), payload_at + u64::from(payload_len)))
+    Ok((
+        messages.map_or(SegmentEntry::Damaged, SegmentEntry::Messages),
+        payload_at + u64::from(payload_len),
+    ))
 }
 
 /// Reads the journal frame at `position`, and returns it with the next position to try.

@@ -6,13 +6,15 @@
 use super::format3::{Format3Log, Format3Segment, SegmentFlaw};
 use super::{MigrationProgress, OnDamage, list, read, remove_all, sync_dir};
 use crate::compact::checkpoint::{self, Checkpoint};
-use crate::disk::{Disk, is_full, write_atomically, read_new_available};
+use crate::disk::{Disk, is_full, read_new_available, write_atomically};
 use crate::error::OpenError;
 use crate::format::directory::{self, TopicDirectory, TopicSnapshot};
 use crate::format::extent::Extent;
 use crate::format::header::{FORMAT_VERSION, FileHeader, compacted_number, file_path};
 use crate::recover::{RecoveredLog, recover};
-use crate::segment::{SegmentWriter, Corruption, FrameMessages, ExtentReader, ExtentItem, read_directory};
+use crate::segment::{
+    Corruption, ExtentItem, ExtentReader, FrameMessages, SegmentWriter, read_directory,
+};
 use crate::started::StartMarker;
 use danube_core::{Incarnation, TopicId};
 use std::io::{self, IoSlice};

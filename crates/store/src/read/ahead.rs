@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use worker::{WINDOW_MAX, DirectRead, ReadAheadWindow, ReadAheadWorker};
+use worker::{DirectRead, ReadAheadWindow, ReadAheadWorker, WINDOW_MAX};
 
 mod policy;
 mod worker;
@@ -190,7 +190,9 @@ impl DirectReadAhead {
         if !self.policy.record_read(file.id, at, len as u64) {
             return false;
         }
-        if self.stream.as_ref().is_none_or(|stream| stream.file_id != file.id) && !self.begin(file, at) {
+        if self.stream.as_ref().is_none_or(|stream| stream.file_id != file.id)
+            && !self.begin(file, at)
+        {
             return false;
         }
         let left = self.stream.as_ref().and_then(|stream| stream.end.checked_sub(end));
@@ -236,8 +238,17 @@ impl DirectReadAhead {
             return false;
         };
         self.streams += 1;
-        let (id, windows, look_at) = (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
-        let mut stream = ReadAheadStream { id, file_id: file.id, file: opened, windows, next, end, next_cache_probe: look_at };
+        let (id, windows, look_at) =
+            (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
+        let mut stream = ReadAheadStream {
+            id,
+            file_id: file.id,
+            file: opened,
+            windows,
+            next,
+            end,
+            next_cache_probe: look_at,
+        };
         stream.submit_reads(worker);
         self.stream = Some(stream);
         self.policy.mark_started(file.id);

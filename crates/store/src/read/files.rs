@@ -41,7 +41,8 @@ impl FileCache {
     pub(crate) fn get(&self, number: u64) -> io::Result<Arc<dyn DiskFile>> {
         let rewrites = self.shared.rewrites.load(Acquire);
         let mut open = self.open.lock();
-        let cached = open.iter().position(|(opened_at, open, _)| (*opened_at, *open) == (rewrites, number));
+        let cached =
+            open.iter().position(|(opened_at, open, _)| (*opened_at, *open) == (rewrites, number));
         let cached = cached.and_then(|at| open.remove(at));
         // Do not hold the lock while opening a file.
         drop(open);

@@ -11,7 +11,11 @@ use crate::segment::scan::{FrameScanner, ScanResult};
 
 impl Recovery<'_> {
     /// Replays the journal file at index `at` of `files`.
-    pub(super) fn replay_file(&mut self, files: &[ListedJournalFile], at: usize) -> Result<(), OpenError> {
+    pub(super) fn replay_file(
+        &mut self,
+        files: &[ListedJournalFile],
+        at: usize,
+    ) -> Result<(), OpenError> {
         let ListedJournalFile { sequence, path, header, .. } = &files[at];
         let fail = |error| OpenError::io("read", path, &error);
         let file = self.disk.open(path).map_err(fail)?;
@@ -89,7 +93,12 @@ impl Recovery<'_> {
 
     /// Returns whether the unreadable data at `place` is a torn write at the end of the journal. If
     /// so, records it and makes sure that offsets acknowledged after it are not reused.
-    fn is_torn(&mut self, files: &[ListedJournalFile], at: usize, place: JournalPosition) -> Result<bool, OpenError> {
+    fn is_torn(
+        &mut self,
+        files: &[ListedJournalFile],
+        at: usize,
+        place: JournalPosition,
+    ) -> Result<bool, OpenError> {
         let ListedJournalFile { sequence, path, header, len } = &files[at];
         let Some(lsn) = self.expected.filter(|_| self.hole.is_none()) else { return Ok(false) };
         let (Some(header), true) = (header, at + 1 == files.len()) else { return Ok(false) };

@@ -43,7 +43,13 @@ impl Recovery<'_> {
 
     /// Handles `missing` lost frames at `hole`, the last of which belonged to topic `previous`. If
     /// that frame had `extras`, other topics may have lost progress too.
-    pub(super) fn handle_missing_frames(&mut self, missing: u64, previous: u32, extras: bool, hole: JournalPosition) {
+    pub(super) fn handle_missing_frames(
+        &mut self,
+        missing: u64,
+        previous: u32,
+        extras: bool,
+        hole: JournalPosition,
+    ) {
         self.lose_progress(hole, missing > 1 || (missing > 0 && extras));
         if missing > 0 && previous != NO_TOPIC {
             self.stop_topic(TopicId(previous), hole, "a frame of it cannot be read");
@@ -76,7 +82,12 @@ impl Recovery<'_> {
         state.recorded = true;
     }
 
-    pub(super) fn replay_frame(&mut self, place: JournalPosition, header: &FrameHeader, payload: &[u8]) {
+    pub(super) fn replay_frame(
+        &mut self,
+        place: JournalPosition,
+        header: &FrameHeader,
+        payload: &[u8],
+    ) {
         self.check_continuity(place, header);
         let topic = TopicId(header.topic);
         match header.kind {

@@ -58,7 +58,8 @@ pub(crate) fn list_log_files(
     let mut journal = Vec::new();
     for (sequence, path) in names.extract_if(.., is_read) {
         let fail = |error| OpenError::io("read", &path, &error);
-        let mut scan = disk.open(&path).and_then(|file| FrameScanner::new(file, sequence)).map_err(fail)?;
+        let mut scan =
+            disk.open(&path).and_then(|file| FrameScanner::new(file, sequence)).map_err(fail)?;
         let first = scan.bytes(0, FILE_HEADER_LEN).map_err(fail)?;
         let header = first.first_chunk().and_then(FileHeader::decode);
         if let Some(FileHeader { version, sequence: in_header, .. }) = header {
@@ -129,5 +130,10 @@ fn unnamed(
         && header.sequence == last.sequence.saturating_add(1)
         && disk.boot_id() == Some(header.boot);
     let (sequence, len) = (header.sequence, scan.len());
-    Ok(follows.then(|| ListedJournalFile { sequence, path: path.to_path_buf(), header: Some(header), len }))
+    Ok(follows.then(|| ListedJournalFile {
+        sequence,
+        path: path.to_path_buf(),
+        header: Some(header),
+        len,
+    }))
 }

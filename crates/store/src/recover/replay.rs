@@ -26,7 +26,9 @@ pub(crate) fn replay_messages(
         return Err("a frame's records do not fit".to_owned());
     }
     let extras = match header.extras {
-        true => FrameExtras::decode(extras).ok_or("what is beside a frame's records is not known")?,
+        true => {
+            FrameExtras::decode(extras).ok_or("what is beside a frame's records is not known")?
+        }
         false => FrameExtras::default(),
     };
     let first = header.first;

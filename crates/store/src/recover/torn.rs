@@ -55,7 +55,11 @@ mod tests {
 
     #[test]
     fn a_hole_is_torn_only_if_no_later_frame_proves_it_was_durable() {
-        let following = |frames, durable_lsn| FramesAfterHole { frames, durable_lsn, ..FramesAfterHole::default() };
+        let following = |frames, durable_lsn| FramesAfterHole {
+            frames,
+            durable_lsn,
+            ..FramesAfterHole::default()
+        };
         // Columns: frames after the hole, torn without a reboot, torn after a reboot.
         let table = [
             (following(0, 0), true, true),

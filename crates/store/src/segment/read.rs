@@ -8,7 +8,9 @@
 use super::window::ReadBuffer;
 use crate::disk::{DiskFile, read_new_available};
 use crate::format::batch::RecordBatch;
-use crate::format::extent::{BatchLocation, Extent, GAP_MAX, IndexEntry, ExtentBuilder, decode_index};
+use crate::format::extent::{
+    BatchLocation, Extent, ExtentBuilder, GAP_MAX, IndexEntry, decode_index,
+};
 use crate::format::extras;
 use crate::format::frame::{FRAME_HEADER_LEN, FRAME_MAGIC, FrameHeader, FrameKind};
 use crate::format::header::original_number;
@@ -101,7 +103,18 @@ impl ExtentReader {
             }),
         };
         let (window, left_off) = (ReadBuffer::default(), (0, 0));
-        Ok((ExtentReader { ancestry, extent, index, lacks_index: is_bare, file, window, resume_at: left_off }, flaw))
+        Ok((
+            ExtentReader {
+                ancestry,
+                extent,
+                index,
+                lacks_index: is_bare,
+                file,
+                window,
+                resume_at: left_off,
+            },
+            flaw,
+        ))
     }
 
     /// Switches the reader to another extent of the same topic and file, keeping its read buffer.
@@ -247,7 +260,12 @@ impl ExtentReader {
             match batch {
                 Some(batch) => {
                     let batch = batch.first(usize::try_from(end - first).unwrap_or(usize::MAX));
-                    return Ok(ExtentItem::Messages(FrameMessages { position, first, time, batch }));
+                    return Ok(ExtentItem::Messages(FrameMessages {
+                        position,
+                        first,
+                        time,
+                        batch,
+                    }));
                 }
                 None => "a frame's records do not fit",
             }
@@ -298,7 +316,11 @@ impl ExtentReader {
     /// extended over nearby entries up to the read size limit.
     fn read_end(&self, position: u64, at: usize) -> u64 {
         let continues = self.resume_at.1 == position;
-        let most = position.saturating_add(if continues { SEQUENTIAL_READ_BYTES } else { FIRST_READ_BYTES });
+        let most = position.saturating_add(if continues {
+            SEQUENTIAL_READ_BYTES
+        } else {
+            FIRST_READ_BYTES
+        });
         let mut until = self.index[at].to;
         if self.lacks_index {
             return until.min(most);
@@ -324,7 +346,9 @@ fn read_index(file: &dyn DiskFile, extent: &Extent) -> io::Result<Option<Vec<Ind
     }
     let len = usize::try_from(len).map_err(io::Error::other)?;
     let bytes = read_new_available(file, extent.index, len)?;
-    let Some(mut index) = decode_index(original_number(extent.file), &bytes) else { return Ok(None) };
+    let Some(mut index) = decode_index(original_number(extent.file), &bytes) else {
+        return Ok(None);
+    };
     index.retain_mut(|entry| {
         (entry.from, entry.to) = (entry.from.max(extent.from), entry.to.min(extent.to));
         entry.from < entry.to

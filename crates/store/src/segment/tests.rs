@@ -31,10 +31,12 @@ fn write(writer: &mut SegmentWriter, id: u32, offsets: &[u64], len: usize) {
 /// Writes a compacted file with topics 5 and 6 and returns its extents.
 fn file(dir: &Path, offsets: &[u64], len: usize) -> Vec<Extent> {
     let bytes = (offsets.len() * (len + 100)) as u64;
-    let mut writer = SegmentWriter::begin(&OsDisk, dir, FILE, Incarnation(3), bytes).expect("begins");
+    let mut writer =
+        SegmentWriter::begin(&OsDisk, dir, FILE, Incarnation(3), bytes).expect("begins");
     write(&mut writer, 5, offsets, len);
     write(&mut writer, 6, &[1], 3);
-    let topics = writer.topics().map(|id| (id, TopicSnapshot { epoch: id.0, ..Default::default() }));
+    let topics =
+        writer.topics().map(|id| (id, TopicSnapshot { epoch: id.0, ..Default::default() }));
     let topics = topics.collect();
     writer.finish(&OsDisk, 77, topics).expect("finishes")
 }

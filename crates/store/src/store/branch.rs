@@ -4,7 +4,7 @@ use super::Store;
 use super::topic_log::TopicLog;
 use crate::error::AppendError;
 use crate::format::lineage::BranchRecord;
-use crate::shared::{WriterCommand, WritePayload, WriteRequest};
+use crate::shared::{WritePayload, WriteRequest, WriterCommand};
 use danube_core::{Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -40,7 +40,13 @@ impl Store {
         };
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
-        let write = WriterCommand::Write(WriteRequest { topic, epoch, sync, work, callback_footprint: Default::default() });
+        let write = WriterCommand::Write(WriteRequest {
+            topic,
+            epoch,
+            sync,
+            work,
+            callback_footprint: Default::default(),
+        });
         // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
         // If the writer has exited, the command is dropped and `recv` fails.

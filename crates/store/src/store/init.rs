@@ -4,9 +4,9 @@ use crate::disk::Disk;
 use crate::options::StoreOptions;
 use crate::options::tuning::EffectiveTuning;
 use crate::recover::RecoveredLog;
+use crate::shared::deferred::DeferredAcks;
 use crate::shared::health::DiskHealth;
 use crate::shared::queue::Queue;
-use crate::shared::deferred::DeferredAcks;
 use crate::shared::wake::WakeSignal;
 use crate::shared::{LogCounters, SharedLog};
 use crate::topic::Topic;
@@ -15,7 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-pub(super) fn init_shared(disk: Arc<dyn Disk>, options: StoreOptions, found: RecoveredLog) -> SharedLog {
+pub(super) fn init_shared(
+    disk: Arc<dyn Disk>,
+    options: StoreOptions,
+    found: RecoveredLog,
+) -> SharedLog {
     let topics = found.topics.into_iter();
     let topics = topics.map(|(id, state)| (id, Arc::new(Topic::new(id, state)))).collect();
     let counters = LogCounters::default();

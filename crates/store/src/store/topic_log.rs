@@ -6,7 +6,7 @@
 use crate::error::{Damage, ReadError};
 use crate::read::READ_COST;
 use crate::shared::queue::Refused;
-use crate::shared::{ReadRequest, SharedLog, ReadKind};
+use crate::shared::{ReadKind, ReadRequest, SharedLog};
 use crate::topic::Topic;
 use crate::topic::read_batch::{ReadBatch, ReadLimit};
 use danube_core::delivery::progress::Progress;

@@ -33,9 +33,14 @@ fn append_numbered(log: &TopicLog, texts: &[&str], first_sequence: u64) -> Appen
     let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.extend_from_slice(text.as_bytes())));
     let batch = batch.build().expect("has a record");
-    log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut PendingAppends::default(), move |outcome| {
-        tell.send(outcome).expect("somebody waits");
-    });
+    log.append_batch(
+        batch,
+        WalSyncMode::OsCacheFlush,
+        &mut PendingAppends::default(),
+        move |outcome| {
+            tell.send(outcome).expect("somebody waits");
+        },
+    );
     wait(&answers).expect("appends")
 }
 

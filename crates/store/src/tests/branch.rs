@@ -3,7 +3,7 @@
 use super::{files, open, options, put, read, record, start_append, texts, topic, wait};
 use crate::disk::OsDisk;
 use crate::topic::read_batch::ReadLimit;
-use crate::{WalChunk, LogRebuilder, Store, StoreOptions, TopicLog, doctor};
+use crate::{LogRebuilder, Store, StoreOptions, TopicLog, WalChunk, doctor};
 use bytes::Bytes;
 use danube_core::delivery::progress::ProgressStep;
 use danube_core::{Offset, Retention, SubscriptionId, WalSyncMode};
@@ -26,7 +26,8 @@ fn branch(store: &Store, source: u32, id: u32, end: u64) -> TopicLog {
 
 /// Removes what the topic has below `to`, as far as files allow.
 fn purge(log: &TopicLog, to: u64) {
-    record(log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) }).expect("records");
+    record(log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) })
+        .expect("records");
     log.set_retention(Retention::FOREVER);
     log.set_subscriptions([]);
 }
@@ -229,14 +230,16 @@ fn a_branch_is_there_where_both_checkpoints_are_lost_and_where_its_machine_is() 
     let store = open(home.path());
     fill(&topic(&store, 1), 0..100);
     store.run_maintenance().expect("tends");
-    let (base, mut cutter) = (store.snapshotter().take().expect("there is a base"), store.wal_reader());
+    let (base, mut cutter) =
+        (store.snapshotter().take().expect("there is a base"), store.wal_reader());
     branch(&store, 1, 2, 90);
     fill(&topic(&store, 2), 90..200);
     let mut new = LogRebuilder::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
     for file in &base.files {
         fs::copy(&file.path, new.path(file.number)).expect("copies");
     }
-    while let Some(WalChunk { bytes, end, .. }) = cutter.next_chunk(0, 7, usize::MAX).expect("cuts") {
+    while let Some(WalChunk { bytes, end, .. }) = cutter.next_chunk(0, 7, usize::MAX).expect("cuts")
+    {
         new.append_chunk(&bytes).expect("it follows");
         cutter.mark_uploaded(end);
     }

@@ -2,7 +2,7 @@
 
 use super::format::hex;
 use super::{ALL, append, open_producer, options, put, read, record, texts, topic, wait};
-use crate::{ExportedFrames, Store, StoreOptions, ImportError, TopicLog};
+use crate::{ExportedFrames, ImportError, Store, StoreOptions, TopicLog};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressStep;
 use danube_core::sequence::BatchOrigin;
@@ -19,7 +19,9 @@ fn open(dir: &Path) -> Store {
 
 fn copy(log: &TopicLog, from: Offset, bytes_max: usize) -> ExportedFrames {
     let (tell, answers) = mpsc::sync_channel(1);
-    log.export_messages(from, bytes_max, move |outcome| tell.send(outcome).expect("somebody waits"));
+    log.export_messages(from, bytes_max, move |outcome| {
+        tell.send(outcome).expect("somebody waits")
+    });
     wait(&answers).expect("copies")
 }
 
@@ -65,7 +67,8 @@ fn a_topic_has_the_same_in_another_log_after_a_restart_too() {
     source.run_maintenance().expect("tends");
     assert!(from.bounds().start > Offset(0), "something is gone");
     assert_eq!(put_numbered(&from, producer, epoch, 1), Offset(300));
-    record(&from, worker.0, ProgressStep::Finished { first: Offset(200), end: Offset(210) }).expect("ok");
+    record(&from, worker.0, ProgressStep::Finished { first: Offset(200), end: Offset(210) })
+        .expect("ok");
 
     let target = open(dirs[1].path());
     // What an earlier try has left.

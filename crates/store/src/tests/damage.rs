@@ -187,7 +187,8 @@ fn a_topic_first_seen_behind_a_hole_by_its_progress_is_stopped() {
     put(&topic(&store, 2), "lost");
     put(&topic(&store, 1), "lost too");
     let end = 64 + store.stats().bytes as usize;
-    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(0) }).expect("");
+    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(0) })
+        .expect("");
     store.close().expect("closes");
     let file = journal_files(dir.path()).remove(0);
     let mut bytes = fs::read(&file).expect("reads");

@@ -38,7 +38,8 @@ fn a_journals_bytes_are_pinned() {
     record(&log, 8, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
     record(&log, 8, ProgressStep::Finished { first: Offset(2), end: Offset(3) }).expect("records");
     let (offset, reason) = (Offset(1), "no".to_owned());
-    record(&log, 8, ProgressStep::Failed { offset, attempt: 2, blocked: true, reason }).expect("records");
+    record(&log, 8, ProgressStep::Failed { offset, attempt: 2, blocked: true, reason })
+        .expect("records");
     let records = vec![Bytes::from_static(b"mine")];
     let producer = ProducerId(77);
     open_producer(&log, producer);
@@ -47,8 +48,10 @@ fn a_journals_bytes_are_pinned() {
     batch.push(|out| out.extend_from_slice(b"mine"));
     let batch = batch.build().expect("has a record");
     log.append_batch(batch, WalSyncMode::OsCacheFlush, &mut PendingAppends::default(), |_| {});
-    let moved =
-        ProgressRecord { subscription: SubscriptionId(9), step: ProgressStep::Moved { cursor: Offset(3) } };
+    let moved = ProgressRecord {
+        subscription: SubscriptionId(9),
+        step: ProgressStep::Moved { cursor: Offset(3) },
+    };
     let also = vec![(log.clone(), vec![moved])];
     topic(&store, 7).append_with(records, also, WalSyncMode::OsCacheFlush, |_| {});
     put(&topic(&store, 6), "soon gone");

@@ -144,8 +144,12 @@ fn progress_outlives_the_journal_files_it_was_written_to() {
     for at in (0..400).filter(|at| *at != 7) {
         record(&log, 1, finished(at, at + 1)).expect("records");
     }
-    let failed =
-        ProgressStep::Failed { offset: Offset(7), attempt: 3, blocked: true, reason: "no".to_owned() };
+    let failed = ProgressStep::Failed {
+        offset: Offset(7),
+        attempt: 3,
+        blocked: true,
+        reason: "no".to_owned(),
+    };
     record(&log, 1, failed).expect("records");
     record(&log, 2, ProgressStep::Moved { cursor: Offset(5) }).expect("records");
     fill(&topic(&store, 2), 0..30);

@@ -159,7 +159,8 @@ fn what_is_purged_is_gone_at_once_and_for_good() {
     log.set_retention(Retention::FOREVER);
     log.set_subscriptions([(SubscriptionId(1), Offset(0))]);
     let files = store.stats().segments;
-    let purge = |to| record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) });
+    let purge =
+        |to| record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) });
     purge(42).expect("recorded");
     let check = |log: &TopicLog| {
         assert_eq!(log.bounds().start, Offset(42));
@@ -176,7 +177,8 @@ fn what_is_purged_is_gone_at_once_and_for_good() {
     let store = open_at(dir.path(), &hand);
     let log = topic(&store, 1);
     check(&log);
-    record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(60) }).expect("recorded");
+    record(&log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(60) })
+        .expect("recorded");
     assert_eq!((log.bounds().start, texts(&log).len()), (Offset(60), 0));
     assert_eq!(put(&log, "next"), Offset(60), "offsets go on");
     assert_eq!(texts(&log), ["next"]);

@@ -116,7 +116,8 @@ fn a_little_that_is_kept_for_long_does_not_keep_the_whole_file() {
         topic(&store, id).set_retention(Retention { drop_finished: id == 2, ..Retention::FOREVER });
         topic(&store, id).set_subscriptions([(SubscriptionId(1), Offset(0))]);
     }
-    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(18) }).expect("");
+    record(&topic(&store, 2), 1, ProgressStep::Finished { first: Offset(0), end: Offset(18) })
+        .expect("");
     tend(&store);
     assert_eq!(store.stats().files_compacted, 1, "what topic 1 has of both was written again");
     assert_eq!(journal_files(dir.path()).len(), 1, "and they are gone");

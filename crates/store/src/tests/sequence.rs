@@ -5,7 +5,7 @@ use super::*;
 use crate::{PendingAppends, RecordBatchBuilder};
 use bytes::BufMut;
 use danube_core::ProducerId;
-use danube_core::sequence::{OpenedProducer, BatchOrigin, SequenceRefusal};
+use danube_core::sequence::{BatchOrigin, OpenedProducer, SequenceRefusal};
 use std::sync::Arc;
 
 const P: ProducerId = ProducerId(9);

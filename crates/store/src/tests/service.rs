@@ -73,8 +73,12 @@ fn progress_is_kept_per_subscription() {
     record(&log, 1, ProgressStep::Moved { cursor: Offset(5) }).expect("records");
     record(&log, 1, finished(5, 6)).expect("records");
     record(&log, 2, finished(4, 5)).expect("records");
-    let failed =
-        ProgressStep::Failed { offset: Offset(7), attempt: 2, blocked: true, reason: "no".to_owned() };
+    let failed = ProgressStep::Failed {
+        offset: Offset(7),
+        attempt: 2,
+        blocked: true,
+        reason: "no".to_owned(),
+    };
     record(&log, 1, failed).expect("records");
     let (before, unknown) = (log.subscriptions(), log.subscription(SubscriptionId(3), Offset(8)));
     assert_eq!(unknown, Progress::at(Offset(8)));

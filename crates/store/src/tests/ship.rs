@@ -2,7 +2,7 @@
 
 use super::failing_disk::FailingDisk;
 use super::{ALL, files, journal_files, open, options, put, read, record, topic};
-use crate::{AppendError, WalChunk, WalReader, LogRebuilder, RebuildError, Store, TopicLog};
+use crate::{AppendError, LogRebuilder, RebuildError, Store, TopicLog, WalChunk, WalReader};
 use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::intent::Persistence;
 use danube_core::{Offset, SubscriptionId, WalSyncMode};
@@ -230,7 +230,8 @@ fn a_write_buffer_gets_what_is_written_before_the_disk_has_it_and_the_store_does
     buffer.mark_restorable(cut.end);
     assert_eq!(told.try_recv(), Ok(Ok(0)));
     publish("b");
-    let shipped = shipping.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
+    let shipped =
+        shipping.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
     shipping.mark_restorable(shipped.end);
     assert_eq!(told.try_recv(), Ok(Ok(1)), "the store is as good");
     publish("c");

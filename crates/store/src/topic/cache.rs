@@ -59,8 +59,11 @@ impl TailCache {
         let oldest = |at, lines: fn(&CachedBatch) -> CacheLines| {
             topic(at)?.state.lock().cached.front().map(lines)
         };
-        let ahead =
-            [topic(6).map(CacheLines::shared), oldest(3, CacheLines::of), oldest(1, |it| it.batch.lines())];
+        let ahead = [
+            topic(6).map(CacheLines::shared),
+            oldest(3, CacheLines::of),
+            oldest(1, |it| it.batch.lines()),
+        ];
         ahead.into_iter().flatten().for_each(CacheLines::prefetch);
     }
 }

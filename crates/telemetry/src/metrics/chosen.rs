@@ -66,7 +66,11 @@ impl SeriesRank {
     /// `_rest`.
     pub(super) fn split(&self, counted: &CounterSnapshot) -> (CounterSnapshot, CounterSnapshot) {
         let here = counted.without(&self.reported_elsewhere);
-        if self.has_own_series { (here, self.reported_elsewhere.clone()) } else { (self.reported_elsewhere.clone(), here) }
+        if self.has_own_series {
+            (here, self.reported_elsewhere.clone())
+        } else {
+            (self.reported_elsewhere.clone(), here)
+        }
     }
 
     fn weight(&self) -> f64 {
@@ -99,7 +103,9 @@ fn heaviest(ranks: &[&SeriesRank], indices: &mut [usize], max: usize) -> usize {
     indices.select_nth_unstable_by(max - 1, |a, b| {
         let (first, second) = (ranks[*a], ranks[*b]);
         let by_weight = second.weight().partial_cmp(&first.weight()).unwrap_or(Ordering::Equal);
-        by_weight.then_with(|| second.has_own_series.cmp(&first.has_own_series)).then_with(|| a.cmp(b))
+        by_weight
+            .then_with(|| second.has_own_series.cmp(&first.has_own_series))
+            .then_with(|| a.cmp(b))
     });
     max
 }

@@ -127,7 +127,10 @@ impl BrokerWideStats {
         let shown = |us: u64| us as f64 / 1_000.0;
         let bounds = FLUSH_BOUNDS_US.iter().map(|us| shown(*us)).chain([f64::INFINITY]);
         let classes = bounds.zip(times.buckets).collect();
-        vec![Sample { labels: Vec::new(), value: SampleValue::Histogram(classes, shown(times.sum_us)) }]
+        vec![Sample {
+            labels: Vec::new(),
+            value: SampleValue::Histogram(classes, shown(times.sum_us)),
+        }]
     }
 
     pub(super) fn rotations(&self) -> Vec<Sample> {
@@ -140,7 +143,10 @@ impl BrokerWideStats {
 
     pub(super) fn reads(&self) -> Vec<Sample> {
         let StoreStats { reads_cached, reads_disk, .. } = self.store;
-        vec![labelled_sample("mode", "cache", reads_cached), labelled_sample("mode", "disk", reads_disk)]
+        vec![
+            labelled_sample("mode", "cache", reads_cached),
+            labelled_sample("mode", "disk", reads_disk),
+        ]
     }
 
     pub(super) fn leads(&self) -> Vec<Sample> {
@@ -203,7 +209,8 @@ impl ProcessUsage {
 /// Values of the `address` label of the connection metrics, one per listener.
 pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
 /// Values of the `reason` label of the metric for failed TLS handshakes.
-pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] = ["too_many", "timeout", "closed", "refused", "protocol"];
+pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
+    ["too_many", "timeout", "closed", "refused", "protocol"];
 
 #[cfg(test)]
 mod tests {

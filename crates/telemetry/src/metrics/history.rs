@@ -96,7 +96,12 @@ impl MetricHistory {
 
     /// Returns the series that match `selectors` (all, if it is empty) with their history since
     /// `since`. `now` supplies the current values.
-    pub(super) fn query(&self, now: Vec<SeriesValue>, selectors: &[Selector], since: WallMs) -> Vec<SeriesHistory> {
+    pub(super) fn query(
+        &self,
+        now: Vec<SeriesValue>,
+        selectors: &[Selector],
+        since: WallMs,
+    ) -> Vec<SeriesHistory> {
         let recorded = self.series.iter().map(|(series, changes)| {
             let last = changes.iter().rev().find(|(_, value)| !value.is_nan());
             (series.clone(), last.map_or(0.0, |(_, value)| *value))
@@ -107,7 +112,9 @@ impl MetricHistory {
             selectors.is_empty() || selectors.iter().any(|selector| selector.matches(series))
         });
         let results = wanted.map(|(series, value)| SeriesHistory {
-            kind: history_metrics().find(|metric| metric.name == series.name).map_or("", Metric::kind),
+            kind: history_metrics()
+                .find(|metric| metric.name == series.name)
+                .map_or("", Metric::kind),
             history: self.samples_since(&series, since),
             series,
             value,
@@ -155,17 +162,18 @@ fn history_metrics() -> impl Iterator<Item = &'static Metric> {
 
 /// Extracts from a scrape the current values of the metrics for which history is kept.
 pub(super) fn sample(scrape: &Scrape) -> Vec<SeriesValue> {
-    let of_rows = |metric: &'static Metric, rows: &[ScrapeRow], value: &dyn Fn(&ScrapeRow) -> f64| {
-        let found = rows.iter().map(|row| SeriesValue {
-            series: SeriesKey {
-                name: metric.name,
-                labels: metric.labels.iter().copied().zip(row.names.iter().cloned()).collect(),
-            },
-            value: value(row),
-            is_resumed: row.is_resumed,
-        });
-        found.collect::<Vec<_>>()
-    };
+    let of_rows =
+        |metric: &'static Metric, rows: &[ScrapeRow], value: &dyn Fn(&ScrapeRow) -> f64| {
+            let found = rows.iter().map(|row| SeriesValue {
+                series: SeriesKey {
+                    name: metric.name,
+                    labels: metric.labels.iter().copied().zip(row.names.iter().cloned()).collect(),
+                },
+                value: value(row),
+                is_resumed: row.is_resumed,
+            });
+            found.collect::<Vec<_>>()
+        };
     let of = |metric: &'static Metric| match &metric.source {
         Source::TopicCounters([(_, counter)]) => {
             of_rows(metric, &scrape.topics, &|row| row.counted.counters[*counter as usize] as f64)
@@ -260,11 +268,16 @@ mod tests {
         history.record(WallMs(10), vec![found("/n/gone", 3.0), found("/n/a", 1.0)]);
         let only = Selector::parse(&format!("{IN}{{topic=\"/n/a\"}}")).expect("well formed");
         let results = history.query(vec![found("/n/a", 2.0)], &[only], WallMs(0));
-        let a =
-            SeriesHistory { series: series("/n/a"), kind: "counter", value: 2.0, history: vec![(10, 1.0)] };
+        let a = SeriesHistory {
+            series: series("/n/a"),
+            kind: "counter",
+            value: 2.0,
+            history: vec![(10, 1.0)],
+        };
         assert_eq!(results, [a]);
         let all = history.query(vec![found("/n/a", 2.0)], &[], WallMs(11));
-        let all: Vec<_> = all.iter().map(|results| (results.value, results.history.len())).collect();
+        let all: Vec<_> =
+            all.iter().map(|results| (results.value, results.history.len())).collect();
         assert_eq!(all, [(2.0, 0), (3.0, 0)]);
     }
 

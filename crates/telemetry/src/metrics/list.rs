@@ -186,7 +186,8 @@ pub(super) static PUBLISH_TO_DELIVER: HistogramBuckets = HistogramBuckets {
 };
 
 /// Buckets of each per-topic histogram, indexed by [`TopicHistogram`].
-pub(super) static TOPIC_BUCKETS: [&HistogramBuckets; TopicHistogram::LEN] = [&SEND_LATENCY, &MESSAGE_SIZE];
+pub(super) static TOPIC_BUCKETS: [&HistogramBuckets; TopicHistogram::LEN] =
+    [&SEND_LATENCY, &MESSAGE_SIZE];
 /// Buckets of each per-subscription histogram, indexed by [`SubscriptionHistogram`].
 pub(super) static SUBSCRIPTION_BUCKETS: [&HistogramBuckets; SubscriptionHistogram::LEN] =
     [&PUBLISH_TO_DELIVER];

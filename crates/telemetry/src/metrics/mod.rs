@@ -21,7 +21,7 @@ mod shelf;
 #[cfg(test)]
 mod tests;
 
-pub use figures::{LISTENER_LABELS, HANDSHAKE_FAILURE_LABELS, BrokerWideStats, ProcessUsage};
+pub use figures::{BrokerWideStats, HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS, ProcessUsage};
 pub use history::{SAMPLE_INTERVAL as HISTORY_PAUSE, SeriesHistory};
 pub use selector::Selector;
 
@@ -39,7 +39,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use scrape::Scrape;
-use shelf::{GaugeExportRules, RowLabelValues, Ranking, MetricBlockRegistry};
+use shelf::{GaugeExportRules, MetricBlockRegistry, Ranking, RowLabelValues};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,8 +71,11 @@ pub struct Metrics {
     history: Mutex<MetricHistory>,
 }
 
-static TOPIC: MetricBlockLayout =
-    MetricBlockLayout { gauges: TopicGauge::LEN, counters: TopicCounter::LEN, histograms: &TOPIC_BUCKETS };
+static TOPIC: MetricBlockLayout = MetricBlockLayout {
+    gauges: TopicGauge::LEN,
+    counters: TopicCounter::LEN,
+    histograms: &TOPIC_BUCKETS,
+};
 
 static SUBSCRIPTION: MetricBlockLayout = MetricBlockLayout {
     gauges: SubscriptionGauge::LEN,
@@ -157,7 +160,11 @@ impl Metrics {
     fn scrape(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) -> Scrape {
         Scrape {
             calls: self.calls.clone(),
-            figures: BrokerWideStats { loads: self.loads.get(), unloads: self.unloads.get(), ..figures },
+            figures: BrokerWideStats {
+                loads: self.loads.get(),
+                unloads: self.unloads.get(),
+                ..figures
+            },
             topics: self.topics.rows(now, wall.0),
             subscriptions: self.subscriptions.rows(now, wall.0),
             topic_sums: self.topics.sums(),
@@ -381,7 +388,9 @@ impl SubscriptionMetrics {
                 SubscriptionCounter::Gaps
             }
             // These events are visible in the gauges and log output, and have no counter.
-            DeliveryNotice::ConsumerGone(_) | DeliveryNotice::DeadLetterFailed(_) | DeliveryNotice::Blocked(_) => return,
+            DeliveryNotice::ConsumerGone(_)
+            | DeliveryNotice::DeadLetterFailed(_)
+            | DeliveryNotice::Blocked(_) => return,
         };
         self.count(counter, 1);
     }

@@ -160,11 +160,13 @@ fn without(left: &[u64], right: &[u64]) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    static CLASSES: HistogramBuckets = HistogramBuckets { bounds: &[10, 100], units_per_exported: 1.0 };
+    static CLASSES: HistogramBuckets =
+        HistogramBuckets { bounds: &[10, 100], units_per_exported: 1.0 };
 
     #[test]
     fn snapshots_add_and_subtract() {
-        static LAYOUT: MetricBlockLayout = MetricBlockLayout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
+        static LAYOUT: MetricBlockLayout =
+            MetricBlockLayout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
         let block = MetricBlock::new(&LAYOUT);
         block.gauges()[0].set(9);
         block.counters()[0].add(3);

@@ -133,10 +133,18 @@ fn counters(
     Ok(())
 }
 
-fn gauges(metric: &Metric, to: &mut MetricEncoder<'_>, rows: &[ScrapeRow], index: usize) -> fmt::Result {
+fn gauges(
+    metric: &Metric,
+    to: &mut MetricEncoder<'_>,
+    rows: &[ScrapeRow],
+    index: usize,
+) -> fmt::Result {
     rows.iter().try_for_each(|row| {
         let labels = labels(metric, row, &[]);
-        encode_gauge_value(&mut to.encode_family(&labels)?, row.gauges.get(index).copied().unwrap_or(0.0))
+        encode_gauge_value(
+            &mut to.encode_family(&labels)?,
+            row.gauges.get(index).copied().unwrap_or(0.0),
+        )
     })
 }
 
@@ -161,7 +169,11 @@ fn histograms(
         let buckets: Vec<(f64, u64)> =
             bounds.chain([f64::INFINITY]).zip(counts.iter().copied()).collect();
         let labels = labels(metric, row, &[]);
-        encode_buckets(&mut to.encode_family(&labels)?, &buckets, *sum as f64 / classes.units_per_exported)
+        encode_buckets(
+            &mut to.encode_family(&labels)?,
+            &buckets,
+            *sum as f64 / classes.units_per_exported,
+        )
     })
 }
 
@@ -171,7 +183,11 @@ fn encode_buckets(to: &mut MetricEncoder<'_>, buckets: &[(f64, u64)], sum: f64) 
 }
 
 /// Encodes one sample of a broker-wide metric.
-fn encode_broker_sample(metric: &Metric, to: &mut MetricEncoder<'_>, sample: &Sample) -> fmt::Result {
+fn encode_broker_sample(
+    metric: &Metric,
+    to: &mut MetricEncoder<'_>,
+    sample: &Sample,
+) -> fmt::Result {
     let mut to = to.encode_family(&sample.labels)?;
     match (&sample.value, metric.kind) {
         (SampleValue::Integer(value), Kind::Counter) => {
@@ -180,7 +196,9 @@ fn encode_broker_sample(metric: &Metric, to: &mut MetricEncoder<'_>, sample: &Sa
         (SampleValue::Float(value), Kind::Counter) => {
             to.encode_counter::<NoLabelSet, f64, u64>(value, None)
         }
-        (SampleValue::Integer(value), _) => to.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
+        (SampleValue::Integer(value), _) => {
+            to.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX))
+        }
         (SampleValue::Float(value), _) => to.encode_gauge(value),
         (SampleValue::Histogram(buckets, sum), _) => encode_buckets(&mut to, buckets, *sum),
     }

@@ -28,8 +28,9 @@ impl Selector {
                 (name, inside.ok_or_else(|| invalid("the `}` at its end is missing".into()))?)
             }
         };
-        let known =
-            METRICS.iter().find(|metric| HISTORY_METRICS.contains(&metric.name) && metric.name == name);
+        let known = METRICS
+            .iter()
+            .find(|metric| HISTORY_METRICS.contains(&metric.name) && metric.name == name);
         let metric = known.ok_or_else(|| {
             invalid(format!("no history is kept of it; it is of {}", HISTORY_METRICS.join(", ")))
         })?;
@@ -94,7 +95,11 @@ mod tests {
             ),
         ] {
             let selector = Selector::parse(selector).expect(selector);
-            assert_eq!(selector.matches(&series(topic, subscription)), takes, "{selector:?} {topic}");
+            assert_eq!(
+                selector.matches(&series(topic, subscription)),
+                takes,
+                "{selector:?} {topic}"
+            );
         }
     }
 

@@ -4,7 +4,7 @@
 //! The registry's lock is taken only to load, unload and scrape, never to count a message.
 
 use super::chosen::{SeriesRank, choose};
-use super::numbers::{MetricBlock, CounterSnapshot, MetricBlockLayout};
+use super::numbers::{CounterSnapshot, MetricBlock, MetricBlockLayout};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -134,7 +134,8 @@ impl MetricBlockRegistry {
             choose(&ranks, self.own_max)
         };
         let mut rows = Vec::with_capacity(own.len().min(self.own_max) + 1);
-        let mut rest = RestAggregate { counted: entries.removed_rest.clone(), ..RestAggregate::default() };
+        let mut rest =
+            RestAggregate { counted: entries.removed_rest.clone(), ..RestAggregate::default() };
         for ((names, Entry { block, rank: standing }), own) in entries.by_name.iter_mut().zip(own) {
             let counted = block.snapshot();
             standing.assign(own, &counted);
@@ -164,7 +165,10 @@ impl Entries {
         let counted = gone.block.snapshot();
         let (_, in_rest) = gone.rank.split(&counted);
         self.removed_rest.add(&in_rest);
-        let mut all = CounterSnapshot { counters: std::mem::take(&mut self.removed_totals), histograms: Vec::new() };
+        let mut all = CounterSnapshot {
+            counters: std::mem::take(&mut self.removed_totals),
+            histograms: Vec::new(),
+        };
         all.add(&CounterSnapshot { histograms: Vec::new(), ..counted });
         self.removed_totals = all.counters;
     }

@@ -40,7 +40,9 @@ impl ObjectStore for FaultyStore {
             StoreDefect::Unreachable => {
                 return Err(Error::Generic { store: "liar", source: "connection refused".into() });
             }
-            StoreDefect::ChecksThenWrites if self.0.head(at).await.is_err() => tokio::task::yield_now().await,
+            StoreDefect::ChecksThenWrites if self.0.head(at).await.is_err() => {
+                tokio::task::yield_now().await
+            }
             StoreDefect::Overwrites => {}
             _ => return self.0.put_opts(at, content, how).await,
         }
@@ -92,7 +94,8 @@ async fn faults(store: &RemoteStore) -> Vec<&'static str> {
 async fn correct_store_passes_and_is_left_empty() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let place = format!("file://{}", home.path().display());
-    let place = crate::StorageLocation::parse(&place, std::collections::BTreeMap::new()).expect("a place");
+    let place =
+        crate::StorageLocation::parse(&place, std::collections::BTreeMap::new()).expect("a place");
     for store in [Arc::new(InMemory::new()) as RemoteStore, place.open().expect("it is there")] {
         let report = probe(&store).await;
         assert_eq!((report.0.len(), report.fault()), (CHECKS.len(), None));

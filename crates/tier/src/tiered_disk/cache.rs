@@ -5,7 +5,7 @@
 //! process. Objects are immutable, so entries never go stale. Every read is verified by checksum; a
 //! disk error or a slot that is being overwritten counts as a miss.
 
-use super::{BlockKey, BLOCK_BYTES};
+use super::{BLOCK_BYTES, BlockKey};
 use bytes::Bytes;
 use danube_store::disk::{Disk, DiskFile};
 use parking_lot::Mutex;
@@ -34,7 +34,11 @@ struct CacheSlot {
 
 impl DiskBlockCache {
     /// Creates the cache, or returns `None` if `bytes_max` is less than one block.
-    pub(super) fn new(disk: Arc<dyn Disk>, path: PathBuf, bytes_max: u64) -> Option<DiskBlockCache> {
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        path: PathBuf,
+        bytes_max: u64,
+    ) -> Option<DiskBlockCache> {
         let (slots_max, (file, slots, order)) = (bytes_max / BLOCK_BYTES, Default::default());
         (slots_max > 0).then_some(DiskBlockCache { disk, path, slots_max, file, slots, order })
     }
@@ -52,11 +56,13 @@ impl DiskBlockCache {
         let Some(mut order) = self.order.try_lock() else { return };
         let Some(file) = self.file.get_or_init(|| self.create_file()) else { return };
         let len = order.len() as u64;
-        let at =
-            order.pop_front_if(|_| len == self.slots_max).map_or(len * BLOCK_BYTES, |(oldest, at)| {
+        let at = order.pop_front_if(|_| len == self.slots_max).map_or(
+            len * BLOCK_BYTES,
+            |(oldest, at)| {
                 self.slots.lock().remove(&oldest);
                 at
-            });
+            },
+        );
         order.push_back((key.clone(), at));
         if file.write_at(at, &mut [IoSlice::new(bytes)]).is_ok() {
             let slot = CacheSlot { at, len: bytes.len(), crc: crc32c::crc32c(bytes) };
@@ -84,7 +90,8 @@ mod tests {
     fn keeps_newest_blocks_within_capacity_and_treats_corruption_as_a_miss() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache =
-            DiskBlockCache::new(Arc::new(OsDisk), dir.path().join("cache"), 2 * BLOCK_BYTES).expect("two fit");
+            DiskBlockCache::new(Arc::new(OsDisk), dir.path().join("cache"), 2 * BLOCK_BYTES)
+                .expect("two fit");
         let key = |number: u8| ("data/1".to_owned(), number.into());
         let kept =
             || (0..5).filter_map(|number| Some(cache.get(&key(number))?[9])).collect::<Vec<_>>();

@@ -78,14 +78,19 @@ impl TieredDisk {
                 files.borrow_and_update().clone(),
                 *retention.borrow_and_update(),
             );
-            let result = tokio::task::spawn_blocking(move || disk.apply_retention(files, retention)).await;
+            let result =
+                tokio::task::spawn_blocking(move || disk.apply_retention(files, retention)).await;
             if let Ok(Err(error)) = result {
                 tracing::warn!(%error, "failed to offload or download a segment while applying local retention");
             }
         }
     }
 
-    fn apply_retention(&self, mut files: Vec<UploadedSegment>, retention: LocalRetention) -> io::Result<()> {
+    fn apply_retention(
+        &self,
+        mut files: Vec<UploadedSegment>,
+        retention: LocalRetention,
+    ) -> io::Result<()> {
         let Some(_guard) = self.applying_retention.try_lock() else { return Ok(()) };
         if !retention.is_limited() {
             return files.iter().try_for_each(|file| self.fetch_back(&file.path).map(drop));
@@ -119,7 +124,8 @@ mod tests {
             (Some(20), Some(20), "ca"),
         ] {
             let retention = LocalRetention { bytes_max, since: since.map(WallMs) };
-            let left = retention.select_for_offload(local.to_vec()).into_iter().map(|file| file.object);
+            let left =
+                retention.select_for_offload(local.to_vec()).into_iter().map(|file| file.object);
             assert_eq!(left.collect::<String>(), leave, "{retention:?}");
         }
     }

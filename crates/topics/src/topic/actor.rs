@@ -7,14 +7,14 @@
 //! Invariant: a turn never blocks. It only starts slow work, which wakes the actor on completion.
 
 use super::describe::{ConsumerDescription, TopicDescription};
-use super::dispatch::{Dispatch, AttachRefusal};
+use super::dispatch::{AttachRefusal, Dispatch};
 use super::entrance::PublishAdmitError;
 use super::fanout::FanoutTopic;
 use super::handle::TopicShared;
-use super::message::{AccessMode, BatchFault, TopicMessage, OpenedStream, PublishBatch, Subscribe};
+use super::message::{AccessMode, BatchFault, OpenedStream, PublishBatch, Subscribe, TopicMessage};
 use super::ownership::OwnershipCheck;
 use super::reliable::ReliableTopic;
-use super::stream::{StreamEndReason, ConsumerProtocol};
+use super::stream::{ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
 use super::vitals::RateBaseline;
 use crate::Few;
@@ -23,7 +23,7 @@ use danube_catalog::change::{Change, DeleteSubscription};
 use danube_catalog::settings::{Limit, Setting};
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::ownership::DrainReason;
-use danube_core::prefetch::{Footprint, CacheLines};
+use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::small_map::SmallMap;
 use danube_core::{
     ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
@@ -282,7 +282,11 @@ impl TopicActor {
         self.dispatch.settings_changed(now);
         for (name, id) in self.dispatch.subscriptions() {
             // A subscription that was deleted and recreated has a new id.
-            if record.subscriptions.get(&name).is_none_or(|subscription_record| subscription_record.id != id) {
+            if record
+                .subscriptions
+                .get(&name)
+                .is_none_or(|subscription_record| subscription_record.id != id)
+            {
                 self.remove_subscription(&name);
             }
         }
@@ -395,7 +399,12 @@ impl TopicActor {
     }
 
     /// Opens the stream of a consumer that is attached, or was attached before the last restart.
-    fn open(&mut self, now: Tick, consumer: ConsumerId, wire: ConsumerProtocol) -> Result<OpenedStream, Fault> {
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        wire: ConsumerProtocol,
+    ) -> Result<OpenedStream, Fault> {
         let attached = self.find_consumer(consumer)?;
         let (subscription, filters) = (attached.subscription.clone(), attached.key_filters.clone());
         let admitted = self.dispatch.admit(now, consumer, &subscription, None);
@@ -406,7 +415,8 @@ impl TopicActor {
             let view = deps.catalog.view();
             let subscription_record =
                 view.topic_by_id(topic.id).and_then(|(_, it)| it.subscriptions.get(&subscription));
-            let is_ordered = subscription_record.is_some_and(|it| it.kind != SubscriptionType::Shared);
+            let is_ordered =
+                subscription_record.is_some_and(|it| it.kind != SubscriptionType::Shared);
             let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             opened.reader.guard(ownership, is_ordered || is_worker);
         }
@@ -475,11 +485,15 @@ impl TopicActor {
         let name = &self.shared.topic.name;
         let stopped = |why: String| StreamEndReason::Stopped(Fault::retry(why));
         self.dispatch.stop(&match why {
-            DrainReason::Delete => StreamEndReason::Deleted(Fault::retry(format!("topic `{name}` was deleted"))),
-            DrainReason::Idle => {
-                StreamEndReason::UnloadedIdle(Fault::retry(format!("topic `{name}` was unloaded; look it up again")))
+            DrainReason::Delete => {
+                StreamEndReason::Deleted(Fault::retry(format!("topic `{name}` was deleted")))
             }
-            DrainReason::Unload => stopped(format!("topic `{name}` was unloaded; look it up again")),
+            DrainReason::Idle => StreamEndReason::UnloadedIdle(Fault::retry(format!(
+                "topic `{name}` was unloaded; look it up again"
+            ))),
+            DrainReason::Unload => {
+                stopped(format!("topic `{name}` was unloaded; look it up again"))
+            }
             DrainReason::Move(node) => {
                 stopped(format!("broker {node} serves topic `{name}` now; look it up again"))
             }

@@ -69,7 +69,8 @@ impl ReadyQueue {
 impl ReadyTopics {
     /// Wakes a quiet topic or enqueues a busy one. Returns whether this made the queue non-empty.
     fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) -> bool {
-        let (ReadyQueueSlot { quiet_at, is_queued: is_taken }, until) = (&topic.ready_slot, arrived.after_ms(WAIT_MS_MAX));
+        let (ReadyQueueSlot { quiet_at, is_queued: is_taken }, until) =
+            (&topic.ready_slot, arrived.after_ms(WAIT_MS_MAX));
         let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
         quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
         if busy_ms == 0 {
@@ -127,7 +128,8 @@ mod tests {
 
     #[test]
     fn busy_topics_wake_once_in_order_and_quiet_topics_skip_the_queue() {
-        let (line, topics) = (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
+        let (line, topics) =
+            (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip([0, 30, 30, 30]) {
             assert!(!line.add(topic, Tick(arrived)));
         }
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn all_that_have_waited_long_enough_are_woken_in_one_round() {
-        let (line, topics) = (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
+        let (line, topics) =
+            (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip(0..) {
             line.add(topic, Tick(0));
             line.add(topic, Tick(arrived));

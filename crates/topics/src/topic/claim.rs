@@ -10,7 +10,9 @@ use super::message::Reply;
 use super::stream::PendingGrant;
 use crate::Few;
 use danube_broker_access::peer::Connection;
-use danube_core::delivery::{EventOutcome, AttemptId, EngineEvent, ParkOptions, REASON_LEN_MAX, TaskHeartbeat};
+use danube_core::delivery::{
+    AttemptId, EngineEvent, EventOutcome, ParkOptions, REASON_LEN_MAX, TaskHeartbeat,
+};
 use danube_core::{ConsumerId, Fault, Offset};
 use std::sync::Arc;
 
@@ -61,11 +63,15 @@ pub enum ClientDisposition {
 /// Builds the disposition that parks a task. A `timeout_ms` of 0 means no timeout.
 pub fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> ClientDisposition {
     let timeout_ms = Some(timeout_ms).filter(|ms| *ms > 0);
-    ClientDisposition::Park(Box::new(ParkOptions { reason: truncate_reason(reason), timeout_ms, default: default.into() }))
+    ClientDisposition::Park(Box::new(ParkOptions {
+        reason: shared_reason(reason),
+        timeout_ms,
+        default: default.into(),
+    }))
 }
 
 /// Truncates human-readable text to at most `REASON_LEN_MAX` bytes, at a character boundary.
-pub fn truncate_reason(text: &str) -> Arc<str> {
+pub fn shared_reason(text: &str) -> Arc<str> {
     text[..text.floor_char_boundary(REASON_LEN_MAX)].into()
 }
 
@@ -81,7 +87,13 @@ pub struct SettlementOutcome {
 impl ClientSettlement {
     /// Creates a settlement of one message, for a client that cannot identify the delivery attempt.
     pub fn of(offset: Offset, verdict: ClientDisposition) -> ClientSettlement {
-        ClientSettlement { first: offset, end: offset.next(), attempt: None, connection: None, verdict }
+        ClientSettlement {
+            first: offset,
+            end: offset.next(),
+            attempt: None,
+            connection: None,
+            verdict,
+        }
     }
 
     /// Returns one subscription engine event per message in the range.
@@ -96,11 +108,21 @@ impl ClientSettlement {
             ClientDisposition::Nack { delay_ms, reason } => {
                 EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
             }
-            ClientDisposition::Extend { by_ms } => EngineEvent::Extended { offset, attempt, by_ms: *by_ms },
-            ClientDisposition::Report(report) => EngineEvent::Reported { offset, attempt, report: report.clone() },
-            ClientDisposition::Park(park) => EngineEvent::Parked { offset, attempt, park: park.clone() },
-            ClientDisposition::Resume(answer) => EngineEvent::Resumed { offset, answer: Arc::clone(answer) },
-            ClientDisposition::Reclaim(consumer) => EngineEvent::LeasesReclaimed { consumer: *consumer },
+            ClientDisposition::Extend { by_ms } => {
+                EngineEvent::Extended { offset, attempt, by_ms: *by_ms }
+            }
+            ClientDisposition::Report(report) => {
+                EngineEvent::Reported { offset, attempt, report: report.clone() }
+            }
+            ClientDisposition::Park(park) => {
+                EngineEvent::Parked { offset, attempt, park: park.clone() }
+            }
+            ClientDisposition::Resume(answer) => {
+                EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
+            }
+            ClientDisposition::Reclaim(consumer) => {
+                EngineEvent::LeasesReclaimed { consumer: *consumer }
+            }
         }
     }
 }

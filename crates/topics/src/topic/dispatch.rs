@@ -9,7 +9,7 @@
 use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::SubscriptionDescription;
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
-use super::stream::{StreamEndReason, ConsumerProtocol};
+use super::stream::{ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
 use super::vitals::SubscriptionTotals;
 use danube_catalog as catalog;
@@ -99,7 +99,12 @@ pub(super) trait Dispatch: Send {
     fn settings_changed(&mut self, now: Tick);
 
     /// Updates a subscription from its catalog entry, creating it if no consumer has attached yet.
-    fn sync_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription);
+    fn sync_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    );
 
     /// Returns the loaded subscriptions that have a catalog entry.
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)>;

@@ -186,7 +186,8 @@ mod tests {
             catalog.apply(&create).expect("created");
             let topic = catalog.topic(&name).expect("created");
             let held = resolve(&catalog, &name, limits);
-            let entrance = PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
+            let entrance =
+                PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
             Fixture { catalog, name, entrance }
         }
 
@@ -242,7 +243,10 @@ mod tests {
         // The closed error takes precedence: over the rate limit, for an unknown producer, and much
         // later.
         for (now, producer) in [(0, "p"), (0, "q"), (60_000, "p")] {
-            assert!(matches!(fixture.admit(now, producer, 1), Err(PublishAdmitError::Closed)), "{producer}");
+            assert!(
+                matches!(fixture.admit(now, producer, 1), Err(PublishAdmitError::Closed)),
+                "{producer}"
+            );
         }
         assert_eq!(fixture.entrance.producer_count(), 1, "nobody is attached any more");
     }
@@ -255,7 +259,11 @@ mod tests {
         assert_eq!(fault.kind, FaultKind::Invalid);
         assert!(fault.message.contains("`p`"), "{fault}");
         assert_eq!(fixture.entrance.producer_count(), 0);
-        assert_eq!(fixture.rejection(0, "p", 1), None, "what was turned down takes nothing of the rate");
+        assert_eq!(
+            fixture.rejection(0, "p", 1),
+            None,
+            "what was turned down takes nothing of the rate"
+        );
         assert!(fixture.entrance.record_activity(Tick(0), fixture.id("p")));
         assert!(!fixture.entrance.record_activity(Tick(0), fixture.id("q")));
     }
@@ -270,7 +278,10 @@ mod tests {
         let told = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
                     after 100 ms";
         assert_eq!(fault.message, told);
-        assert!(fixture.rejection(105, "q", 1).is_some(), "the rate is the topic's, and 1 ms is missing");
+        assert!(
+            fixture.rejection(105, "q", 1).is_some(),
+            "the rate is the topic's, and 1 ms is missing"
+        );
         assert_eq!(fixture.rejection(106, "q", 1), None);
     }
 
@@ -280,7 +291,11 @@ mod tests {
         assert_eq!(fixture.rejection(0, "p", 1_000_000), None, "no limit");
         assert_eq!(fixture.rejection(0, "q", 1), None);
         fixture.change(&[(Limit::MaxPublishRate, 2), (Limit::MaxProducersPerTopic, 2)]);
-        assert_eq!(fixture.rejection(0, "p", 2), None, "a limit that is new begins with a second's worth");
+        assert_eq!(
+            fixture.rejection(0, "p", 2),
+            None,
+            "a limit that is new begins with a second's worth"
+        );
         let fault = fixture.rejection(0, "p", 1).expect("the rate is reached");
         assert!(fault.message.contains("max_publish_rate of 2 messages"), "{fault}");
         let fault = fixture.rejection(2_000, "r", 1).expect("a third producer");

@@ -6,12 +6,12 @@
 
 use super::TopicIdentity;
 use super::actor::TopicActor;
-use super::claim::{self, ClientSettlement, SettlementOutcome, SettleCallback};
+use super::claim::{self, ClientSettlement, SettleCallback, SettlementOutcome};
 use super::deps::TopicDeps;
 use super::describe::TopicDescription;
 use super::entrance::PublishAdmission;
 use super::mailbox::Mailbox;
-use super::message::{AccessMode, TopicMessage, OpenedProducer, OpenedStream, Reply, Subscribe};
+use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe, TopicMessage};
 use super::stream::{ActorSignals, ConsumerProtocol};
 use super::vitals::TopicGauges;
 use crate::Few;
@@ -236,10 +236,14 @@ impl TopicHandle {
         }
         let guests = shared.unpinned_clients.load(Ordering::Acquire);
         let consumers = shared.unpinned_consumers.load(Ordering::Acquire);
-        let now = if guests > 0 { Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS)) } else { now };
+        let now =
+            if guests > 0 { Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS)) } else { now };
         let dead_letter_log = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
-        let has_dead_letters = dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
-        shared.vitals.is_quiescent(consumers) && !has_dead_letters && shared.admission.all_producers_inactive(now)
+        let has_dead_letters =
+            dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
+        shared.vitals.is_quiescent(consumers)
+            && !has_dead_letters
+            && shared.admission.all_producers_inactive(now)
     }
 
     /// Converts this handle into one held by a connected client. `stay` decides whether it keeps
@@ -251,7 +255,10 @@ impl TopicHandle {
         if stay == TopicClientKind::SharedConsumer {
             self.0.unpinned_consumers.fetch_add(1, Ordering::Release);
         }
-        ClientHandle { topic: if stay == TopicClientKind::Pinning { self } else { self.unpinned() }, kind: stay }
+        ClientHandle {
+            topic: if stay == TopicClientKind::Pinning { self } else { self.unpinned() },
+            kind: stay,
+        }
     }
 
     pub fn identity(&self) -> &Arc<TopicIdentity> {
@@ -334,7 +341,10 @@ impl TopicHandle {
         })
     }
 
-    pub(super) async fn call<T>(&self, make: impl FnOnce(Reply<T>) -> TopicMessage) -> Result<T, Fault> {
+    pub(super) async fn call<T>(
+        &self,
+        make: impl FnOnce(Reply<T>) -> TopicMessage,
+    ) -> Result<T, Fault> {
         let (reply, response) = oneshot::channel();
         self.await_response(self.send(make(reply)), response).await
     }
@@ -363,7 +373,11 @@ impl TopicHandle {
     }
 
     /// Opens the stream of an attached consumer, ending its previous stream if it has one.
-    pub async fn open(&self, consumer: ConsumerId, wire: ConsumerProtocol) -> Result<OpenedStream, Fault> {
+    pub async fn open(
+        &self,
+        consumer: ConsumerId,
+        wire: ConsumerProtocol,
+    ) -> Result<OpenedStream, Fault> {
         self.call(|reply| TopicMessage::Open { consumer, wire, reply }).await
     }
 

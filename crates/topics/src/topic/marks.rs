@@ -27,7 +27,8 @@ pub enum FeatureMark {
 }
 
 impl FeatureMark {
-    pub const ALL: [FeatureMark; 3] = [FeatureMark::Reorders, FeatureMark::Trees, FeatureMark::Leases];
+    pub const ALL: [FeatureMark; 3] =
+        [FeatureMark::Reorders, FeatureMark::Trees, FeatureMark::Leases];
 
     /// Returns the key under which this mark is stored in [`task_keys`].
     pub(crate) fn key(self) -> KeyHash {

@@ -5,12 +5,12 @@
 
 use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::TopicDescription;
-use super::stream::{QueueReader, ConsumerProtocol};
+use super::stream::{ConsumerProtocol, QueueReader};
 use super::tasks::TaskCall;
 use danube_catalog as catalog;
 use danube_core::name::{ConsumerName, ProducerName};
 use danube_core::prefetch::Footprint;
-use danube_core::sequence::{OpenedProducer, SequenceRefusal};
+use danube_core::sequence::{self, SequenceRefusal};
 use danube_core::{
     ConsumerId, Fault, FaultKind, Offset, ProducerId, SubscriptionName, SubscriptionType,
     TopicPattern,
@@ -94,7 +94,7 @@ impl From<BatchFault> for Fault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenedProducer {
     pub id: ProducerId,
-    pub opened: OpenedProducer,
+    pub opened: sequence::OpenedProducer,
 }
 
 /// A newly opened consumer stream.

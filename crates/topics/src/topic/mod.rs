@@ -28,15 +28,15 @@ mod tasks;
 mod vitals;
 
 pub(crate) use arrivals::ReadyQueue;
-pub use claim::{ClientSettlement, SettlementOutcome, ClientDisposition, park, truncate_reason};
-pub(crate) use deps::{TopicRouter, TopicDeps};
+pub use claim::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
+pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
 pub use marks::{FeatureMark, retention, task_keys};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
+pub use stream::{ConsumerProtocol, DeliveryTerms, QueueReader, StreamEndReason};
 pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
-pub use stream::{StreamEndReason, QueueReader, DeliveryTerms, ConsumerProtocol};
 pub use tasks::{InspectedTask, TaskSelector};
 pub use vitals::TopicGaugeSnapshot;
 

@@ -129,7 +129,9 @@ impl Producers {
 
     /// Returns whether the producer was active within [`INACTIVITY_MAX_MS`].
     pub(super) fn is_active(&self, now: Tick, id: ProducerId) -> bool {
-        self.by_id.get(&id).is_some_and(|producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS))
+        self.by_id
+            .get(&id)
+            .is_some_and(|producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS))
     }
 
     /// Returns the number of producers that were active within [`INACTIVITY_MAX_MS`].

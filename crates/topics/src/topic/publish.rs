@@ -8,13 +8,13 @@
 //! Invariant: a publish is never acknowledged before the log has acknowledged it.
 
 use super::entrance::PublishAdmitError;
-use super::message::{BatchFault, TopicMessage, PublishBatch};
+use super::message::{BatchFault, PublishBatch, TopicMessage};
 use super::{TopicHandle, TopicIdentity};
 use bytes::{BufMut, Bytes};
 use danube_broker_telemetry::Clock;
 use danube_core::delivery::ProgressRecord;
 use danube_core::name::ProducerName;
-use danube_core::prefetch::{Footprint, CacheLines};
+use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
 use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
 use std::sync::Arc;
@@ -64,7 +64,9 @@ impl TopicHandle {
             let mut last = self.clone();
             while let Err(unsent) = sent {
                 last = last.next_actor().await?;
-                sent = last.publish_batch(&producer_name, *unsent, &mut PendingAppends::default()).await;
+                sent = last
+                    .publish_batch(&producer_name, *unsent, &mut PendingAppends::default())
+                    .await;
             }
             Ok(())
         };
@@ -99,10 +101,12 @@ impl TopicHandle {
     /// the topic's limits. Always fsyncs, because the source discards its messages next.
     pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
         let topic = &self.0.topic;
-        let keeps_nothing = || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
+        let keeps_nothing =
+            || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
         let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
         self.0.deps.storage.check(topic.persistence())?;
-        let (held, handle, began) = (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
+        let (held, handle, began) =
+            (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
         let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
         let (reply, response) = oneshot::channel();
         log.append(records, WalSyncMode::FsyncBatch, move |result| {
@@ -182,7 +186,8 @@ impl TopicHandle {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
         let [metrics, numbers] = shared.metrics.cache_lines();
-        let answer = [CacheLines::shared(shared), metrics, numbers, CacheLines::of(&*shared.signals)];
+        let answer =
+            [CacheLines::shared(shared), metrics, numbers, CacheLines::of(&*shared.signals)];
         ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], answer)
     }
 
@@ -236,10 +241,9 @@ impl TopicHandle {
             match result {
                 Ok(appended) if is_held => {
                     let topic = Arc::clone(&shared.topic);
-                    shared
-                        .deps
-                        .store
-                        .when_uploaded(move |it| done(to_batch_result(&topic, it.map(|()| appended))));
+                    shared.deps.store.when_uploaded(move |it| {
+                        done(to_batch_result(&topic, it.map(|()| appended)))
+                    });
                 }
                 result => done(to_batch_result(&shared.topic, result)),
             }

@@ -414,7 +414,11 @@ pub(super) fn queued_len(delivery: &Delivered) -> usize {
 
 impl ConsumerQueue {
     /// Creates a queue that wakes the actor once the connection has taken `drained_max` deliveries.
-    pub(super) fn new(key: StreamKey, signals: Arc<ActorSignals>, drained_max: u32) -> ConsumerQueue {
+    pub(super) fn new(
+        key: StreamKey,
+        signals: Arc<ActorSignals>,
+        drained_max: u32,
+    ) -> ConsumerQueue {
         let queue = Mutex::new(Queue::default());
         let drained = AtomicU32::new(0);
         let is_clean = AtomicBool::new(false);
@@ -433,7 +437,8 @@ impl ConsumerQueue {
     /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
     pub(super) fn lines(&self) -> [CacheLines; 2] {
         let queue = self.shared.queue.lock();
-        let waker = queue.waker.as_ref().map(|waker| CacheLines::at(waker.data())).unwrap_or_default();
+        let waker =
+            queue.waker.as_ref().map(|waker| CacheLines::at(waker.data())).unwrap_or_default();
         [CacheLines::shared(&self.shared), waker]
     }
 
@@ -596,8 +601,10 @@ impl QueueReader {
         mut fits: impl FnMut(&Delivered) -> bool,
         mut take: impl FnMut(Delivered, usize),
     ) -> Poll<Option<Result<DeliveryTerms, StreamEndReason>>> {
-        let unconfirmed =
-            self.guard.as_mut().and_then(|it| (!it.ownership.is_confirmed(cx)).then_some(it.is_strict));
+        let unconfirmed = self
+            .guard
+            .as_mut()
+            .and_then(|it| (!it.ownership.is_confirmed(cx)).then_some(it.is_strict));
         let shared = &self.shared;
         let mut queue = shared.queue.lock();
         let mut drained = queue.skip_void();
@@ -605,7 +612,8 @@ impl QueueReader {
         let (last, terms) = queue.next_terms();
         while let Some((ticket, Some(next))) = queue.items.front()
             && *ticket <= last
-            && !unconfirmed.is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
+            && !unconfirmed
+                .is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
             && fits(next)
             && let Some((_, Some(delivery))) = queue.items.pop_front()
         {

@@ -4,7 +4,7 @@
 //! order reaches its log.
 
 use super::claim::ClientSettlement;
-use super::message::{TopicMessage, Reply};
+use super::message::{Reply, TopicMessage};
 use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::check_task;
@@ -88,7 +88,8 @@ impl TopicHandle {
     /// Waits until the committed cancellation of task tree `root` is applied to this topic. Returns
     /// the number of deliveries that it revoked.
     pub async fn interrupted(&self, root: String) -> Result<u32, Fault> {
-        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Interrupted { root, reply }))).await
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Interrupted { root, reply })))
+            .await
     }
 
     pub async fn change_task(
@@ -96,11 +97,14 @@ impl TopicHandle {
         subscription: Option<SubscriptionName>,
         claim: ClientSettlement,
     ) -> Result<Vec<SubscriptionName>, Fault> {
-        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, claim, reply })))
-            .await
+        self.call(|reply| {
+            TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, claim, reply }))
+        })
+        .await
     }
 
     pub async fn inspect_tasks(&self, selector: TaskSelector) -> Result<TaskInspection, Fault> {
-        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Inspect { selector, reply }))).await
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Inspect { selector, reply })))
+            .await
     }
 }

@@ -160,7 +160,11 @@ mod tests {
     #[test]
     fn rates_cover_the_last_interval_and_expire() {
         let vitals = TopicGauges::default();
-        let sums = |finished, subscriptions| SubscriptionTotals { finished, subscriptions, ..SubscriptionTotals::default() };
+        let sums = |finished, subscriptions| SubscriptionTotals {
+            finished,
+            subscriptions,
+            ..SubscriptionTotals::default()
+        };
         let mut measured = RateBaseline::start(100, &sums(10, 1));
         measured.write(&vitals, Tick(5_000), 1_000, 600, 2, &sums(30, 1));
         let read = vitals.read(Tick(5_000));

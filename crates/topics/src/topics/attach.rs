@@ -61,7 +61,9 @@ impl Topics {
         let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
         let is_recorded = view.topic(topic).is_some_and(|topic| match is_kept {
             true => topic.knows_consumer(subscription, *kind, consumer, key_filters),
-            false => topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind),
+            false => {
+                topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
+            }
         });
         if !is_recorded {
             let change = Change::AttachConsumer(AttachConsumer {

@@ -35,8 +35,12 @@ impl Topics {
     /// Publishes copies through the target topic's owner. Returns once they are as durable as that
     /// topic promises.
     pub async fn publish_copies(&self, copies: Copies) -> Result<(), Fault> {
-        let owner =
-            self.deps.catalog.view().topic_by_id(TopicId(copies.topic)).map(|(_, topic)| topic.owner);
+        let owner = self
+            .deps
+            .catalog
+            .view()
+            .topic_by_id(TopicId(copies.topic))
+            .map(|(_, topic)| topic.owner);
         match (owner.filter(|owner| *owner != self.deps.catalog.node()), &self.remote) {
             (Some(owner), Some(remote)) => remote.publish(owner, copies).await,
             (Some(owner), None) => {

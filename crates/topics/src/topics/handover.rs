@@ -28,14 +28,18 @@ impl Topics {
     /// upload. Also unloads topics that may have failed over without this broker's knowledge.
     pub fn fence(self: &Arc<Self>) {
         let view = self.deps.catalog.view();
-        let failed_over =
-            view.broker(self.deps.catalog.node()).into_iter().flat_map(|me| me.unreplicated_suffixes.keys());
+        let failed_over = view
+            .broker(self.deps.catalog.node())
+            .into_iter()
+            .flat_map(|me| me.unreplicated_suffixes.keys());
         for (_, topic) in failed_over.filter_map(|id| view.topic_by_id(*id)) {
             self.deps.store.topic(topic.id, topic.epoch);
         }
         let possibly_lost =
             view.topics().filter(|(_, topic)| self.availability.may_have_lost(topic).is_some());
-        for id in possibly_lost.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some()) {
+        for id in
+            possibly_lost.map(|(_, topic)| topic.id).filter(|id| self.if_loaded(*id).is_some())
+        {
             let topics = Arc::clone(self);
             tokio::spawn(async move { topics.drain(id, DrainReason::Unload).await });
         }

@@ -80,7 +80,12 @@ impl Topics {
     /// Registers a dormant consumer, to be woken when the topic is loaded or deleted. The returned
     /// flag is `true` if that has already happened. With `is_named`, the topic does not expire
     /// while the registration exists.
-    pub fn register_dormant(&self, id: TopicId, waker: Waker, is_named: bool) -> (DormantRegistration, bool) {
+    pub fn register_dormant(
+        &self,
+        id: TopicId,
+        waker: Waker,
+        is_named: bool,
+    ) -> (DormantRegistration, bool) {
         let consumer = DormantEntry { waker: waker.clone(), is_named };
         self.dormant.consumers.lock().entry(id).or_default().push(consumer);
         let is_needed =

@@ -109,12 +109,15 @@ async fn fire(
             == Some(name)
     };
     let own = topic.overrides.schedules.iter().filter(|(_, schedule)| is_here(schedule));
-    let own: BTreeMap<_, _> =
-        own.map(|(name, schedule)| (KeyHash::of(&format!("{name} {}", schedule.timing_text())), (name, schedule))).collect();
+    let own: BTreeMap<_, _> = own
+        .map(|(name, schedule)| {
+            (KeyHash::of(&format!("{name} {}", schedule.timing_text())), (name, schedule))
+        })
+        .collect();
     let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
-    let removed = fired
-        .keys()
-        .filter(|key| !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !own.contains_key(key));
+    let removed = fired.keys().filter(|key| {
+        !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !own.contains_key(key)
+    });
     let mut notes: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
     let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
     for (key, &(schedule_name, schedule)) in &own {

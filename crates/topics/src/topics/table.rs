@@ -117,7 +117,9 @@ impl<H: Handle> Table<H> {
         let known = topics.known.get(&id);
         match (effect, known) {
             (LifecycleEffect::Load, _) => {}
-            (LifecycleEffect::Serve, Some(Topic { handle: Some(handle), .. })) => return Ok(handle.clone()),
+            (LifecycleEffect::Serve, Some(Topic { handle: Some(handle), .. })) => {
+                return Ok(handle.clone());
+            }
             (LifecycleEffect::Wait, Some(Topic { changed, .. })) => {
                 return Err(Unavailable::NotYet(Arc::clone(changed).notified_owned()));
             }
@@ -264,7 +266,8 @@ impl<H: Handle> Loading<'_, H> {
         std::mem::forget(self);
         let mut topics = table.topics.write();
         let (_, effect) = topics.apply(id, LifecycleEvent::Loaded);
-        let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == LifecycleEffect::Start) else {
+        let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == LifecycleEffect::Start)
+        else {
             // The topic was drained during the load, so make the caller retry immediately.
             let changed = Arc::new(Notify::new());
             changed.notify_one();

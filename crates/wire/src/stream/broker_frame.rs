@@ -2,7 +2,7 @@
 //! all other fields are encoded by prost.
 
 use crate::proto::stream as proto;
-use crate::protobuf::{self, MalformedProtobuf, Fields, Value};
+use crate::protobuf::{self, Fields, MalformedProtobuf, Value};
 use crate::record::{Record, RecordError};
 use bytes::{BufMut, Bytes};
 use danube_core::Offset;
@@ -87,9 +87,10 @@ impl Delivered {
         }
         let record = Record::parse_body(bytes.slice(message)).map_err(|error| match error {
             RecordError::Broken { at, what } => MalformedProtobuf { at: start + at, what },
-            _ => {
-                MalformedProtobuf { at: start, what: "a message that does not match the protobuf definition" }
-            }
+            _ => MalformedProtobuf {
+                at: start,
+                what: "a message that does not match the protobuf definition",
+            },
         })?;
         Ok(Delivered { offset: Offset(offset), attempt, record })
     }
@@ -144,7 +145,8 @@ impl BrokerFrame {
 
     pub(super) fn encoded_len(&self) -> usize {
         let deliveries = self.deliveries.iter();
-        let deliveries = deliveries.map(|group| protobuf::delimited_len(DELIVERIES, group.content_len()));
+        let deliveries =
+            deliveries.map(|group| protobuf::delimited_len(DELIVERIES, group.content_len()));
         deliveries.sum::<usize>() + self.rest.encoded_len()
     }
 

@@ -1,7 +1,7 @@
 //! A buffer made of the chunks in which a connection delivers data. Reads that lie within one chunk
 //! do not copy.
 
-use crate::protobuf::{self, MalformedProtobuf, FIELD_HEADER_LEN_MAX, FieldHeader};
+use crate::protobuf::{self, FIELD_HEADER_LEN_MAX, FieldHeader, MalformedProtobuf};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 

@@ -4,7 +4,7 @@
 use super::Message;
 use super::chunks::Chunks;
 use crate::proto::stream as proto;
-use crate::protobuf::{self, MalformedProtobuf, Fields, FieldHeader, Value};
+use crate::protobuf::{self, FieldHeader, Fields, MalformedProtobuf, Value};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message as _;
 use std::ops::Range;
@@ -98,11 +98,18 @@ impl Batch {
         Ok(batch)
     }
 
-    fn set_number_field(&mut self, number: u32, value: u64, at: usize) -> Result<(), MalformedProtobuf> {
+    fn set_number_field(
+        &mut self,
+        number: u32,
+        value: u64,
+        at: usize,
+    ) -> Result<(), MalformedProtobuf> {
         match number {
             PRODUCER => {
-                self.producer = u32::try_from(value)
-                    .map_err(|_| MalformedProtobuf { at, what: "a producer id that exceeds 32 bits" })?;
+                self.producer = u32::try_from(value).map_err(|_| MalformedProtobuf {
+                    at,
+                    what: "a producer id that exceeds 32 bits",
+                })?;
             }
             _ => self.first_sequence = value,
         }
@@ -130,7 +137,10 @@ impl Batch {
                     self.messages.count += 1;
                 }
                 (PRODUCER..=MESSAGES, _) => {
-                    return Err(MalformedProtobuf { at: start, what: "a field with the wrong wire type" });
+                    return Err(MalformedProtobuf {
+                        at: start,
+                        what: "a field with the wrong wire type",
+                    });
                 }
                 _ => {}
             }
@@ -194,7 +204,8 @@ impl ClientFrame {
         let total = bytes.remaining();
         while bytes.has_remaining() {
             let at = total - bytes.remaining();
-            let within = |broken: MalformedProtobuf| MalformedProtobuf { at: at + broken.at, ..broken };
+            let within =
+                |broken: MalformedProtobuf| MalformedProtobuf { at: at + broken.at, ..broken };
             let (number, front, front_len) = bytes.peek_field_header().map_err(within)?;
             let len = match front {
                 FieldHeader::Number(_) => Some(0),
@@ -208,8 +219,10 @@ impl ClientFrame {
                 frame.batches.push(Batch::decode(bytes.split_to(len)).map_err(within)?);
                 continue;
             }
-            let broken =
-                |_| MalformedProtobuf { at, what: "a message that does not match the protobuf definition" };
+            let broken = |_| MalformedProtobuf {
+                at,
+                what: "a message that does not match the protobuf definition",
+            };
             match bytes.chunk().get(..front_len + len) {
                 Some(field) => frame.rest.merge(field).map(|()| bytes.advance(front_len + len)),
                 None => frame.rest.merge(&*bytes.copy_to_bytes(front_len + len)),

@@ -17,25 +17,38 @@ const ATTENTION_ITEMS_MAX: usize = 50;
 const ATTEMPTS_MIN: u32 = 3;
 
 /// Returns the most urgent attention items and the total count before truncation.
-pub(super) async fn collect(deps: &Arc<AdminDeps>, parts: &[PartitionSnapshot<'_>]) -> (Vec<Attention>, u64) {
+pub(super) async fn collect(
+    deps: &Arc<AdminDeps>,
+    parts: &[PartitionSnapshot<'_>],
+) -> (Vec<Attention>, u64) {
     let mut lines: Vec<Attention> = log_attention(deps).into_iter().collect();
     let mut suspects: Vec<&PartitionSnapshot<'_>> = Vec::new();
     for part in parts {
         if let Some(damage) = part.log.as_ref().and_then(danube_store::TopicLog::damage) {
-            lines.push(attention_item("damaged", part, &damage.to_string(), part.vital.sums.backlog));
+            lines.push(attention_item(
+                "damaged",
+                part,
+                &damage.to_string(),
+                part.vital.sums.backlog,
+            ));
         }
         match part.pending_dead_letters() {
             0 => {}
-            count => lines.push(attention_item("dead_letters", part, &dead_letters_text(count), count)),
+            count => {
+                lines.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
+            }
         }
         if problem_score(&part.vital) > 0 {
             suspects.push(part);
         }
     }
-    suspects.sort_by_key(|part| std::cmp::Reverse((problem_score(&part.vital), part.vital.sums.backlog)));
+    suspects.sort_by_key(|part| {
+        std::cmp::Reverse((problem_score(&part.vital), part.vital.sums.backlog))
+    });
     let rest = suspects.split_off(suspects.len().min(ATTENTION_ITEMS_MAX));
     let certain = rest.iter().filter(|part| problem_score(&part.vital) > 1).count();
-    for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await {
+    for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await
+    {
         lines.extend(found);
     }
     let total = (lines.len() + certain) as u64;
@@ -107,7 +120,10 @@ fn attention_item(code: &str, part: &PartitionSnapshot<'_>, why: &str, backlog: 
 
 /// Returns attention items for a partition's subscriptions, from its actor or, if it is not loaded,
 /// from the log.
-async fn inspect_subscriptions(deps: &Arc<AdminDeps>, part: &PartitionSnapshot<'_>) -> Vec<Attention> {
+async fn inspect_subscriptions(
+    deps: &Arc<AdminDeps>,
+    part: &PartitionSnapshot<'_>,
+) -> Vec<Attention> {
     let of = |name: &str, (code, why): (&'static str, String), backlog| Attention {
         subscription: Some(name.to_owned()),
         ..attention_item(code, part, &why, backlog)
@@ -154,10 +170,15 @@ fn reason(subscription: &SubscriptionDescription) -> Option<(&'static str, Strin
         )
     };
     match subscription.failing.first() {
-        Some(first) if first.blocked => Some(("blocked", format!("{}; it blocks", describe_failure(first)))),
-        _ if subscription.why_code == "no_consumer" => Some(("no_consumer", subscription.why.clone())),
+        Some(first) if first.blocked => {
+            Some(("blocked", format!("{}; it blocks", describe_failure(first))))
+        }
+        _ if subscription.why_code == "no_consumer" => {
+            Some(("no_consumer", subscription.why.clone()))
+        }
         _ => {
-            let again = subscription.failing.iter().find(|failing| failing.attempts >= ATTEMPTS_MIN);
+            let again =
+                subscription.failing.iter().find(|failing| failing.attempts >= ATTEMPTS_MIN);
             again.map(|failing| ("failing", describe_failure(failing)))
         }
     }
@@ -169,15 +190,16 @@ mod tests {
     use danube_core::{Offset, SubscriptionName, SubscriptionType};
 
     fn description(why_code: &'static str, failing: &[(u32, bool)]) -> SubscriptionDescription {
-        let failing = failing.iter().zip(0..).map(|(&(attempts, blocked), offset)| FailingMessage {
-            offset: Offset(offset),
-            key: Some("k\n".into()),
-            attempts,
-            reason: "no number".into(),
-            blocked,
-            for_ms: None,
-            in_ms: None,
-        });
+        let failing =
+            failing.iter().zip(0..).map(|(&(attempts, blocked), offset)| FailingMessage {
+                offset: Offset(offset),
+                key: Some("k\n".into()),
+                attempts,
+                reason: "no number".into(),
+                blocked,
+                for_ms: None,
+                in_ms: None,
+            });
         SubscriptionDescription {
             name: SubscriptionName::parse("s").expect("well formed"),
             kind: SubscriptionType::KeyShared,
@@ -209,7 +231,11 @@ mod tests {
     fn transient_states_need_no_attention() {
         for code in ["drained", "awaiting_ack", "awaiting_retry", "rate_limited", "fetching", ""] {
             assert_eq!(reason(&description(code, &[])), None, "{code}");
-            assert_eq!(reason(&description(code, &[(2, false)])), None, "{code}: it may yet succeed");
+            assert_eq!(
+                reason(&description(code, &[(2, false)])),
+                None,
+                "{code}: it may yet succeed"
+            );
         }
         let again = reason(&description("awaiting_retry", &[(1, false), (3, false)]));
         let expected = "offset 1 with key `k\\n` failed 3 times: no number".to_owned();
@@ -218,7 +244,10 @@ mod tests {
 
     #[test]
     fn blocked_message_is_reported_without_consumers() {
-        assert_eq!(reason(&description("no_consumer", &[])).map(|(code, _)| code), Some("no_consumer"));
+        assert_eq!(
+            reason(&description("no_consumer", &[])).map(|(code, _)| code),
+            Some("no_consumer")
+        );
         let blocked = reason(&description("no_consumer", &[(4, true)]));
         let (code, why) = blocked.expect("it needs attention");
         assert_eq!(code, "blocked");

@@ -38,7 +38,8 @@ pub(in crate::admin) async fn call(
             && caller.sees(&deps.access, &view, name)
     });
     let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
-        let vital = is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).vital);
+        let vital =
+            is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).vital);
         let vital = vital.unwrap_or_default();
         ListedTopic {
             name: name.to_string(),

@@ -56,7 +56,8 @@ pub(in crate::admin) fn topics(
 /// Rewrites an overview request so that each broker returns all rows up to the end of the requested
 /// page.
 pub(in crate::admin) fn widen(request: &mut OverviewRequest) {
-    (request.skip, request.limit) = (0, request.skip.saturating_add(request.limit).min(ROWS_PER_BROKER_MAX));
+    (request.skip, request.limit) =
+        (0, request.skip.saturating_add(request.limit).min(ROWS_PER_BROKER_MAX));
 }
 
 /// Merges per-broker overviews and selects the requested page. The first response must be from the

@@ -55,12 +55,15 @@ pub(super) async fn call(
     let found: Vec<&PartitionSnapshot<'_>> = parts
         .iter()
         .filter(|part| {
-            let in_namespace = namespace.as_ref().is_none_or(|filter| part.base.namespace() == *filter);
+            let in_namespace =
+                namespace.as_ref().is_none_or(|filter| part.base.namespace() == *filter);
             in_namespace && search.matches(part)
         })
         .collect();
     let fleet = match &search {
-        TopicSearch::Pattern(pattern) => group_row(pattern.to_string(), &found).map(OverviewRow::into_proto),
+        TopicSearch::Pattern(pattern) => {
+            group_row(pattern.to_string(), &found).map(OverviewRow::into_proto)
+        }
         TopicSearch::All | TopicSearch::Text(_) | TopicSearch::Partition(_) => None,
     };
     let mut rows = rows(&found, &search);
@@ -126,7 +129,9 @@ impl<'a> PartitionSnapshot<'a> {
         let loaded = deps.topics.if_loaded(topic.id);
         let vital = match (&loaded, &log) {
             (Some(handle), _) => handle.vitals().read(deps.clock.now()),
-            (None, Some(log)) => unloaded_gauges(log, bounds, topic, deps.topics.dormant_count(topic.id)),
+            (None, Some(log)) => {
+                unloaded_gauges(log, bounds, topic, deps.topics.dormant_count(topic.id))
+            }
             (None, None) => TopicGaugeSnapshot::default(),
         };
         let is_loaded = loaded.is_some();
@@ -143,7 +148,12 @@ impl<'a> PartitionSnapshot<'a> {
 }
 
 /// Computes the gauges of an unloaded topic from its log.
-fn unloaded_gauges(log: &TopicLog, bounds: TopicBounds, topic: &catalog::Topic, consumers: u64) -> TopicGaugeSnapshot {
+fn unloaded_gauges(
+    log: &TopicLog,
+    bounds: TopicBounds,
+    topic: &catalog::Topic,
+    consumers: u64,
+) -> TopicGaugeSnapshot {
     let mut vital = TopicGaugeSnapshot::default();
     vital.sums.consumers = consumers;
     for subscription in topic.subscriptions.values() {
@@ -194,7 +204,8 @@ struct OverviewRow<'a> {
 /// Builds one row per topic, including its dead-letter count. Without a search, all topics created
 /// from one template share a row. A partition search gives one row per partition.
 fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<OverviewRow<'a>> {
-    let (is_all, apart) = (matches!(search, TopicSearch::All), matches!(search, TopicSearch::Partition(_)));
+    let (is_all, apart) =
+        (matches!(search, TopicSearch::All), matches!(search, TopicSearch::Partition(_)));
     let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
     let mut rows = Vec::with_capacity(parts.len());
     let mut made: BTreeMap<&TopicPattern, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
@@ -204,7 +215,9 @@ fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<Ov
         let source = part.source.as_ref().filter(|source| shown.contains(source));
         match (&part.topic.template, source) {
             (Some(template), _) if is_all => made.entry(template).or_default().push(part),
-            (_, Some(source)) => *letters.entry(source.as_str()).or_default() += part.pending_dead_letters(),
+            (_, Some(source)) => {
+                *letters.entry(source.as_str()).or_default() += part.pending_dead_letters()
+            }
             _ if part.partitions > 0 && !apart => {
                 partitioned.entry(&part.base).or_default().push(part);
             }
@@ -236,7 +249,14 @@ fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<Overview
     figures.producers = most(|vital| vital.producers).unwrap_or(0);
     let letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
     let PartitionSnapshot { topic, partitions, .. } = parts.first()?;
-    Some(OverviewRow { name, topic, topics: 0, partitions: *partitions, figures, dead_letters: letters })
+    Some(OverviewRow {
+        name,
+        topic,
+        topics: 0,
+        partitions: *partitions,
+        figures,
+        dead_letters: letters,
+    })
 }
 
 /// The overview's filter on topic names.
@@ -278,7 +298,11 @@ impl OverviewRow<'_> {
             topics: self.topics,
             partitions: self.partitions,
             delivery: self.topic.delivery.as_str().to_owned(),
-            intent: self.topic.settings.as_ref().map(|settings| settings.intent.as_str().to_owned()),
+            intent: self
+                .topic
+                .settings
+                .as_ref()
+                .map(|settings| settings.intent.as_str().to_owned()),
             wal_sync_mode: self.topic.wal_sync_mode().as_str().to_owned(),
             persistence: self.topic.persistence().as_str().to_owned(),
             figures: Some(self.figures),

@@ -21,7 +21,10 @@ const CACHE_ENTRIES_MAX: usize = 1_024;
 /// A read limit that returns exactly one message, whatever its size.
 const SINGLE_RECORD: ReadLimit = ReadLimit { records_max: 1, bytes_max: 1 };
 
-pub(super) async fn find(deps: &Arc<AdminDeps>, parts: &[PartitionSnapshot<'_>]) -> Option<Unfinished> {
+pub(super) async fn find(
+    deps: &Arc<AdminDeps>,
+    parts: &[PartitionSnapshot<'_>],
+) -> Option<Unfinished> {
     let mut behind: Vec<&PartitionSnapshot<'_>> =
         parts.iter().filter(|part| part.vital.sums.backlog > 0).collect();
     behind.sort_unstable_by_key(|part| std::cmp::Reverse(part.vital.sums.backlog));
@@ -61,7 +64,11 @@ pub(super) async fn find(deps: &Arc<AdminDeps>, parts: &[PartitionSnapshot<'_>])
     oldest
 }
 
-fn cache_publish_time(cache: &mut PublishTimeCache, key: (TopicId, SubscriptionId), entry: (Offset, u64)) {
+fn cache_publish_time(
+    cache: &mut PublishTimeCache,
+    key: (TopicId, SubscriptionId),
+    entry: (Offset, u64),
+) {
     if cache.len() >= CACHE_ENTRIES_MAX && !cache.contains_key(&key) {
         cache.clear();
     }

@@ -85,8 +85,9 @@ async fn run(
         ended = session.replies.next() => return Err(ConsumeEnd::of_session(ended.and_then(Result::err))),
     };
     let subscribe = first.subscribe.take();
-    let subscribe = subscribe
-        .ok_or_else(|| ConsumeEnd::protocol_violation("the first request of a Consume stream must set `subscribe`"))?;
+    let subscribe = subscribe.ok_or_else(|| {
+        ConsumeEnd::protocol_violation("the first request of a Consume stream must set `subscribe`")
+    })?;
     // Reject topic patterns, which a session would accept.
     TopicName::parse(&subscribe.topic)?;
     if let Some(url) =
@@ -145,7 +146,9 @@ async fn forward_requests(
         let proto::ConsumeRequest { subscribe, credit, id, acks, nacks, extensions, close } =
             request;
         if subscribe.is_some() {
-            return Err(ConsumeEnd::protocol_violation("only the first request of a stream may set `subscribe`"));
+            return Err(ConsumeEnd::protocol_violation(
+                "only the first request of a stream may set `subscribe`",
+            ));
         }
         let mut rest = proto::ClientFrame { credits: credits(credit), ..Default::default() };
         if id > 0 || !acks.is_empty() || !nacks.is_empty() || !extensions.is_empty() {
@@ -172,7 +175,9 @@ async fn forward_requests(
                 // Wait for pending settlements: ending the session now would drop acks that it has
                 // not read.
                 drop(ids.reserve_many(SETTLEMENTS_MAX).await);
-                return Err(ConsumeEnd::Status(Status::cancelled("the stream ended without `close`")));
+                return Err(ConsumeEnd::Status(Status::cancelled(
+                    "the stream ended without `close`",
+                )));
             }
         }
     }
@@ -207,7 +212,11 @@ async fn forward_replies(
         }
         if let Some(left) = rest.left.pop() {
             let (refusal, retry_after_ms) = (left.why(), left.retry_after_ms);
-            return Err(ConsumeEnd::Refused(Refused { refusal, reason: left.reason, retry_after_ms }));
+            return Err(ConsumeEnd::Refused(Refused {
+                refusal,
+                reason: left.reason,
+                retry_after_ms,
+            }));
         }
         if !rest.consumers_closed.is_empty() {
             return Ok(());

@@ -53,7 +53,10 @@ fn offsets_grow_with_each_failover_and_no_copy_takes_the_place_of_a_tail() {
     take(&mut catalog, 7, register("a"));
     take(&mut catalog, 7, lose(9));
     take(&mut catalog, 7, lose(8));
-    assert!(claim(&catalog, 7, 40).topics.is_empty() && !catalog.has_topics_awaiting_failover(NodeId(8)));
+    assert!(
+        claim(&catalog, 7, 40).topics.is_empty()
+            && !catalog.has_topics_awaiting_failover(NodeId(8))
+    );
     assert!(catalog.awaits_recovery(TopicId(1)));
     take(&mut catalog, 7, ForgetTails { topics: vec![TopicId(1), TopicId(2)] });
     assert!(!catalog.awaits_recovery(TopicId(1)));
@@ -82,8 +85,11 @@ fn a_cluster_stays_at_its_level_until_it_is_raised() {
 #[test]
 fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
     let diagnose = |unusable: Option<&[u64]>| {
-        let members =
-            [7, 8, 9].map(|node| RaftMemberStatus { node: NodeId(node), is_voter: true, is_alive: true });
+        let members = [7, 8, 9].map(|node| RaftMemberStatus {
+            node: NodeId(node),
+            is_voter: true,
+            is_alive: true,
+        });
         let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
         let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
         let checks = [(NodeId(7), unusable)].into();
@@ -105,10 +111,14 @@ fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
 fn it_is_told_what_a_cluster_survives_and_what_to_do() {
     let mut catalog = shared();
     let told = |catalog: &Catalog, alive: &[u64]| {
-        let presence =
-            |node| RaftMemberStatus { node: NodeId(node), is_voter: true, is_alive: alive.contains(&node) };
+        let presence = |node| RaftMemberStatus {
+            node: NodeId(node),
+            is_voter: true,
+            is_alive: alive.contains(&node),
+        };
         let found = catalog.diagnose(&[7, 8, 9].map(presence), WallMs(13_000));
-        let lines = found.findings.iter().map(|it| format!("  {} {:?}\n", it.description, it.remedy));
+        let lines =
+            found.findings.iter().map(|it| format!("  {} {:?}\n", it.description, it.remedy));
         format!("{}\n{}", found.health, lines.collect::<String>())
     };
     let mut all = told(&catalog, &[7, 8, 9]);

@@ -119,7 +119,8 @@ impl Model {
             }
             Owner::Rejoins => {
                 let world = self.propose(world, Proposal::Register(OWNER));
-                let tail = self.catalogs[world.catalog].unreplicated_suffix(NodeId(OWNER), TopicId(1));
+                let tail =
+                    self.catalogs[world.catalog].unreplicated_suffix(NodeId(OWNER), TopicId(1));
                 let refuses = tail.is_some() && !self.has(Planted::EpochUnchecked);
                 let owner = if is_swapped { Owner::Begins } else { Owner::Ships };
                 next.push(World { owner, refuses, ..world });

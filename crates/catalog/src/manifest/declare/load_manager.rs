@@ -31,7 +31,11 @@ impl<'a> Parser<'a> {
         let strategy = self.optional(&own, "assignment_strategy", |text| one_of(text, &STRATEGIES));
         let set = LoadManager {
             assignment_strategy: strategy.map(str::to_owned),
-            load_report_interval_seconds: self.optional(&own, "load_report_interval_seconds", number),
+            load_report_interval_seconds: self.optional(
+                &own,
+                "load_report_interval_seconds",
+                number,
+            ),
             ..rebalancing.map(|keys| self.rebalancing(&keys)).unwrap_or_default()
         };
         if let Err(fault) = set.check() {
@@ -46,8 +50,10 @@ impl<'a> Parser<'a> {
         let profile = self.optional(keys, "aggressiveness", |text| one_of(text, &PROFILES));
         let age: Option<u64> = self.optional(keys, "min_topic_age_seconds", number);
         // A non-scalar entry becomes an empty name, which validation rejects.
-        let blacklist =
-            self.list(keys, "blacklist_topics").iter().map(|it| scalar_text(it).unwrap_or_default());
+        let blacklist = self
+            .list(keys, "blacklist_topics")
+            .iter()
+            .map(|it| scalar_text(it).unwrap_or_default());
         LoadManager {
             rebalance: self.optional(keys, "enabled", boolean),
             profile: profile.map(str::to_owned),

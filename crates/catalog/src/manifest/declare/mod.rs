@@ -14,7 +14,7 @@ mod write_buffer;
 use self::parser::{MapEntries, Parser};
 use self::words::number;
 use super::Problem;
-use super::node::{SourceLocation, Node, NodeValue};
+use super::node::{Node, NodeValue, SourceLocation};
 use super::read::{NODES_MAX, read_within};
 use crate::change::ConfigureStorage;
 use crate::object_fields::policy;
@@ -267,7 +267,12 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn declare(&mut self, key: ObjectKey, at: &SourceLocation, fields: Fields) -> &mut DeclaredObject {
+    pub(super) fn declare(
+        &mut self,
+        key: ObjectKey,
+        at: &SourceLocation,
+        fields: Fields,
+    ) -> &mut DeclaredObject {
         let declared = DeclaredObject {
             key,
             at: at.clone(),
@@ -324,8 +329,12 @@ impl<'a> Parser<'a> {
         let inline = self.optional(&keys, "definition", |text| Ok(text.to_owned()));
         let files = self.files;
         let file = self.optional(&keys, "file", |name| {
-            let missing =
-                || Fault::invalid(format!("file `{}` was not included in the request", name.escape_debug()));
+            let missing = || {
+                Fault::invalid(format!(
+                    "file `{}` was not included in the request",
+                    name.escape_debug()
+                ))
+            };
             files.get(name).ok_or_else(missing)
         });
         // Many entries can name the same file, and each gets a copy.
@@ -349,13 +358,18 @@ impl<'a> Parser<'a> {
                 "`definition` and `file` are both there; leave one out",
             ),
             (false, false) if needs => {
-                self.report_at(&node.at, &keys.entry, "the entry has neither `definition` nor `file`");
+                self.report_at(
+                    &node.at,
+                    &keys.entry,
+                    "the entry has neither `definition` nor `file`",
+                );
             }
             _ => {}
         }
         let compatibility = self.optional(&keys, "compatibility", str::parse::<Compatibility>);
         let description = self.optional(&keys, "description", |text| Ok(text.to_owned()));
-        let tags = self.list(&keys, "tags").iter().filter_map(scalar_text).map(str::to_owned).collect();
+        let tags =
+            self.list(&keys, "tags").iter().filter_map(scalar_text).map(str::to_owned).collect();
         let Some(schema_type) = schema_type else { return };
         let mut fields = Fields::from([("type".to_owned(), json!(schema_type.as_str()))]);
         self.put(&mut fields, "compatibility", compatibility.map(Compatibility::as_str));

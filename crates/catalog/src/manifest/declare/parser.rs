@@ -6,7 +6,7 @@ use super::words::nearest;
 use super::{DeclaredObject, OBJECTS_MAX, PROBLEMS_MAX, scalar_text};
 use crate::Fields;
 use crate::manifest::Problem;
-use crate::manifest::node::{SourceLocation, Node, NodeValue};
+use crate::manifest::node::{Node, NodeValue, SourceLocation};
 use danube_core::fault::Fault;
 use danube_core::text::excerpt;
 use serde_json::Value;
@@ -59,7 +59,12 @@ impl<'a> Parser<'a> {
 
     /// Reads a map, reporting duplicate keys and keys not in `known`. An empty `known` allows any
     /// key.
-    pub(super) fn keys(&mut self, node: &'a Node, entry: &str, known: &[&str]) -> Option<MapEntries<'a>> {
+    pub(super) fn keys(
+        &mut self,
+        node: &'a Node,
+        entry: &str,
+        known: &[&str],
+    ) -> Option<MapEntries<'a>> {
         if self.has_stopped() {
             return None;
         }
@@ -81,7 +86,11 @@ impl<'a> Parser<'a> {
                 return None;
             }
             let Some(name) = scalar_text(key) else {
-                self.report_at(&key.at, entry, format!("a key is {}, not a word", key.value.kind()));
+                self.report_at(
+                    &key.at,
+                    entry,
+                    format!("a key is {}, not a word", key.value.kind()),
+                );
                 continue;
             };
             if !known.contains(&name) && !known.is_empty() {

@@ -37,8 +37,9 @@ impl<'a> Parser<'a> {
     fn schedule(&mut self, node: &'a Node, entry: &str) -> Option<Schedule> {
         let keys = self.keys(node, entry, &SCHEDULE)?;
         let attributes = self.nested_map(&keys, "attributes", &[]);
-        let mut text =
-            |keys: &MapEntries<'a>, name: &str| self.optional(keys, name, |text| Ok(text.to_owned()));
+        let mut text = |keys: &MapEntries<'a>, name: &str| {
+            self.optional(keys, name, |text| Ok(text.to_owned()))
+        };
         let pairs =
             attributes.iter().flat_map(|all| all.pairs.keys().map(move |name| (all, *name)));
         Some(Schedule {
@@ -53,7 +54,12 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn nested_map(&mut self, keys: &MapEntries<'a>, name: &str, known: &[&str]) -> Option<MapEntries<'a>> {
+    fn nested_map(
+        &mut self,
+        keys: &MapEntries<'a>,
+        name: &str,
+        known: &[&str],
+    ) -> Option<MapEntries<'a>> {
         self.keys(keys.pairs.get(name)?.1, &keys.entry, known)
     }
 }

@@ -59,7 +59,9 @@ impl<'a> Parser<'a> {
         keys.entry = format!("template `{pattern}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
         let idle = self.optional(&keys, "expires_after_idle", |text| match duration_ms(text)? {
-            0 => Err(Fault::invalid("must be greater than 0; omit it for topics that never expire")),
+            0 => {
+                Err(Fault::invalid("must be greater than 0; omit it for topics that never expire"))
+            }
             ms => Ok(ms),
         });
         self.put(&mut fields, "expires_after_idle_ms", idle);

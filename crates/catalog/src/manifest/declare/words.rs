@@ -20,8 +20,12 @@ pub(super) fn topic_name(text: &str) -> Result<TopicName, Fault> {
 }
 
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Result<T, Fault> {
-    let wrong =
-        || Fault::invalid(format!("`{}` is not a number, is negative, or is too large", text.escape_debug()));
+    let wrong = || {
+        Fault::invalid(format!(
+            "`{}` is not a number, is negative, or is too large",
+            text.escape_debug()
+        ))
+    };
     text.replace('_', "").parse().map_err(|_| wrong())
 }
 

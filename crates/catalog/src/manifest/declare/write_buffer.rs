@@ -35,7 +35,8 @@ impl<'a> Parser<'a> {
 
     fn buffer(&mut self, keys: &MapEntries<'a>) -> Result<WriteBuffer, Fault> {
         // A non-scalar entry becomes an empty address, which validation rejects.
-        let endpoints = self.list(keys, "endpoints").iter().map(|it| scalar_text(it).unwrap_or_default());
+        let endpoints =
+            self.list(keys, "endpoints").iter().map(|it| scalar_text(it).unwrap_or_default());
         let profile = self.optional(keys, "profile", |text| one_of(text, &["ha", "dev"]));
         let of = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
         let on_wait_timeout = self.optional(keys, "on_wait_timeout", OnWaitTimeout::parse);

@@ -23,7 +23,10 @@ pub(super) fn limits(difference: &ObjectDiff<'_>) -> (Limits, Vec<Limit>) {
     (set, clear)
 }
 
-pub(super) fn work(name: &NamespaceName, difference: &ObjectDiff<'_>) -> Result<PlannedChanges, Fault> {
+pub(super) fn work(
+    name: &NamespaceName,
+    difference: &ObjectDiff<'_>,
+) -> Result<PlannedChanges, Fault> {
     let mut work = PlannedChanges::default();
     if difference.live.is_none() {
         work.changes.push(CreateNamespace { name: name.clone() }.into());

@@ -3,8 +3,8 @@
 //! Invariant: a step enters the plan only after it has succeeded on the copy.
 
 use super::{
-    Action, SchemaResolver, FieldChange, PlanItem, PlanOptions, SchemaFacts, namespace, reclaim, schema,
-    security, subscription, template, topic,
+    Action, FieldChange, PlanItem, PlanOptions, SchemaFacts, SchemaResolver, namespace, reclaim,
+    schema, security, subscription, template, topic,
 };
 use crate::change::{
     ApplyStep, Change, ConfigureLoadManager, ConfigureStorage, ConfigureWriteBuffer, DeleteBinding,
@@ -68,7 +68,11 @@ impl<'a> Planner<'a> {
         Planner { scratch: catalog.clone(), owner, options, busy }
     }
 
-    pub(super) fn declared(&mut self, declared: &DeclaredObject, resolve_schema: &mut SchemaResolver<'_>) -> PlanItem {
+    pub(super) fn declared(
+        &mut self,
+        declared: &DeclaredObject,
+        resolve_schema: &mut SchemaResolver<'_>,
+    ) -> PlanItem {
         match self.work(declared, resolve_schema) {
             Ok(item) => item,
             Err(fault) => PlanItem {
@@ -84,7 +88,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn work(&mut self, declared: &DeclaredObject, resolve_schema: &mut SchemaResolver<'_>) -> Result<PlanItem, Fault> {
+    fn work(
+        &mut self,
+        declared: &DeclaredObject,
+        resolve_schema: &mut SchemaResolver<'_>,
+    ) -> Result<PlanItem, Fault> {
         let key = &declared.key;
         if let Some(other) = self.scratch.owner_of(key)
             && other != self.owner
@@ -189,7 +197,11 @@ impl<'a> Planner<'a> {
     }
 
     /// Plans deleting and recreating a topic that cannot be updated in place.
-    fn replacement(&self, name: &TopicName, difference: &ObjectDiff<'_>) -> Result<PlannedChanges, Fault> {
+    fn replacement(
+        &self,
+        name: &TopicName,
+        difference: &ObjectDiff<'_>,
+    ) -> Result<PlannedChanges, Fault> {
         let declared = difference.declared;
         if let (Some(why), false) = (self.busy.get(&declared.key), self.options.force) {
             return Err(Fault::precondition(format!(
@@ -232,7 +244,8 @@ impl<'a> Planner<'a> {
             if changes.is_empty() {
                 continue;
             }
-            let set = subscription::failure_policy_change(&self.scratch, name, &subscription, &changes);
+            let set =
+                subscription::failure_policy_change(&self.scratch, name, &subscription, &changes);
             // Preserve the applied record that an earlier step of this plan writes.
             let applied = || self.scratch.applied_by(self.owner)?.get(&key);
             let record = declared.map(|declared| &declared.fields);
@@ -304,7 +317,16 @@ impl<'a> Planner<'a> {
             Some(step) if step.changes.is_empty() => vec!["it is gone already".to_owned()],
             _ => Vec::new(),
         };
-        PlanItem { action, object: key, at: None, fields: Vec::new(), why, warnings, step, start: None }
+        PlanItem {
+            action,
+            object: key,
+            at: None,
+            fields: Vec::new(),
+            why,
+            warnings,
+            step,
+            start: None,
+        }
     }
 
     /// Describes a topic's remaining subscriptions, which block pruning it. Returns `None` if there

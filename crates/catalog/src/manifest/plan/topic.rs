@@ -170,7 +170,11 @@ fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String,
     fields.iter().filter_map(member).collect()
 }
 
-fn configure(name: &TopicName, difference: &ObjectDiff<'_>, work: &mut PlannedChanges) -> Result<(), Fault> {
+fn configure(
+    name: &TopicName,
+    difference: &ObjectDiff<'_>,
+    work: &mut PlannedChanges,
+) -> Result<(), Fault> {
     let changes = difference.changes.iter();
     let now =
         changes.clone().filter_map(|change| Some((change.field.clone(), change.new.clone()?)));

@@ -31,8 +31,16 @@ fn the_plan_refuses_what_a_command_could_not_do() {
 #[test]
 fn pruning_keeps_a_declared_audit_log() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, "topics: [{name: /system/audit, intent: audit_log}]", &PlanOptions::default());
-    apply(&mut catalog, "topics: []", &PlanOptions { prune: true, force: true, ..PlanOptions::default() });
+    apply(
+        &mut catalog,
+        "topics: [{name: /system/audit, intent: audit_log}]",
+        &PlanOptions::default(),
+    );
+    apply(
+        &mut catalog,
+        "topics: []",
+        &PlanOptions { prune: true, force: true, ..PlanOptions::default() },
+    );
     assert_eq!(catalog.topics().count(), 1);
 }
 

@@ -76,7 +76,11 @@ fn no_manifest_takes_away_the_last_administrator() {
     apply(&mut catalog, ACCESS, &PlanOptions::default());
     let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let plan = plan_of(&catalog, "topics: []", &prune);
-    assert!(plan.is_refused() && shown(&plan).contains("without an administrator"), "{}", shown(&plan));
+    assert!(
+        plan.is_refused() && shown(&plan).contains("without an administrator"),
+        "{}",
+        shown(&plan)
+    );
     let less = ACCESS.replace("[admin]", "[producer]");
     assert!(plan_of(&catalog, &less, &PlanOptions::default()).is_refused());
     // Whom the brokers' configuration allows everything is enough.

@@ -38,7 +38,10 @@ fn a_write_buffer_comes_after_its_store_and_before_its_topics_and_keeps_its_pass
 fn without_a_store_it_is_refused() {
     let alone = BUFFERED.lines().nth(1).expect("it is there");
     let plan = plan_of(&Catalog::default(), alone, &PlanOptions::default());
-    assert!(plan.is_refused() && shown(&plan).contains("give the log one first"), "{plan:?}");
+    assert!(
+        plan.is_refused() && shown(&plan).contains("none is configured; configure it first"),
+        "{plan:?}"
+    );
 }
 
 #[test]

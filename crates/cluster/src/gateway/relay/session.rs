@@ -37,7 +37,9 @@ impl ClientCall {
             return None;
         }
         let (topic, view) = (TopicName::parse(topic).ok()?, gateway.catalog.view());
-        let TopicRoute::Remote(_, url) = TopicRoute::resolve(gateway, &view, &topic, PATH) else { return None };
+        let TopicRoute::Remote(_, url) = TopicRoute::resolve(gateway, &view, &topic, PATH) else {
+            return None;
+        };
         let call = (&self.metadata, &self.extensions);
         guard::may_forward(&gateway.access, &view, call, permission, &topic).then_some(url)
     }

@@ -1,7 +1,9 @@
 //! Tests of prefetching clients: a message that the application has not seen never uses up an
 //! attempt.
 
-use crate::delivery::{EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, DeliveryEngine};
+use crate::delivery::{
+    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::intent::PoisonPolicy;
 use crate::policy::{Backoff, FailurePolicy, SubscriptionType};
@@ -35,8 +37,13 @@ impl PrefetchHarness {
         };
         let config = EngineConfig::new(kind, policy, 100);
         let engine = DeliveryEngine::new(config, Progress::at(Offset(0)), Offset(messages));
-        let mut harness =
-            PrefetchHarness { engine, now: Tick(0), delivered: vec![], queued: VecDeque::new(), dead: vec![] };
+        let mut harness = PrefetchHarness {
+            engine,
+            now: Tick(0),
+            delivered: vec![],
+            queued: VecDeque::new(),
+            dead: vec![],
+        };
         for consumer in consumers {
             harness.connect(*consumer);
         }
@@ -140,8 +147,12 @@ fn a_crash_counts_only_against_messages_the_application_has_seen() {
         harness.step(EngineEvent::Closed { consumer: A, clean: false });
         harness.connect(A);
     }
-    let last: Vec<(u64, u32)> =
-        harness.take().split_off(4).iter().map(|(_, offset, attempt)| (*offset, *attempt)).collect();
+    let last: Vec<(u64, u32)> = harness
+        .take()
+        .split_off(4)
+        .iter()
+        .map(|(_, offset, attempt)| (*offset, *attempt))
+        .collect();
     assert_eq!(last, [(0, 3), (1, 1), (2, 1), (3, 1)], "the neighbours keep their first attempt");
     harness.step(EngineEvent::Closed { consumer: A, clean: false });
     harness.connect(A);

@@ -17,10 +17,18 @@ fn thousands_behind_a_blocked_key_do_not_stop_other_keys() {
     let mut driver = EvictionHarness::new(setup, total, key);
     let consumer = ConsumerId(1);
     driver.step(EngineEvent::Opened { consumer, capacity: 10 });
-    driver.step(EngineEvent::Nacked { offset: Offset(0), attempt: None, delay_ms: None, reason: None });
+    driver.step(EngineEvent::Nacked {
+        offset: Offset(0),
+        attempt: None,
+        delay_ms: None,
+        reason: None,
+    });
     let others = driver.delivered.split_off(1);
     assert_eq!(others, (behind + 1..total).collect::<Vec<_>>());
-    assert!(matches!(driver.engine.wait_reason(Tick(0)), WaitReason::KeyBlocked { offset: Offset(0), .. }));
+    assert!(matches!(
+        driver.engine.wait_reason(Tick(0)),
+        WaitReason::KeyBlocked { offset: Offset(0), .. }
+    ));
     // The budget is 100 bodies, which one fetch may exceed until eviction runs.
     assert!(driver.bodies_max <= 1_024 + 100, "{} bodies were held", driver.bodies_max);
     driver.delivered.clear();

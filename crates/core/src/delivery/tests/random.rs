@@ -163,7 +163,9 @@ impl DeliveryModel {
             204..=205 => self.step(EngineEvent::WindowChanged(u32::from(y % 6))),
             206..=208 => self.seek(Offset(u64::from(y) % (self.tail().0 + 3))),
             209..=212 => self.restart(usize::from(y % 4)),
-            213..=217 => self.step(EngineEvent::Drained { consumer: ConsumerId(99), count: u32::MAX }),
+            213..=217 => {
+                self.step(EngineEvent::Drained { consumer: ConsumerId(99), count: u32::MAX })
+            }
             _ => {
                 let span = u64::from(x) * u64::from(y % 8);
                 self.now = self.now.after_ms(span);
@@ -195,7 +197,8 @@ impl DeliveryModel {
     /// Counts a delivery attempt and starts its ack timeout.
     fn begin(&mut self, consumer: ConsumerId, offset: Offset) {
         let ack_timeout_ms = self.subscription.config().policy.ack_timeout_ms;
-        self.out.insert(offset, ModelDelivery::InFlight(consumer, self.now.after_ms(ack_timeout_ms)));
+        self.out
+            .insert(offset, ModelDelivery::InFlight(consumer, self.now.after_ms(ack_timeout_ms)));
         *self.attempts.entry(offset).or_default() += 1;
     }
 
@@ -203,7 +206,8 @@ impl DeliveryModel {
     /// `leaving`.
     fn start_next_prefetched(&mut self, consumer: ConsumerId, leaving: Option<Offset>) {
         let has = |(offset, out): (&Offset, &ModelDelivery)| {
-            matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer) && Some(*offset) != leaving
+            matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer)
+                && Some(*offset) != leaving
         };
         if self.out.iter().any(has) {
             return;
@@ -239,8 +243,7 @@ impl DeliveryModel {
     /// Removes a consumer's stream from the model and takes back all its messages.
     fn end_stream(&mut self, consumer: ConsumerId, clean: bool) {
         self.streams.remove(&consumer);
-        let held =
-            |out: &ModelDelivery| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer);
+        let held = |out: &ModelDelivery| matches!(out, ModelDelivery::Queued(c) | ModelDelivery::InFlight(c, _) if *c == consumer);
         let back: Vec<(Offset, ModelDelivery)> =
             self.out.iter().filter(|(_, out)| held(out)).map(|(o, out)| (*o, *out)).collect();
         for (offset, out) in back {
@@ -271,7 +274,9 @@ impl DeliveryModel {
     fn ack(&mut self, offsets: &[Offset]) {
         let counted: Vec<Offset> =
             offsets.iter().copied().filter(|offset| self.apply_ack(*offset)).collect();
-        self.step_all(offsets.iter().map(|offset| EngineEvent::Acked { offset: *offset, attempt: None }));
+        self.step_all(
+            offsets.iter().map(|offset| EngineEvent::Acked { offset: *offset, attempt: None }),
+        );
         for offset in counted {
             assert!(self.finished.contains(&offset.0), "ack of {offset} was lost");
         }
@@ -427,7 +432,9 @@ impl DeliveryModel {
         let expired: Vec<Offset> = self
             .out
             .iter()
-            .filter(|(_, out)| matches!(out, ModelDelivery::InFlight(_, until) if *until <= self.now))
+            .filter(
+                |(_, out)| matches!(out, ModelDelivery::InFlight(_, until) if *until <= self.now),
+            )
             .map(|(offset, _)| *offset)
             .collect();
         for offset in &expired {
@@ -437,8 +444,7 @@ impl DeliveryModel {
         let before = self.journal.len();
         self.step(EngineEvent::Deadline);
         for offset in expired {
-            let failed =
-                |step: &ProgressStep| matches!(step, ProgressStep::Failed { offset: o, .. } if *o == offset);
+            let failed = |step: &ProgressStep| matches!(step, ProgressStep::Failed { offset: o, .. } if *o == offset);
             assert!(self.journal[before..].iter().any(failed), "{offset} did not time out");
         }
         let next = self.subscription.next_deadline();
@@ -449,7 +455,8 @@ impl DeliveryModel {
     /// buffer is released. Otherwise a client with nothing left in flight starts its next message.
     fn expire_prefetching_clients(&mut self) {
         let now = self.now;
-        let is_over = |out: &ModelDelivery| matches!(out, ModelDelivery::InFlight(_, until) if *until <= now);
+        let is_over =
+            |out: &ModelDelivery| matches!(out, ModelDelivery::InFlight(_, until) if *until <= now);
         let others = self.kind() == SubscriptionType::Shared && self.streams.len() > 1;
         for consumer in self.streams.keys().copied().collect::<Vec<_>>() {
             let own = |out: &&ModelDelivery| matches!(out, ModelDelivery::InFlight(c, _) if *c == consumer);
@@ -497,7 +504,9 @@ impl DeliveryModel {
                 assert!(max > 0 && from < self.tail());
                 assert_eq!(self.fetch.replace((from, max)), None, "one fetch at a time");
             }
-            EngineEffect::CancelQueued { consumer, .. } => assert!(self.streams.contains_key(&consumer)),
+            EngineEffect::CancelQueued { consumer, .. } => {
+                assert!(self.streams.contains_key(&consumer))
+            }
             EngineEffect::Evict { offset } => {
                 assert!(self.bodies.remove(&offset), "body {offset} was not held");
                 self.evicted.insert(offset);
@@ -565,8 +574,12 @@ impl DeliveryModel {
                 for offset in first.0..end.0 {
                     self.evicted.remove(&Offset(offset));
                     assert!(self.finished.insert(offset), "{offset} finished twice");
-                    assert!(self.may_finish.contains(&offset), "{offset} finished without a reason");
-                    if let Some(ModelDelivery::Queued(consumer)) = self.out.remove(&Offset(offset)) {
+                    assert!(
+                        self.may_finish.contains(&offset),
+                        "{offset} finished without a reason"
+                    );
+                    if let Some(ModelDelivery::Queued(consumer)) = self.out.remove(&Offset(offset))
+                    {
                         self.void_queued(consumer, Offset(offset));
                     }
                 }
@@ -590,7 +603,8 @@ impl DeliveryModel {
         let engine = &self.subscription;
         assert_eq!(engine.progress(), &self.progress, "the journal matches the engine's progress");
         let stats = engine.stats(self.now);
-        let queued = self.out.values().filter(|out| matches!(out, ModelDelivery::Queued(_))).count();
+        let queued =
+            self.out.values().filter(|out| matches!(out, ModelDelivery::Queued(_))).count();
         assert_eq!(stats.queued as usize, queued);
         assert_eq!(stats.in_flight as usize, self.out.len() - queued);
         let held = stats.waiting_redelivery + stats.dead_lettering;
@@ -613,7 +627,8 @@ impl DeliveryModel {
     /// Checks that the engine's reported wait reason agrees with the model.
     fn check_wait_reason(&self, window_used: u64) {
         let engine = &self.subscription;
-        let has_capacity = |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
+        let has_capacity =
+            |c: &ConsumerId| self.streams.get(c).is_some_and(|s| s.queue.len() < s.size);
         let why = engine.wait_reason(self.now);
         match &why {
             WaitReason::KeyLimited { .. }
@@ -700,7 +715,13 @@ fn unmatched(effect: &EngineEffect) -> Option<u64> {
     }
 }
 
-fn run_history(kind: &str, window: u32, lookahead: u32, policy: usize, operations: Vec<(u8, u8, u8)>) {
+fn run_history(
+    kind: &str,
+    window: u32,
+    lookahead: u32,
+    policy: usize,
+    operations: Vec<(u8, u8, u8)>,
+) {
     let policy = POLICIES[policy % POLICIES.len()];
     let delayed = [0, 2, 100][lookahead as usize % 3];
     let setup = format!("{kind} {policy} window={window} lookahead={lookahead} delayed={delayed}");

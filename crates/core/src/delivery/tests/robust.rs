@@ -103,18 +103,17 @@ fn tasks() -> impl Strategy<Value = Box<TaskOptions>> {
     ];
     prop::sample::subsequence(attributes, 0..6).prop_map(|attributes| {
         let mut task = Box::<TaskOptions>::default();
-        attributes.iter().for_each(|(name, value)| task.apply_attribute(name, value).expect("well formed"));
+        attributes
+            .iter()
+            .for_each(|(name, value)| task.apply_attribute(name, value).expect("well formed"));
         task
     })
 }
 
 fn events() -> impl Strategy<Value = EngineEvent> {
     let item = || {
-        (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| FetchedMessage {
-            offset,
-            key: key.into(),
-            len: 100,
-            task,
+        (offsets(), "[ab]?", prop::option::of(tasks())).prop_map(|(offset, key, task)| {
+            FetchedMessage { offset, key: key.into(), len: 100, task }
         })
     };
     let attempt = || {
@@ -137,7 +136,8 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         offsets().prop_map(|from| EngineEvent::RefetchFailed { from }),
         (consumers(), prop::collection::vec("[ab*?]{0,3}", 0..3))
             .prop_map(|(consumer, key_filters)| EngineEvent::Attached { consumer, key_filters }),
-        (consumers(), number.clone()).prop_map(|(consumer, room)| EngineEvent::Opened { consumer, capacity: room }),
+        (consumers(), number.clone())
+            .prop_map(|(consumer, room)| EngineEvent::Opened { consumer, capacity: room }),
         consumers().prop_map(|consumer| EngineEvent::ReadsAhead { consumer }),
         (consumers(), number.clone())
             .prop_map(|(consumer, count)| EngineEvent::Drained { consumer, count }),
@@ -151,17 +151,21 @@ fn events() -> impl Strategy<Value = EngineEvent> {
         (offsets(), attempt(), prop_oneof![0_u64..3_000, Just(u64::MAX)])
             .prop_map(|(offset, attempt, by_ms)| EngineEvent::Extended { offset, attempt, by_ms }),
         offsets().prop_map(|offset| EngineEvent::DeadLettered { offset }),
-        offsets().prop_map(|offset| EngineEvent::DeadLetterFailed { offset, reason: "no".to_owned() }),
+        offsets()
+            .prop_map(|offset| EngineEvent::DeadLetterFailed { offset, reason: "no".to_owned() }),
         Just(EngineEvent::Reorders),
         Just(EngineEvent::UsesLeases),
         consumers().prop_map(|consumer| EngineEvent::WorkerBusy { consumer }),
-        (consumers(), number.clone())
-            .prop_map(|(consumer, concurrency)| EngineEvent::WorkerOpened { consumer, concurrency }),
+        (consumers(), number.clone()).prop_map(|(consumer, concurrency)| {
+            EngineEvent::WorkerOpened { consumer, concurrency }
+        }),
         consumers().prop_map(|consumer| EngineEvent::LeasesReclaimed { consumer }),
-        (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| EngineEvent::Reported {
-            offset,
-            attempt,
-            report: Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() })
+        (offsets(), attempt(), any::<u64>()).prop_map(|(offset, attempt, by_ms)| {
+            EngineEvent::Reported {
+                offset,
+                attempt,
+                report: Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() }),
+            }
         }),
         (offsets(), attempt(), prop::sample::select(vec![None, Some(5), Some(u64::MAX)])).prop_map(
             |(offset, attempt, timeout_ms)| EngineEvent::Parked {

@@ -98,8 +98,10 @@ impl ScriptRunner {
             }
             "attach" => self.attach(rest),
             "open" => self.open(consumer(rest[0]), rest.get(1).map(|n| n.parse().expect("room"))),
-            "drain" => self
-                .step(EngineEvent::Drained { consumer: consumer(rest[0]), count: num(rest[1]) as u32 }),
+            "drain" => self.step(EngineEvent::Drained {
+                consumer: consumer(rest[0]),
+                count: num(rest[1]) as u32,
+            }),
             "kill" => self.step(EngineEvent::Closed { consumer: consumer(rest[0]), clean: false }),
             "close" => self.step(EngineEvent::Closed { consumer: consumer(rest[0]), clean: true }),
             "detach" => self.step(EngineEvent::Detached { consumer: consumer(rest[0]) }),
@@ -139,7 +141,8 @@ impl ScriptRunner {
             }
             "extend" => {
                 let (offset, by_ms) = (Offset(num(rest[0])), num(rest[1]));
-                let answer = self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
+                let answer =
+                    self.step_with_outcome(EngineEvent::Extended { offset, attempt: None, by_ms });
                 self.shown.push(format!("{answer:?}"));
             }
             "lost" => {
@@ -311,7 +314,9 @@ impl ScriptRunner {
             EngineEffect::Record(step) => {
                 self.journal.push(step.clone());
                 match step {
-                    ProgressStep::Finished { first, end } if first.next() == end => format!("done:{first}"),
+                    ProgressStep::Finished { first, end } if first.next() == end => {
+                        format!("done:{first}")
+                    }
                     ProgressStep::Finished { first, end } => format!("done:{first}..{end}"),
                     ProgressStep::Failed { offset, attempt, blocked, reason } => {
                         let what = if blocked { "blocked" } else { "failed" };
@@ -320,9 +325,17 @@ impl ScriptRunner {
                     ProgressStep::Moved { cursor } => format!("moved:{cursor}"),
                     ProgressStep::Task(step) => format!("{step:?}"),
                     // These records are implied by the rest of the trace.
-                    ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. } if !self.shows_all => return,
-                    ProgressStep::Delivered { offset, attempt } => format!("sent:{offset}#{attempt}"),
-                    ProgressStep::Delayed { offset, delay_ms } => format!("delay:{offset}={delay_ms}ms"),
+                    ProgressStep::Delivered { .. } | ProgressStep::Delayed { .. }
+                        if !self.shows_all =>
+                    {
+                        return;
+                    }
+                    ProgressStep::Delivered { offset, attempt } => {
+                        format!("sent:{offset}#{attempt}")
+                    }
+                    ProgressStep::Delayed { offset, delay_ms } => {
+                        format!("delay:{offset}={delay_ms}ms")
+                    }
                 }
             }
             EngineEffect::DeadLetter { offset, attempt, reason } => {
@@ -331,7 +344,9 @@ impl ScriptRunner {
             EngineEffect::Note(DeliveryNotice::Unmatched(offset)) => format!("unmatched:{offset}"),
             EngineEffect::Note(DeliveryNotice::Dropped(offset)) => format!("dropped:{offset}"),
             EngineEffect::Note(DeliveryNotice::Gap { first, end }) => format!("gap:{first}..{end}"),
-            EngineEffect::Note(_) | EngineEffect::Release { .. } | EngineEffect::Revoke { .. } => return,
+            EngineEffect::Note(_) | EngineEffect::Release { .. } | EngineEffect::Revoke { .. } => {
+                return;
+            }
         };
         let Tick(ms) = self.now;
         self.shown.push(match self.shows_time {

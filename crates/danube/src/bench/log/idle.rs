@@ -2,7 +2,7 @@
 //! nothing else counts toward its memory.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, announce, open};
+use super::{Scale, Scratch, announce, close, open};
 use crate::failure::Failure;
 use crate::output;
 use bytes::Bytes;

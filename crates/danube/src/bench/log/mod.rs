@@ -3,8 +3,8 @@
 //! Log and baseline measurements alternate on the same disk, so that changes in disk speed affect
 //! both. Every row is reported with its target, whether met or not.
 
-mod idle;
 mod baseline;
+mod idle;
 mod report;
 mod segments;
 mod stream;

@@ -1,7 +1,7 @@
 //! Measures append latency while full journal files are compacted into segments in the background.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, announce};
+use super::{Scale, Scratch, announce, close};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, Incarnation, TopicId, WalSyncMode};

@@ -1,7 +1,7 @@
 //! Measures writing a backlog at full speed and reading it back with a cold page cache.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, announce, baseline, median, open};
+use super::{Scale, Scratch, announce, baseline, close, median, open};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};

@@ -2,7 +2,7 @@
 
 use super::baseline::BareSync;
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, announce, median, open};
+use super::{Scale, Scratch, announce, close, median, open};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -97,8 +97,7 @@ fn send(log: &TopicLog, record: Bytes, tx: SyncSender<AppendResult>) {
 }
 
 fn wait(rx: &Receiver<AppendResult>) -> Result<(), Failure> {
-    rx
-        .recv()
+    rx.recv()
         .map_err(|_| Failure::refused("an append was never answered"))?
         .map_err(Failure::refused)
 }

@@ -160,7 +160,10 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         flags(&[ServerAuth])
     );
     let run = danube(&start.split(' ').collect::<Vec<_>>());
-    assert!(run.code != 0 && run.stderr.contains("must allow both server and client authentication"), "{run:?}");
+    assert!(
+        run.code != 0 && run.stderr.contains("must allow both server and client authentication"),
+        "{run:?}"
+    );
     let _node = Node::start_with(&flags(BOTH).split(' ').collect::<Vec<_>>());
 
     let ask = async |identity, says: &str| {

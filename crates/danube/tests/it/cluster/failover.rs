@@ -78,7 +78,7 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m before"));
     let force = format!("topics force-move {JOBS} --accept-loss");
-    cluster.refused(&force, "is there, so nothing has to be lost");
+    cluster.refused(&force, "is reachable, so nothing has to be lost");
     let owner = cluster.owner(JOBS);
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
@@ -133,7 +133,9 @@ fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
     cluster.until_away(leader);
     cluster.nodes[leader].signal(Signal::CONT);
     cluster.until_healthy();
-    assert!(!cluster.nodes[leader].stderr().contains("nothing is heard of a broker"));
+    assert!(
+        !cluster.nodes[leader].stderr().contains("a broker is unreachable; its topics fail over")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +149,7 @@ async fn without_its_lease_a_broker_delivers_only_what_two_may() {
     let shared = client.consumer(JOBS, "any").subscribe().await.expect("joins");
     let mut worker = Puppet::start(&client, JOBS).await;
     let producer = client.producer(JOBS).open().await.expect("opens");
-    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease has ended").count();
+    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease expired").count();
     let before = ends(&cluster);
     for other in [1, 2] {
         cluster.nodes[(owner + other) % 3].kill();

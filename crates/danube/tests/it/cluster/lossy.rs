@@ -32,7 +32,10 @@ fn a_move_goes_on_with_what_has_arrived_when_its_connection_breaks() {
         !stays
     });
     faults.set(&cluster, owner, Fault::None);
-    assert!(cluster.nodes[owner].stderr().contains("cannot move yet"), "no connection broke");
+    assert!(
+        cluster.nodes[owner].stderr().contains("cannot move a topic yet"),
+        "no connection broke"
+    );
     runtime.block_on(async {
         let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
         for number in 0..COUNT {

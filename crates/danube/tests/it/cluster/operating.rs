@@ -143,8 +143,10 @@ fn the_store_stays_while_any_broker_has_history_only_there() {
     cluster.ok("cluster wal --retention-size-mb 1");
     cluster.until("files have left", |it| files_away(it.nodes[owner].data_dir()) > 0);
     let local = "cluster storage local --force";
-    cluster
-        .refused(local, &format!("of broker {} are in the present store only", cluster.ids[owner]));
+    cluster.refused(
+        local,
+        &format!("of broker {} exist only in the current object store", cluster.ids[owner]),
+    );
     cluster.ok("cluster wal --clear-retention");
     cluster.until("they are back", |it| it.ctl(local).code == 0);
     assert!(cluster.ok(&format!("topics peek {JOBS} --from earliest -n 1")).contains("xxx"));

@@ -81,11 +81,11 @@ const REFUSED: &[(&str, &str)] = &[
     ("topics: [{name: t, partitions: some}]", "`partitions`: `some` is not a number"),
     (
         "topics: [{name: t, delivery: Reliable, dispatch_strategy: reliable}]",
-        "`dispatch_strategy` says what `delivery` says in line 2",
+        "`dispatch_strategy` duplicates `delivery` in line 2",
     ),
     (
         "topics: [{name: t, schema: {subject: s}, schema_subject: s}]",
-        "`schema_subject` says what `schema` says in line 2",
+        "`schema_subject` duplicates `schema` in line 2",
     ),
     (
         "topics: [{name: t, intent: realtime, dispatch_strategy: reliable}]",

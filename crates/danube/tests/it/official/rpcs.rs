@@ -336,7 +336,7 @@ async fn brokers(admin: &mut Admin) {
 
     let logs = "BrokerAdmin/GetBrokerLogs";
     let created = [t(1, "info"), t(2, "danube_broker"), t(3, "CREATED"), n(4, 1), n(5, 1)];
-    let line = ["1:1 2:[1:", " 2:INFO 3:danube_broker::", " 5:[1:topics 2:[\"/default/poison\""];
+    let line = ["1:1 2:[1:", " 2:INFO 3:danube_broker_", " 5:[1:topics 2:[\"/default/poison\""];
     admin.says(logs, &created, &line).await;
     admin.refuses(logs, &[t(1, "loud")], Code::InvalidArgument, "`loud`").await;
 
@@ -422,6 +422,8 @@ async fn security(admin: &mut Admin) {
     admin.says("SecurityAdmin/DeleteRole", &[name()], &["1:1"]).await;
 
     let token = [t(1, "ann"), t(2, "user"), n(3, 60)];
-    admin.refuses("SecurityAdmin/IssueToken", &token, precondition, "asks nobody").await;
+    admin
+        .refuses("SecurityAdmin/IssueToken", &token, precondition, "does not require tokens")
+        .await;
     admin.says("SecurityAdmin/RevokeToken", &[t(1, "ann")], &["1:1 2:", "`ann`"]).await;
 }

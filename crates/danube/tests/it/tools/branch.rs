@@ -50,7 +50,10 @@ fn a_branch_begins_with_what_there_was_and_goes_on_alone() {
     );
 
     for (arguments, why) in [
-        (["branch", AGAIN, "/default/late", "--at-offset", "205"], "it has those from 0 to 204"),
+        (
+            ["branch", AGAIN, "/default/late", "--at-offset", "205"],
+            "its offsets range from 0 to 204",
+        ),
         (["branch", AGAIN, AGAIN, "--at-offset", "7"], "exists"),
         (["branch", "/default/no", "/default/late", "--at", "latest"], "not found"),
     ] {

@@ -474,7 +474,7 @@ async fn hostile_text_stays_text_in_every_operation_and_every_view() {
     assert!(
         printed.contains(&format!("[consume][--topic][{JOBS}][--subscription][{PLAIN_SHELL}]"))
     );
-    assert!(bench.node.stderr().contains("taken all the same"), "the warning was logged");
+    assert!(bench.node.stderr().contains("accepted anyway"), "the warning was logged");
     bench.finish();
 }
 

@@ -2,11 +2,11 @@
 
 use super::{StorageConfigured, configure, persistence_option};
 use crate::args::pairs;
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::secret::SecretOption;
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 

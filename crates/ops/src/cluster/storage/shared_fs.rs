@@ -1,10 +1,10 @@
 //! `cluster storage shared-fs`: configures a shared directory as remote storage.
 
 use super::{StorageConfigured, configure, persistence_option};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 

@@ -36,8 +36,8 @@ impl Operation for Status {
     async fn run(self, session: &Session) -> Result<WriteBufferReport, OpError> {
         let mut control = session.control().await?;
         let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
-        let response =
-            response.map_err(|status| channel::error("the write buffer cannot be read", &status))?;
+        let response = response
+            .map_err(|status| channel::error("the write buffer cannot be read", &status))?;
         let buffer = response.write_buffer;
         Ok(WriteBufferReport {
             enabled: buffer.is_some(),

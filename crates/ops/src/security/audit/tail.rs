@@ -1,6 +1,6 @@
 //! `security audit tail`: shows the latest audit log entries.
 
-use super::{EMPTY_LOG, response_if_exists, audit_log_topic};
+use super::{EMPTY_LOG, audit_log_topic, response_if_exists};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};

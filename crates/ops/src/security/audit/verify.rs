@@ -1,6 +1,6 @@
 //! `security audit verify`: checks the audit log's hash chain.
 
-use super::{EMPTY_LOG, response_if_exists, audit_log_topic};
+use super::{EMPTY_LOG, audit_log_topic, response_if_exists};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -145,7 +145,9 @@ impl Operation for Verify {
             let messages = page.map(|page| page.messages).unwrap_or_default();
             let Some(last) = messages.last() else { return Ok(reader.finish()) };
             from = Offset(last.offset).next();
-            messages.iter().for_each(|message| reader.verify_line(message.offset, &message.payload));
+            messages
+                .iter()
+                .for_each(|message| reader.verify_line(message.offset, &message.payload));
         }
     }
 }

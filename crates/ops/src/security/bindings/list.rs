@@ -2,12 +2,12 @@
 
 use super::Binding;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::security::format_scope;
 use crate::session::Session;
 use crate::view::Table;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::security::{OwnedTarget, Scope};
 use danube_wire::proto::danube_admin::{Empty, ListBindingsRequest};
@@ -55,10 +55,13 @@ impl Operation for List {
             }
             None => call(security.list_all_bindings(session.request(Empty {}))).await,
         };
-        let response = response.map_err(|status| channel::error("bindings cannot be read", &status))?;
+        let response =
+            response.map_err(|status| channel::error("bindings cannot be read", &status))?;
         let matches_principal = |binding: &Binding| {
             let mut principal = self.principal.iter();
-            principal.all(|principal| [&binding.principal_name, &binding.principal()].contains(&principal))
+            principal.all(|principal| {
+                [&binding.principal_name, &binding.principal()].contains(&principal)
+            })
         };
         let applies = |binding: &Binding| {
             let scope = Scope::parse(&binding.scope, &binding.resource_name);

@@ -11,8 +11,8 @@ pub use get::Get;
 pub use list::List;
 
 use super::format_scope;
-use crate::operation::Output;
 use crate::choices;
+use crate::operation::Output;
 use danube_wire::proto::danube_admin::BindingDefinition;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -2,10 +2,10 @@
 
 use super::Role;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::choices;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{CreateRoleRequest, RoleDefinition};
 

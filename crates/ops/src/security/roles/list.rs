@@ -32,7 +32,8 @@ impl Operation for List {
     async fn run(self, session: &Session) -> Result<Roles, OpError> {
         let mut security = session.security().await?;
         let response = call(security.list_roles(session.request(Empty {}))).await;
-        let response = response.map_err(|status| channel::error("roles cannot be read", &status))?;
+        let response =
+            response.map_err(|status| channel::error("roles cannot be read", &status))?;
         Ok(Roles(response.roles.into_iter().map(Role::from).collect()))
     }
 }

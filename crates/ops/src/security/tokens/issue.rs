@@ -4,7 +4,7 @@ use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::{view, choices};
+use crate::{choices, view};
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::lifetime_s;
 use danube_wire::proto::danube_admin::IssueTokenRequest;

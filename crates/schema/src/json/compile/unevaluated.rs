@@ -77,7 +77,9 @@ impl Compiler<'_> {
         if let Some(known) = self.expansions.get(location) {
             return *known;
         }
-        let Some(object) = self.documents.value(location).and_then(Value::as_object) else { return 1 };
+        let Some(object) = self.documents.value(location).and_then(Value::as_object) else {
+            return 1;
+        };
         if depth > DEPTH_MAX {
             return usize::MAX;
         }
@@ -91,7 +93,8 @@ impl Compiler<'_> {
                     inner.extend(self.documents.resolve(location, to));
                 }
                 ("allOf" | "anyOf" | "oneOf", Value::Array(listed)) => {
-                    inner.extend((0..listed.len()).map(|at| child_location(&here, &at.to_string())));
+                    inner
+                        .extend((0..listed.len()).map(|at| child_location(&here, &at.to_string())));
                 }
                 ("dependentSchemas", Value::Object(schemas)) => {
                     inner.extend(schemas.keys().map(|name| child_location(&here, name)));
@@ -165,13 +168,15 @@ impl Compiler<'_> {
             };
             for keyword in ["anyOf", "oneOf"] {
                 for at in 0..len(keyword) {
-                    let branch = child_location(&child_location(&location, keyword), &at.to_string());
+                    let branch =
+                        child_location(&child_location(&location, keyword), &at.to_string());
                     let holds = self.conditions.get(&branch)?.clone();
                     under(branch, holds);
                 }
             }
             for name in keys("dependentSchemas") {
-                let dependent = child_location(&child_location(&location, "dependentSchemas"), name);
+                let dependent =
+                    child_location(&child_location(&location, "dependentSchemas"), name);
                 under(dependent, node(Form::Required(name.clone())));
             }
             if object.contains_key("if") {
@@ -184,7 +189,8 @@ impl Compiler<'_> {
                     }
                 }
             }
-            let all_of = (0..len("allOf")).map(|at| child_location(&child_location(&location, "allOf"), &at.to_string()));
+            let all_of = (0..len("allOf"))
+                .map(|at| child_location(&child_location(&location, "allOf"), &at.to_string()));
             pending.extend(all_of.map(|part| (part, condition.clone())));
         }
         Some(evaluated)

@@ -307,7 +307,12 @@ impl Matcher<'_> {
 
     /// Runs a look-around assertion. Its captures are kept, but later failures do not backtrack
     /// into it.
-    fn look_around(&mut self, address: usize, position: usize, behind: Option<usize>) -> Option<bool> {
+    fn look_around(
+        &mut self,
+        address: usize,
+        position: usize,
+        behind: Option<usize>,
+    ) -> Option<bool> {
         let base = self.stack.len();
         let earlier = self.text[..position].char_indices().rev().map(|(at, _)| at);
         for start in [position].into_iter().chain(earlier.take(behind.unwrap_or(0))) {

@@ -1,6 +1,6 @@
 //! Constructs a JSON array that satisfies constraints on items, length, `contains` and uniqueness.
 
-use super::{SolveResult, Goal, Side, Solver, BUDGET_EXCEEDED, merge_unsure};
+use super::{BUDGET_EXCEEDED, Goal, Side, SolveResult, Solver, merge_unsure};
 use crate::json::node::{Form, Node, node};
 use serde_json::Value;
 
@@ -80,7 +80,8 @@ impl Solver<'_> {
                 self.fill_items(shape, position_goals, None, literals)
             };
         };
-        let prefix_len = shape.item_schemas.iter().map(|(prefix, ..)| prefix.len()).max().unwrap_or(0);
+        let prefix_len =
+            shape.item_schemas.iter().map(|(prefix, ..)| prefix.len()).max().unwrap_or(0);
         let own_len = match need {
             ItemRequirement::Breaks(prefix, ..) => prefix.len(),
             ItemRequirement::Has(_) => 0,
@@ -120,8 +121,14 @@ impl Solver<'_> {
 
     /// Builds an array with two equal items, by trying each pair of positions with the goals of
     /// both.
-    fn with_repeat(&mut self, shape: &ArrayConstraints<'_>, position_goals: &[Vec<Goal>], literals: &[Goal]) -> SolveResult {
-        let prefix_len = shape.item_schemas.iter().map(|(prefix, ..)| prefix.len()).max().unwrap_or(0);
+    fn with_repeat(
+        &mut self,
+        shape: &ArrayConstraints<'_>,
+        position_goals: &[Vec<Goal>],
+        literals: &[Goal],
+    ) -> SolveResult {
+        let prefix_len =
+            shape.item_schemas.iter().map(|(prefix, ..)| prefix.len()).max().unwrap_or(0);
         let span = prefix_len.max(position_goals.len()) + 2;
         let mut answer = SolveResult::No;
         for first in 0..span {
@@ -169,7 +176,8 @@ impl Solver<'_> {
                 continue;
             }
             let empty = Vec::new();
-            let mut goals = self.goals_at(shape, position, position_goals.get(position).unwrap_or(&empty));
+            let mut goals =
+                self.goals_at(shape, position, position_goals.get(position).unwrap_or(&empty));
             if shape.unique && !items.is_empty() {
                 excluded_some = true;
                 let taken = node(Form::Values(items.clone()));
@@ -196,7 +204,12 @@ impl Solver<'_> {
         }
     }
 
-    fn goals_at(&self, shape: &ArrayConstraints<'_>, position: usize, placed: &[Goal]) -> Vec<Goal> {
+    fn goals_at(
+        &self,
+        shape: &ArrayConstraints<'_>,
+        position: usize,
+        placed: &[Goal],
+    ) -> Vec<Goal> {
         let mut goals = placed.to_vec();
         goals.extend(shape.everywhere.iter().cloned());
         for (prefix, rest, side) in &shape.item_schemas {
@@ -221,7 +234,9 @@ impl<'n> ArrayConstraints<'n> {
             (Form::MaxItems(len), false) => self.len_min = self.len_min.max(len.saturating_add(1)),
             (Form::Unique, true) => self.unique = true,
             (Form::Unique, false) => self.repeats = true,
-            (Form::Items { prefix, rest }, true) => self.item_schemas.push((prefix, rest, goal.side)),
+            (Form::Items { prefix, rest }, true) => {
+                self.item_schemas.push((prefix, rest, goal.side))
+            }
             (Form::Items { prefix, rest }, false) => {
                 self.needs.push(ItemRequirement::Breaks(prefix, rest, goal.side));
             }
@@ -254,6 +269,7 @@ impl<'n> ArrayConstraints<'n> {
     /// Returns whether all array positions have the same constraints, so that item order does not
     /// matter.
     fn is_uniform(&self, position_goals: &[Vec<Goal>]) -> bool {
-        position_goals.iter().all(Vec::is_empty) && self.item_schemas.iter().all(|(prefix, ..)| prefix.is_empty())
+        position_goals.iter().all(Vec::is_empty)
+            && self.item_schemas.iter().all(|(prefix, ..)| prefix.is_empty())
     }
 }

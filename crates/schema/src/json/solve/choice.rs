@@ -1,7 +1,9 @@
 //! Resolves the solver's disjunctions: drops those already satisfied, prunes impossible
 //! alternatives and orders the rest for the search.
 
-use super::{Branch, SolveResult, Goal, Solver, BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, merge_unsure};
+use super::{
+    BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, Branch, Goal, SolveResult, Solver, merge_unsure,
+};
 use crate::json::node::{Form, Node, TypeSet, node, not};
 
 /// Number of schema pair overlap checks charged as one solver step.

@@ -4,7 +4,7 @@
 //! classes by the patterns they match, and a concrete name is generated only for a class that can
 //! have a value.
 
-use super::{DeclaredProperties, SolveResult, Goal, Side, Solver, BUDGET_EXCEEDED, merge_unsure};
+use super::{BUDGET_EXCEEDED, DeclaredProperties, Goal, Side, SolveResult, Solver, merge_unsure};
 use crate::json::node::{Form, Node, PropertySchemas, TypeSet, node};
 use crate::json::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use serde_json::{Map, Value};
@@ -89,7 +89,8 @@ impl Solver<'_> {
             shape.listed_names.iter().all(|name| {
                 let mut left = COMPARE_MATCH_STEPS_MAX;
                 let found = pattern.is_match(name, &mut left);
-                self.spend((COMPARE_MATCH_STEPS_MAX - left) / COMPARISONS_PER_STEP) && found.is_some()
+                self.spend((COMPARE_MATCH_STEPS_MAX - left) / COMPARISONS_PER_STEP)
+                    && found.is_some()
             })
         })
     }
@@ -161,7 +162,12 @@ impl Solver<'_> {
 
     /// Returns the ways in which property `name` can meet the requirement, each as a goal for its
     /// value; `None` if it cannot.
-    fn need_at(&mut self, shape: &ObjectConstraints<'_>, need: &PropertyRequirement<'_>, name: &str) -> Option<Vec<Goal>> {
+    fn need_at(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        need: &PropertyRequirement<'_>,
+        name: &str,
+    ) -> Option<Vec<Goal>> {
         match need {
             PropertyRequirement::Breaks(props, side) => Some(
                 props.of_name(name).iter().map(|inner| Goal::new(inner, false, *side)).collect(),
@@ -268,7 +274,9 @@ impl Solver<'_> {
                 }
                 SolveResult::No => SolveResult::No,
                 SolveResult::Unsure(why, _) => SolveResult::Unsure(why, None),
-                SolveResult::Yes(_) => SolveResult::Unsure("a property name could not be found", None),
+                SolveResult::Yes(_) => {
+                    SolveResult::Unsure("a property name could not be found", None)
+                }
             };
             match found {
                 SolveResult::Yes(value) => return SolveResult::Yes(value),
@@ -316,7 +324,12 @@ impl Solver<'_> {
 
     /// Builds an object with values for all chosen and required properties, adding more to reach
     /// `minProperties`.
-    fn fill_properties(&mut self, shape: &ObjectConstraints<'_>, placed: &ChosenProperties, literals: &[Goal]) -> SolveResult {
+    fn fill_properties(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        placed: &ChosenProperties,
+        literals: &[Goal],
+    ) -> SolveResult {
         let mut wanted = placed.clone();
         for name in &shape.required {
             wanted.entry((*name).to_owned()).or_default();
@@ -360,10 +373,17 @@ impl Solver<'_> {
 
     /// Retries with one more property when the constructed object is excluded by a negated `enum`
     /// or `const`.
-    fn retry_with_extra_property(&mut self, shape: &ObjectConstraints<'_>, value: Value, literals: &[Goal]) -> SolveResult {
+    fn retry_with_extra_property(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        value: Value,
+        literals: &[Goal],
+    ) -> SolveResult {
         let Value::Object(mut entries) = value else { return SolveResult::No };
-        let more =
-            ObjectConstraints { min: entries.len() as u64 + 1, ..shape.clone_for(entries.len() as u64 + 1) };
+        let more = ObjectConstraints {
+            min: entries.len() as u64 + 1,
+            ..shape.clone_for(entries.len() as u64 + 1)
+        };
         if let SolveResult::Yes(_) = self.add_more(&more, &mut entries) {
             let value = Value::Object(entries);
             if self.meets(&value, literals) == Some(true) {
@@ -373,7 +393,11 @@ impl Solver<'_> {
         SolveResult::Unsure("whole objects are excluded by value", None)
     }
 
-    fn add_more(&mut self, shape: &ObjectConstraints<'_>, entries: &mut Map<String, Value>) -> SolveResult {
+    fn add_more(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        entries: &mut Map<String, Value>,
+    ) -> SolveResult {
         if shape.min > FILL_MAX {
             return SolveResult::Unsure("the witness would have too many properties", None);
         }
@@ -412,7 +436,8 @@ impl Solver<'_> {
                 }
             };
             while (entries.len() as u64) < shape.min {
-                let taken: ChosenProperties = entries.keys().map(|name| (name.clone(), Vec::new())).collect();
+                let taken: ChosenProperties =
+                    entries.keys().map(|name| (name.clone(), Vec::new())).collect();
                 match self.fresh_name(shape, &class, None, &taken) {
                     SolveResult::Yes(Value::String(name)) => {
                         entries.insert(name, value.clone());
@@ -427,7 +452,9 @@ impl Solver<'_> {
         }
         match (entries.len() as u64 >= shape.min, unsure || shape.patterns.len() > PATTERNS_MAX) {
             (true, _) => SolveResult::Yes(Value::Null),
-            (false, true) => SolveResult::Unsure("the number of properties could not be compared", None),
+            (false, true) => {
+                SolveResult::Unsure("the number of properties could not be compared", None)
+            }
             (false, false) => SolveResult::No,
         }
     }
@@ -476,7 +503,9 @@ impl<'n> ObjectConstraints<'n> {
                 (Form::Names(inner), true) => {
                     shape.name_goals.push(Goal::new(inner, true, goal.side))
                 }
-                (Form::Names(inner), false) => shape.needs.push(PropertyRequirement::BadName(inner, goal.side)),
+                (Form::Names(inner), false) => {
+                    shape.needs.push(PropertyRequirement::BadName(inner, goal.side))
+                }
                 _ => {}
             }
         }

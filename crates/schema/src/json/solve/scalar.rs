@@ -1,10 +1,10 @@
 //! Constructs numbers and strings that satisfy the solver's constraints.
 
-use super::{SolveResult, Goal, Solver, BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, merge_unsure};
+use super::{BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, Goal, SolveResult, Solver, merge_unsure};
 use crate::json::node::Form;
 use crate::json::pattern::Pattern;
 use crate::json::ratio::Ratio;
-use crate::json::regular::{StringSearchResult, StringQuery, search};
+use crate::json::regular::{StringQuery, StringSearchResult, search};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -133,16 +133,17 @@ impl Solver<'_> {
     }
 
     pub(super) fn fraction(&mut self, literals: &[Goal]) -> SolveResult {
-        let candidates = NumberConstraints::gather(literals).and_then(|numbers| match numbers.step {
-            Some(step) if step.is_whole() => Some((Vec::new(), true)),
-            Some(step) => {
-                if all_multiples_forbidden(step, literals) {
-                    return Some((Vec::new(), true));
+        let candidates =
+            NumberConstraints::gather(literals).and_then(|numbers| match numbers.step {
+                Some(step) if step.is_whole() => Some((Vec::new(), true)),
+                Some(step) => {
+                    if all_multiples_forbidden(step, literals) {
+                        return Some((Vec::new(), true));
+                    }
+                    numbers.multiples(step)
                 }
-                numbers.multiples(step)
-            }
-            None => interval_samples(&numbers),
-        });
+                None => interval_samples(&numbers),
+            });
         match candidates {
             Some((candidates, complete)) => {
                 let fractions: Vec<Ratio> =
@@ -153,7 +154,12 @@ impl Solver<'_> {
         }
     }
 
-    fn try_numbers(&mut self, candidates: &[Ratio], complete: bool, literals: &[Goal]) -> SolveResult {
+    fn try_numbers(
+        &mut self,
+        candidates: &[Ratio],
+        complete: bool,
+        literals: &[Goal],
+    ) -> SolveResult {
         let mut answer = SolveResult::No;
         for candidate in candidates {
             let Some(value) = candidate.to_value() else { continue };
@@ -161,13 +167,20 @@ impl Solver<'_> {
             match self.meets(&value, literals) {
                 Some(true) => return SolveResult::Yes(value),
                 Some(false) if Ratio::of_value(&value) == Some(*candidate) => {}
-                _ => answer = merge_unsure(answer, "numbers are involved that doubles cannot hold", None),
+                _ => {
+                    answer =
+                        merge_unsure(answer, "numbers are involved that doubles cannot hold", None)
+                }
             }
             if self.work_left == 0 {
                 return merge_unsure(answer, BUDGET_EXCEEDED_REASON, None);
             }
         }
-        if complete { answer } else { merge_unsure(answer, "multiples could not be compared", None) }
+        if complete {
+            answer
+        } else {
+            merge_unsure(answer, "multiples could not be compared", None)
+        }
     }
 
     pub(super) fn string(&mut self, literals: &[Goal]) -> SolveResult {
@@ -222,7 +235,9 @@ impl Solver<'_> {
             match self.meets(&value, literals) {
                 Some(true) => return SolveResult::Yes(value),
                 Some(false) => excluded.insert(text),
-                None => return SolveResult::Unsure("the patterns could not be compared", Some(value)),
+                None => {
+                    return SolveResult::Unsure("the patterns could not be compared", Some(value));
+                }
             };
         }
         SolveResult::Unsure("the patterns could not be compared", None)
@@ -282,7 +297,11 @@ fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Solv
     if min == 0 {
         if max == Some(0) {
             let empty = excluded.contains("");
-            return if empty { SolveResult::No } else { SolveResult::Yes(Value::String(String::new())) };
+            return if empty {
+                SolveResult::No
+            } else {
+                SolveResult::Yes(Value::String(String::new()))
+            };
         }
         min = 1;
     }

@@ -4,10 +4,10 @@
 //! command is retried on the topic's current delivery queue. A lease counts as lost only when the
 //! broker reports it lost.
 
-use super::prefetch::FreedCredit;
-use super::session_consumer::DeliveryQueue;
 use super::message::Message;
-use super::ranges::{Range, DeliveryRanges, first_common};
+use super::prefetch::FreedCredit;
+use super::ranges::{DeliveryRanges, Range, first_common};
+use super::session_consumer::DeliveryQueue;
 use super::settle;
 use crate::error::Error;
 use danube_wire::proto::stream::{Extension, Left, Park, Refusal, Report, Settled};
@@ -83,7 +83,11 @@ impl WorkerLeases {
         }
     }
 
-    pub(super) fn delivered(self: &Arc<WorkerLeases>, queue: &Arc<DeliveryQueue>, deliveries: Deliveries) {
+    pub(super) fn delivered(
+        self: &Arc<WorkerLeases>,
+        queue: &Arc<DeliveryQueue>,
+        deliveries: Deliveries,
+    ) {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         for Delivered { offset, attempt, record } in messages {
             let message = Message {
@@ -156,7 +160,9 @@ impl TaskLease {
     pub(crate) async fn keep_alive(&self) {
         let mut remaining = self.length;
         while self.message.is_leased
-            && tokio::time::timeout((remaining / 3).max(RETRY_INTERVAL / 10), self.lost()).await.is_err()
+            && tokio::time::timeout((remaining / 3).max(RETRY_INTERVAL / 10), self.lost())
+                .await
+                .is_err()
         {
             remaining = self.send(&TaskCommand::Extend).await.ok().flatten().unwrap_or(remaining);
         }
@@ -182,8 +188,12 @@ impl TaskLease {
     pub(crate) async fn send(&self, command: &TaskCommand) -> Result<Option<Duration>, Error> {
         // Retry a few rejections: the topic may have just stopped, or the rejection may concern
         // another task in the same settlement.
-        let mut refusals_left =
-            if matches!(command, TaskCommand::Report(_) | TaskCommand::Park(_)) { 3 } else { u64::MAX };
+        let mut refusals_left = if matches!(command, TaskCommand::Report(_) | TaskCommand::Park(_))
+        {
+            3
+        } else {
+            u64::MAX
+        };
         if !self.message.is_leased {
             return Ok(None);
         }
@@ -220,9 +230,8 @@ impl TaskLease {
             TaskCommand::Ack => queue.ack(one),
             TaskCommand::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
             TaskCommand::Extend => queue.extend(own, self.length),
-            TaskCommand::Report(report) => {
-                queue.send_now(one, |settle| settle.reports.push(Report { range, ..report.clone() }))
-            }
+            TaskCommand::Report(report) => queue
+                .send_now(one, |settle| settle.reports.push(Report { range, ..report.clone() })),
             TaskCommand::Park(park) => {
                 queue.send_now(one, |settle| settle.parks.push(Park { range, ..park.clone() }))
             }

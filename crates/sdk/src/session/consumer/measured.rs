@@ -1,11 +1,11 @@
 //! Drives a consumer's receive and ack path without a network, for the `path` benchmark.
 
-use super::supervisor::{ConsumerSupervisor, ConsumerSpec};
-use super::session_consumer::{SessionConsumer, DeliveryQueue};
 use super::ranges::DeliveryRanges;
+use super::session_consumer::{DeliveryQueue, SessionConsumer};
+use super::supervisor::{ConsumerSpec, ConsumerSupervisor};
 use crate::connection::ClientOptions;
-use crate::session::cluster::{ClusterConnections, BrokerRoute};
 use crate::session::broker_session::BrokerSession;
+use crate::session::cluster::{BrokerRoute, ClusterConnections};
 use bytes::{Bytes, BytesMut};
 use danube_core::{Offset, WallMs};
 use danube_wire::proto::stream::{Credit, Joined, OpenConsumer, Settled};
@@ -39,9 +39,13 @@ impl ReceiveDriver {
         let cluster = Arc::new(ClusterConnections::new(url, ClientOptions::default()));
         let credit = Credit { consumer: 0, messages: batch, bytes: u64::MAX };
         let (open, ack_linger) = (OpenConsumer::default(), Duration::ZERO);
-        let (supervisor, _) =
-            ConsumerSupervisor::new(&cluster, ConsumerSpec { leases: None, open, credit, ack_linger }, Vec::new());
-        let consumer = session.add_consumer(|number| SessionConsumer::new(number, &session, &supervisor));
+        let (supervisor, _) = ConsumerSupervisor::new(
+            &cluster,
+            ConsumerSpec { leases: None, open, credit, ack_linger },
+            Vec::new(),
+        );
+        let consumer =
+            session.add_consumer(|number| SessionConsumer::new(number, &session, &supervisor));
         let consumer = consumer.expect("the session is open");
         let queue = consumer
             .joined(Joined { queue: 1, ..Joined::default() })

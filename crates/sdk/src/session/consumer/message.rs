@@ -1,7 +1,7 @@
 //! The public type of a received message.
 
-use super::session_consumer::DeliveryQueue;
 use super::ranges::Range;
+use super::session_consumer::DeliveryQueue;
 use crate::trace_context;
 use bytes::Bytes;
 use danube_core::task::attribute;

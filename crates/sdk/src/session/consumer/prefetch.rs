@@ -4,9 +4,9 @@
 //! Its size is bounded by the credit granted to the brokers, and the leases of its messages are
 //! extended while they wait.
 
-use super::session_consumer::DeliveryQueue;
 use super::message::Message;
-use super::ranges::{Range, DeliveryRanges, first_common};
+use super::ranges::{DeliveryRanges, Range, first_common};
+use super::session_consumer::DeliveryQueue;
 use crate::error::Error;
 use danube_wire::proto::stream::Extension;
 use danube_wire::stream::{Delivered, Deliveries};
@@ -69,7 +69,11 @@ impl FreedCredit {
 }
 
 impl DeliveryChunk {
-    pub(super) fn new(queue: Arc<DeliveryQueue>, deliveries: Deliveries, now: Instant) -> DeliveryChunk {
+    pub(super) fn new(
+        queue: Arc<DeliveryQueue>,
+        deliveries: Deliveries,
+        now: Instant,
+    ) -> DeliveryChunk {
         let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
         let lease = Duration::from_millis(lease_ms);
         let extend_at = now + lease / LEASE_RENEWAL_DIVISOR;

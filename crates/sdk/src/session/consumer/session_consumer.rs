@@ -9,13 +9,13 @@
 //! Invariant: a delivery can be settled only on the queue that it came from. Lock order:
 //! supervisor, broker session, session consumer, prefetch buffer.
 
-use super::supervisor::ConsumerSupervisor;
 use super::prefetch::{DeliveryChunk, FreedCredit};
-use super::ranges::{Range, DeliveryRanges};
-use super::settle::{SettleReply, ReplySource, SettleOutcome, SettleTicket};
+use super::ranges::{DeliveryRanges, Range};
+use super::settle::{ReplySource, SettleOutcome, SettleReply, SettleTicket};
+use super::supervisor::ConsumerSupervisor;
 use crate::error::SessionFailure;
 use crate::message::millis;
-use crate::session::broker_session::{ByNumber, SendUrgency, BrokerSession, ReadySender};
+use crate::session::broker_session::{BrokerSession, ByNumber, ReadySender, SendUrgency};
 use danube_wire::proto::stream::{
     CloseConsumer, Credit, Extension, Join, Joined, Left, Nack, Settle, Settled,
 };
@@ -106,17 +106,23 @@ impl ConsumerOutput {
         if matches!(self.close, CloseState::Sent | CloseState::Closed) {
             return None;
         }
-        if has_credit || !self.is_opened || !self.joins.is_empty() || self.close == CloseState::Requested {
+        if has_credit
+            || !self.is_opened
+            || !self.joins.is_empty()
+            || self.close == CloseState::Requested
+        {
             return Some(SendUrgency::Urgent);
         }
-        (self.linger_until.is_none() && !self.ready_queues.is_empty()).then_some(SendUrgency::Deferrable)
+        (self.linger_until.is_none() && !self.ready_queues.is_empty())
+            .then_some(SendUrgency::Deferrable)
     }
 
     /// Adds a queue to `ready_queues` if it has a pending settlement and is below the in-flight
     /// limit.
     fn mark_ready(&mut self, queue: u32) {
         let Some(settlements) = self.queues.get_mut(&queue) else { return };
-        let may_be_sent = settlements.reply.is_some() && settlements.in_flight.len() < SETTLEMENTS_IN_FLIGHT_MAX;
+        let may_be_sent =
+            settlements.reply.is_some() && settlements.in_flight.len() < SETTLEMENTS_IN_FLIGHT_MAX;
         if may_be_sent && !std::mem::replace(&mut settlements.is_ready, true) {
             self.ready_queues.push(queue);
         }
@@ -145,7 +151,11 @@ fn fail_replies(replies: impl IntoIterator<Item = Arc<SettleReply>>) {
 }
 
 impl SessionConsumer {
-    pub(super) fn new(number: u32, session: &Arc<BrokerSession>, supervisor: &Arc<ConsumerSupervisor>) -> Arc<SessionConsumer> {
+    pub(super) fn new(
+        number: u32,
+        session: &Arc<BrokerSession>,
+        supervisor: &Arc<ConsumerSupervisor>,
+    ) -> Arc<SessionConsumer> {
         let (session, supervisor) = (Arc::clone(session), Arc::clone(supervisor));
         Arc::new(SessionConsumer { number, session, supervisor, outgoing: Mutex::default() })
     }
@@ -158,8 +168,10 @@ impl SessionConsumer {
         let changed = change(&mut outgoing);
         let urgency = outgoing.urgency(self.supervisor.should_send_credit(outgoing.freed));
         let raised = urgency.filter(|urgency| outgoing.ready_urgency < Some(*urgency));
-        let is_new = raised.is_some_and(|urgency| outgoing.ready_urgency.replace(urgency).is_none());
-        let lingers = outgoing.linger_until.filter(|until| raised.is_none() && lingered != Some(*until));
+        let is_new =
+            raised.is_some_and(|urgency| outgoing.ready_urgency.replace(urgency).is_none());
+        let lingers =
+            outgoing.linger_until.filter(|until| raised.is_none() && lingered != Some(*until));
         drop(outgoing);
         if let Some(urgency) = raised {
             let sender = is_new.then(|| ReadySender::Consumer(Arc::clone(self)));
@@ -213,7 +225,8 @@ impl SessionConsumer {
     /// Returns the earliest response deadline of the settlements in flight.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let outgoing = self.outgoing.lock();
-        let firsts = outgoing.queues.values().filter_map(|settlements| settlements.in_flight.first());
+        let firsts =
+            outgoing.queues.values().filter_map(|settlements| settlements.in_flight.first());
         firsts.map(|first| first.deadline).min()
     }
 
@@ -272,7 +285,10 @@ impl SessionConsumer {
 
     /// Handles a join confirmation and returns the new delivery queue. The confirmation of a
     /// pattern has no queue.
-    pub(crate) fn joined(self: &Arc<SessionConsumer>, joined: Joined) -> Option<Arc<DeliveryQueue>> {
+    pub(crate) fn joined(
+        self: &Arc<SessionConsumer>,
+        joined: Joined,
+    ) -> Option<Arc<DeliveryQueue>> {
         let Joined { queue: number, topic, .. } = joined;
         let topic: Arc<str> = topic.into();
         self.supervisor.joined(self, &topic);
@@ -405,13 +421,22 @@ impl DeliveryQueue {
 
     pub(crate) fn ack(&self, deliveries: DeliveryRanges) -> SettleTicket {
         let acked = deliveries.iter().map(|range| u64::from(range.count)).sum();
-        self.enqueue(deliveries, self.consumer.supervisor.ack_linger(), acked, |settlements, deliveries| {
-            deliveries.iter().for_each(|range| settlements.acks.push(*range));
-        })
+        self.enqueue(
+            deliveries,
+            self.consumer.supervisor.ack_linger(),
+            acked,
+            |settlements, deliveries| {
+                deliveries.iter().for_each(|range| settlements.acks.push(*range));
+            },
+        )
     }
 
     /// Adds a request other than an ack to the next settlement, and sends it without lingering.
-    pub(super) fn send_now(&self, of: DeliveryRanges, add: impl FnOnce(&mut Settle)) -> SettleTicket {
+    pub(super) fn send_now(
+        &self,
+        of: DeliveryRanges,
+        add: impl FnOnce(&mut Settle),
+    ) -> SettleTicket {
         self.enqueue(of, Duration::ZERO, 0, |settlements, _| add(&mut settlements.rest))
     }
 
@@ -427,6 +452,8 @@ impl DeliveryQueue {
 
     /// Extends the leases of prefetched messages without waiting for the response.
     pub(super) fn extend_prefetched(&self, extensions: Vec<Extension>) {
-        drop(self.send_now(DeliveryRanges::default(), |settle| settle.extensions.extend(extensions)));
+        drop(
+            self.send_now(DeliveryRanges::default(), |settle| settle.extensions.extend(extensions)),
+        );
     }
 }

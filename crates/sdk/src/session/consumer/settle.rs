@@ -3,8 +3,8 @@
 //!
 //! Invariant: every future resolves, with an error if its delivery queue ends first.
 
-use super::session_consumer::SessionConsumer;
 use super::ranges::{DeliveryRanges, first_common};
+use super::session_consumer::SessionConsumer;
 use crate::error::Error;
 use danube_wire::proto::stream::Settled;
 use parking_lot::Mutex;
@@ -93,7 +93,11 @@ pub(crate) enum ReplySource {
 }
 
 impl SettleTicket {
-    pub(crate) fn new(topic: Arc<str>, deliveries: DeliveryRanges, source: ReplySource) -> SettleTicket {
+    pub(crate) fn new(
+        topic: Arc<str>,
+        deliveries: DeliveryRanges,
+        source: ReplySource,
+    ) -> SettleTicket {
         SettleTicket { topic, deliveries, source, slot: usize::MAX }
     }
 
@@ -116,10 +120,12 @@ impl SettleTicket {
         };
         Poll::Ready(match outcome {
             SettleOutcome::Lost(why) => Err(self.lost(None, why)),
-            SettleOutcome::Settled(settled) if !settled.failure.is_empty() => Err(Error::NotSettled {
-                topic: self.topic.to_string(),
-                reason: settled.failure.clone(),
-            }),
+            SettleOutcome::Settled(settled) if !settled.failure.is_empty() => {
+                Err(Error::NotSettled {
+                    topic: self.topic.to_string(),
+                    reason: settled.failure.clone(),
+                })
+            }
             SettleOutcome::Settled(settled) => {
                 let mut stale = settled.stale.iter().filter_map(|stale| {
                     self.deliveries.iter().find_map(|d| first_common(d, stale))

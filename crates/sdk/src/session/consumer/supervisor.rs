@@ -6,11 +6,11 @@
 //! it has failed. When a delivery queue ends, its prefetched messages are discarded, because the
 //! broker redelivers them.
 
-use super::prefetch::{DeliveryChunk, PrefetchBuffer, FreedCredit};
 use super::leases::WorkerLeases;
+use super::prefetch::{DeliveryChunk, FreedCredit, PrefetchBuffer};
 use super::session_consumer::SessionConsumer;
 use crate::error::{Error, SessionFailure};
-use crate::session::cluster::{ClusterConnections, BrokerRoute, is_pattern};
+use crate::session::cluster::{BrokerRoute, ClusterConnections, is_pattern};
 use danube_core::FaultKind;
 use danube_wire::proto::stream::{Credit, Left, OpenConsumer};
 use futures::StreamExt;
@@ -83,12 +83,20 @@ enum JoinStatus {
 impl TopicEntry {
     fn due_at(now: Instant) -> TopicEntry {
         let status = JoinStatus::LookupDue(now);
-        TopicEntry { is_from_pattern: false, status, failures: 0, last_attempt: now, first_join: None }
+        TopicEntry {
+            is_from_pattern: false,
+            status,
+            failures: 0,
+            last_attempt: now,
+            first_join: None,
+        }
     }
 
     fn is_attached_through(&self, consumer: &SessionConsumer) -> bool {
         match &self.status {
-            JoinStatus::Joining(with, _) | JoinStatus::Joined(with) => std::ptr::eq(&**with, consumer),
+            JoinStatus::Joining(with, _) | JoinStatus::Joined(with) => {
+                std::ptr::eq(&**with, consumer)
+            }
             _ => false,
         }
     }
@@ -97,8 +105,9 @@ impl TopicEntry {
 impl SupervisorState {
     /// Removes the pattern-discovered topics that have ended, usually because they were deleted.
     fn remove_ended_pattern_topics(&mut self) {
-        self.topics
-            .retain(|_, entry| !(entry.is_from_pattern && matches!(entry.status, JoinStatus::Ended)));
+        self.topics.retain(|_, entry| {
+            !(entry.is_from_pattern && matches!(entry.status, JoinStatus::Ended))
+        });
     }
 }
 
@@ -115,11 +124,19 @@ impl ConsumerSupervisor {
         for topic in topics {
             let (first, first_rx) = oneshot::channel();
             let first = Some((first, now + cluster.options.call_timeout));
-            entries.extend([(topic.into(), TopicEntry { first_join: first, ..TopicEntry::due_at(now) })]);
+            entries.extend([(
+                topic.into(),
+                TopicEntry { first_join: first, ..TopicEntry::due_at(now) },
+            )]);
             firsts.push(first_rx);
         }
         let prefetch = PrefetchBuffer::new(entries.len());
-        let state = SupervisorState { topics: entries, sessions: Vec::new(), is_closing: false, wakes_at: now };
+        let state = SupervisorState {
+            topics: entries,
+            sessions: Vec::new(),
+            is_closing: false,
+            wakes_at: now,
+        };
         let (cluster, state) = (Arc::clone(cluster), Mutex::new(state));
         let changed = Notify::new();
         (Arc::new(ConsumerSupervisor { spec, cluster, prefetch, state, changed }), firsts)
@@ -192,7 +209,8 @@ impl ConsumerSupervisor {
             // The topic matched a pattern that the broker is still resolving, so extend the join
             // deadline.
             let until = Instant::now() + self.timeout();
-            let waiting = state.topics.values_mut().filter(|entry| entry.is_attached_through(consumer));
+            let waiting =
+                state.topics.values_mut().filter(|entry| entry.is_attached_through(consumer));
             for entry in waiting {
                 if let JoinStatus::Joining(_, at) = &mut entry.status {
                     *at = until;
@@ -214,7 +232,8 @@ impl ConsumerSupervisor {
 
     pub(crate) fn left(&self, consumer: &SessionConsumer, left: Left) {
         let (why, ms) = (left.why(), left.retry_after_ms);
-        let failure = SessionFailure::from_refusal(&self.describe(&left.topic), why, left.reason, ms);
+        let failure =
+            SessionFailure::from_refusal(&self.describe(&left.topic), why, left.reason, ms);
         let mut state = self.state.lock();
         let topic: Arc<str> = left.topic.into();
         if !state.topics.contains_key(&topic) {
@@ -233,7 +252,11 @@ impl ConsumerSupervisor {
 
     /// Handles the end of a session consumer: discards its prefetched messages and, after a
     /// failure, schedules its topics to be rejoined.
-    pub(crate) fn session_consumer_ended(&self, consumer: &SessionConsumer, failure: Option<&SessionFailure>) {
+    pub(crate) fn session_consumer_ended(
+        &self,
+        consumer: &SessionConsumer,
+        failure: Option<&SessionFailure>,
+    ) {
         self.prefetch.discard(|queue| queue.belongs_to(consumer));
         let mut state = self.state.lock();
         state.sessions.retain(|(_, entry)| !std::ptr::eq(&**entry, consumer));
@@ -242,13 +265,17 @@ impl ConsumerSupervisor {
                 .topics
                 .iter()
                 .any(|(topic, entry)| is_pattern(topic) && entry.is_attached_through(consumer));
-            let affected = state.topics.iter_mut().filter(|(_, entry)| entry.is_attached_through(consumer));
+            let affected =
+                state.topics.iter_mut().filter(|(_, entry)| entry.is_attached_through(consumer));
             affected.for_each(|(topic, entry)| self.failed(topic, entry, failure));
             // Rejoining a pattern rediscovers its topics. Keep those that are joined through
             // another broker, because the pattern will not report them again.
-            let is_joined =
-                |entry: &TopicEntry| matches!(entry.status, JoinStatus::Joining(..) | JoinStatus::Joined(_));
-            state.topics.retain(|_, entry| !(had_pattern && entry.is_from_pattern) || is_joined(entry));
+            let is_joined = |entry: &TopicEntry| {
+                matches!(entry.status, JoinStatus::Joining(..) | JoinStatus::Joined(_))
+            };
+            state
+                .topics
+                .retain(|_, entry| !(had_pattern && entry.is_from_pattern) || is_joined(entry));
             state.remove_ended_pattern_topics();
         }
         drop(state);
@@ -278,7 +305,8 @@ impl ConsumerSupervisor {
         };
         if let Some(after) = after {
             let backoff = (*after).max(options.backoff(entry.failures));
-            if entry.first_join.as_ref().is_none_or(|(_, give_up_at)| now + backoff <= *give_up_at) {
+            if entry.first_join.as_ref().is_none_or(|(_, give_up_at)| now + backoff <= *give_up_at)
+            {
                 tracing::warn!(error = %why, ?backoff, "{who} lost its attachment; rejoining");
                 entry.status = JoinStatus::LookupDue(now + backoff);
                 return;
@@ -346,7 +374,9 @@ impl ConsumerSupervisor {
                     (entry.status, entry.last_attempt) = (JoinStatus::LookingUp, now);
                     look_up(Arc::clone(topic));
                 }
-                JoinStatus::Joining(consumer, until) if *until <= now => timed_out.push(Arc::clone(consumer)),
+                JoinStatus::Joining(consumer, until) if *until <= now => {
+                    timed_out.push(Arc::clone(consumer))
+                }
                 JoinStatus::LookupDue(at) | JoinStatus::Joining(_, at) => next = next.min(*at),
                 _ => {}
             }
@@ -366,13 +396,20 @@ impl ConsumerSupervisor {
             let doing = format!("request of consumer `{}`", self.spec.open.consumer_name);
             let why = Error::Timeout { doing, after: limit };
             consumer.abandon(limit);
-            self.session_consumer_ended(&consumer, Some(&SessionFailure::Transient { why, after: Duration::ZERO }));
+            self.session_consumer_ended(
+                &consumer,
+                Some(&SessionFailure::Transient { why, after: Duration::ZERO }),
+            );
         }
         Some(next)
     }
 
     /// Handles a lookup result by sending a join request to the topic's broker.
-    fn looked_up(self: &Arc<ConsumerSupervisor>, topic: &Arc<str>, route: Result<BrokerRoute, Error>) {
+    fn looked_up(
+        self: &Arc<ConsumerSupervisor>,
+        topic: &Arc<str>,
+        route: Result<BrokerRoute, Error>,
+    ) {
         let mut state = self.state.lock();
         let consumer = match route {
             Ok(route) => Ok(self.session_consumer(&mut state, route)),
@@ -392,7 +429,11 @@ impl ConsumerSupervisor {
 
     /// Returns this consumer's state in the session with the broker of `route`, opening both if
     /// necessary.
-    fn session_consumer(self: &Arc<ConsumerSupervisor>, state: &mut SupervisorState, route: BrokerRoute) -> Arc<SessionConsumer> {
+    fn session_consumer(
+        self: &Arc<ConsumerSupervisor>,
+        state: &mut SupervisorState,
+        route: BrokerRoute,
+    ) -> Arc<SessionConsumer> {
         if let Some((_, consumer)) = state.sessions.iter().find(|(entry, _)| *entry == route) {
             return Arc::clone(consumer);
         }
@@ -400,7 +441,9 @@ impl ConsumerSupervisor {
             let session = self.cluster.session(&route);
             // A session that has just ended rejects new consumers; the next iteration starts a new
             // one.
-            if let Some(consumer) = session.add_consumer(|number| SessionConsumer::new(number, &session, self)) {
+            if let Some(consumer) =
+                session.add_consumer(|number| SessionConsumer::new(number, &session, self))
+            {
                 state.sessions.push((route, Arc::clone(&consumer)));
                 return consumer;
             }

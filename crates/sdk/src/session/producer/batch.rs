@@ -209,5 +209,8 @@ fn split(messages: &EncodedMessages, at: u32) -> (EncodedMessages, EncodedMessag
     let bytes = messages.bytes();
     let boundary = messages.ranges().take(at as usize).last().map_or(0, |range| range.end);
     let rest = messages.count() - at;
-    (EncodedMessages::new(bytes.slice(..boundary), at), EncodedMessages::new(bytes.slice(boundary..), rest))
+    (
+        EncodedMessages::new(bytes.slice(..boundary), at),
+        EncodedMessages::new(bytes.slice(boundary..), rest),
+    )
 }

@@ -3,8 +3,8 @@
 //! Invariant: a resent message keeps its sequence number, so the broker stores it only once.
 
 mod batch;
-mod partition;
 pub(crate) mod measured;
+mod partition;
 mod queue;
 mod receipt;
 

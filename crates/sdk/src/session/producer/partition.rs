@@ -11,7 +11,7 @@ use super::queue::{BatchLimits, QueueAction, SendQueue};
 use super::receipt::{BatchState, Receipt, Receipts};
 use crate::error::{Error, SessionFailure};
 use crate::message::NewMessage;
-use crate::session::broker_session::{SendUrgency, BrokerSession, ReadySender};
+use crate::session::broker_session::{BrokerSession, ReadySender, SendUrgency};
 use danube_core::prefetch::CacheLines;
 use danube_wire::proto::stream::{
     CloseProducer, Delivery, OpenProducer, ProducerOpened, PublishAck, PublishRefusal,
@@ -84,18 +84,30 @@ pub(crate) struct CollectResult {
 impl PartitionState {
     /// Puts the producer on the session's ready list if it has something to send, or raises its
     /// urgency. Returns a waker to wake after unlocking.
-    fn mark_ready(&mut self, producer: &Arc<PartitionProducer>, now: impl FnOnce() -> Instant) -> Option<Waker> {
+    fn mark_ready(
+        &mut self,
+        producer: &Arc<PartitionProducer>,
+        now: impl FnOnce() -> Instant,
+    ) -> Option<Waker> {
         let is_leaving = self.is_released && self.queue.is_empty();
         let (session, urgency) = match &self.attachment {
-            ProducerAttachment::Opening { session, is_sent: false, .. } => (session, SendUrgency::Urgent),
+            ProducerAttachment::Opening { session, is_sent: false, .. } => {
+                (session, SendUrgency::Urgent)
+            }
             ProducerAttachment::Attached { session, is_closing: false, .. } => (
                 session,
-                if is_leaving || self.queue.has_sealed() { SendUrgency::Urgent } else { SendUrgency::Deferrable },
+                if is_leaving || self.queue.has_sealed() {
+                    SendUrgency::Urgent
+                } else {
+                    SendUrgency::Deferrable
+                },
             ),
             _ => return None,
         };
         let is_opening = matches!(self.attachment, ProducerAttachment::Opening { .. });
-        if self.ready_urgency >= Some(urgency) || !(is_opening || is_leaving || self.queue.may_send(now())) {
+        if self.ready_urgency >= Some(urgency)
+            || !(is_opening || is_leaving || self.queue.may_send(now()))
+        {
             return None;
         }
         let is_new = self.ready_urgency.replace(urgency).is_none();
@@ -109,7 +121,13 @@ impl PartitionProducer {
         let timeout = limits.timeout;
         let queue = SendQueue::new(description.clone(), Arc::clone(&spec.topic), limits);
         let attachment = ProducerAttachment::None;
-        let inner = PartitionState { queue, attachment, ready_urgency: None, is_released: false, blocked_tasks: 0 };
+        let inner = PartitionState {
+            queue,
+            attachment,
+            ready_urgency: None,
+            is_released: false,
+            blocked_tasks: 0,
+        };
         Arc::new(PartitionProducer {
             spec,
             description,
@@ -151,7 +169,10 @@ impl PartitionProducer {
     /// # Errors
     /// Fails if the message is too large, the producer has failed permanently, or the wait times
     /// out.
-    pub(crate) async fn put(self: &Arc<PartitionProducer>, message: &Message<'_>) -> Result<Receipt, Error> {
+    pub(crate) async fn put(
+        self: &Arc<PartitionProducer>,
+        message: &Message<'_>,
+    ) -> Result<Receipt, Error> {
         if let Some(receipt) = self.try_put(message)? {
             return Ok(receipt);
         }
@@ -208,7 +229,10 @@ impl PartitionProducer {
         Ok(())
     }
 
-    fn try_put(self: &Arc<PartitionProducer>, message: &Message<'_>) -> Result<Option<Receipt>, Error> {
+    fn try_put(
+        self: &Arc<PartitionProducer>,
+        message: &Message<'_>,
+    ) -> Result<Option<Receipt>, Error> {
         self.with_queue(|queue, now| queue.put(message, now))
     }
 
@@ -268,12 +292,16 @@ impl PartitionProducer {
         let now = if inner.queue.waits_for_time() { Instant::now() } else { now };
         let mut collected = CollectResult::default();
         match &mut inner.attachment {
-            ProducerAttachment::Opening { session, number, is_sent } if std::ptr::eq(&**session, current) => {
+            ProducerAttachment::Opening { session, number, is_sent }
+                if std::ptr::eq(&**session, current) =>
+            {
                 if !std::mem::replace(is_sent, true) {
                     frame.rest.open_producers.push(self.spec.open(*number));
                 }
             }
-            ProducerAttachment::Attached { session, number, is_closing } if std::ptr::eq(&**session, current) => {
+            ProducerAttachment::Attached { session, number, is_closing }
+                if std::ptr::eq(&**session, current) =>
+            {
                 let was_in_flight = inner.queue.has_in_flight();
                 collected.has_more = inner.queue.take(*number, now, budget, &mut frame.batches);
                 collected.expects_response = !was_in_flight && inner.queue.has_in_flight();
@@ -293,7 +321,8 @@ impl PartitionProducer {
         self.update(|inner| {
             if let ProducerAttachment::Opening { session, number, .. } = &inner.attachment {
                 let (session, number) = (session.clone(), *number);
-                inner.attachment = ProducerAttachment::Attached { session, number, is_closing: false };
+                inner.attachment =
+                    ProducerAttachment::Attached { session, number, is_closing: false };
                 inner.queue.attached(opened, broker_url);
             }
         });
@@ -351,7 +380,11 @@ impl PartitionProducer {
         self.update_at(Instant::now(), change);
     }
 
-    fn update_at(self: &Arc<PartitionProducer>, now: Instant, change: impl FnOnce(&mut PartitionState)) {
+    fn update_at(
+        self: &Arc<PartitionProducer>,
+        now: Instant,
+        change: impl FnOnce(&mut PartitionState),
+    ) {
         let mut inner = self.inner.lock();
         change(&mut inner);
         let resolutions = inner.queue.resolutions();
@@ -376,7 +409,8 @@ impl PartitionState {
     /// Detaches the producer, and returns the session that it was in with its number there.
     fn leave(&mut self, failure: SessionFailure) -> Option<(Arc<BrokerSession>, u32)> {
         let left = match &self.attachment {
-            ProducerAttachment::Opening { session, number, .. } | ProducerAttachment::Attached { session, number, .. } => {
+            ProducerAttachment::Opening { session, number, .. }
+            | ProducerAttachment::Attached { session, number, .. } => {
                 Some((session.clone(), *number))
             }
             _ => None,

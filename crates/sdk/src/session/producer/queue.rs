@@ -20,7 +20,7 @@
 
 mod responses;
 
-use super::batch::{FrameBudget, SealedBatch, Resolutions, buffer};
+use super::batch::{FrameBudget, Resolutions, SealedBatch, buffer};
 use super::receipt::{BatchState, Receipt};
 use crate::error::{Error, SessionFailure};
 use crate::message::PublishOrigin;
@@ -161,7 +161,10 @@ impl SendQueue {
 
     /// Returns the cache lines that an ack of the oldest batch will touch.
     pub(super) fn cache_lines(&self) -> [CacheLines; 2] {
-        [CacheLines::counts(&self.origin), self.batches.front().map(CacheLines::of).unwrap_or_default()]
+        [
+            CacheLines::counts(&self.origin),
+            self.batches.front().map(CacheLines::of).unwrap_or_default(),
+        ]
     }
 
     /// Returns the broker's warning from the last attach, if any.
@@ -294,7 +297,10 @@ impl SendQueue {
 
     /// Returns whether [`take`](Self::take) would yield a batch.
     pub(super) fn may_send(&self, now: Instant) -> bool {
-        let held = self.backoff.as_ref().is_some_and(|backoff| backoff.probe.is_some() || now < backoff.until);
+        let held = self
+            .backoff
+            .as_ref()
+            .is_some_and(|backoff| backoff.probe.is_some() || now < backoff.until);
         if !self.is_attached || held {
             return false;
         }
@@ -318,7 +324,11 @@ impl SendQueue {
         let oldest = self.batches.front().map(|batch| batch.deadline);
         let open = self.open.as_ref().map(|open| open.since + self.limits.timeout);
         let linger = self.open.as_ref().map(|open| open.since + self.limits.linger);
-        let backoff = self.backoff.as_ref().filter(|backoff| backoff.probe.is_none()).map(|backoff| backoff.until);
+        let backoff = self
+            .backoff
+            .as_ref()
+            .filter(|backoff| backoff.probe.is_none())
+            .map(|backoff| backoff.until);
         [oldest, open, linger, backoff].into_iter().flatten().filter(|at| *at > now).min()
     }
 
@@ -382,7 +392,8 @@ impl SendQueue {
         // Include the last refusal, so that the caller learns the cause of the timeout.
         let why = self.refusal.as_ref().map(|why| format!(" (last refused: {why})"));
         let why = why.unwrap_or_default();
-        let doing = format!("publish by {} (the message may or may not be stored){why}", self.description);
+        let doing =
+            format!("publish by {} (the message may or may not be stored){why}", self.description);
         let error = Error::Timeout { doing, after: self.limits.timeout };
         if self.open.as_ref().is_some_and(|open| now >= open.since + self.limits.timeout) {
             self.seal();

@@ -1,7 +1,7 @@
 //! Tests of the checkpoint encoding: golden bytes, corruption detection and arbitrary input.
 
 use super::*;
-use crate::format::directory::{TopicSnapshot, RecordedProgress};
+use crate::format::directory::{RecordedProgress, TopicSnapshot};
 use crate::format::extent::Extent;
 use crate::format::header::compacted_number;
 use crate::format::lineage::{Lineage, TopicAncestry};
@@ -32,7 +32,8 @@ fn sample() -> Checkpoint {
     };
     let large = Extent { file: 5, base: 8, end: 20, index: 9000, entries: 2, ..extent };
     let mut sequences = ProducerSequences::default();
-    let mut origin = BatchOrigin { producer: ProducerId(77), epoch: 2, after: 0, first_sequence: 500 };
+    let mut origin =
+        BatchOrigin { producer: ProducerId(77), epoch: 2, after: 0, first_sequence: 500 };
     sequences.mark_stored(&origin, 2, Offset(3));
     origin.first_sequence = 502;
     sequences.mark_stored(&origin, 2, Offset(6));

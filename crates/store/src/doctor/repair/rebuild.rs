@@ -158,7 +158,9 @@ fn merge(mut directories: Vec<(u64, u64, TopicDirectory)>) -> TopicDirectory {
 
 /// Returns a function that finds the extents that a branch shares with its source topics, in files
 /// whose directories list only the source.
-fn shared_extents(topics: &TopicDirectory) -> impl Fn((&TopicId, &TopicSnapshot)) -> Vec<(TopicId, Extent)> + '_ {
+fn shared_extents(
+    topics: &TopicDirectory,
+) -> impl Fn((&TopicId, &TopicSnapshot)) -> Vec<(TopicId, Extent)> + '_ {
     |(id, point)| {
         let own = &point.extents;
         let disjoint = |it: &Extent| own.iter().all(|own| own.end <= it.base || it.end <= own.base);

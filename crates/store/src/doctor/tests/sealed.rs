@@ -260,7 +260,8 @@ fn a_missing_checkpoint_is_rebuilt_from_the_segments() {
             change(&fixture.path, |bytes| *bytes.last_mut().expect("has some") ^= 1);
         }
         for copy in [1, 2] {
-            fs::remove_file(fixture.dir.path().join(format!("checkpoint.{copy}"))).expect("removes");
+            fs::remove_file(fixture.dir.path().join(format!("checkpoint.{copy}")))
+                .expect("removes");
         }
         let repaired = repair(&disk(), fixture.dir.path()).expect("repairs");
         assert!(repaired.after.problems.is_empty(), "{:?}", repaired.after.problems);

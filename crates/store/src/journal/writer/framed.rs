@@ -12,7 +12,7 @@ use crate::journal::{FramePayload, UnsyncedFrame};
 use crate::shared::Appended;
 use crate::shared::{AttachedProgressWrite, WritePayload, WriteRequest, complete};
 use crate::topic::Topic;
-use danube_core::prefetch::{Footprint, CacheLines};
+use danube_core::prefetch::{CacheLines, Footprint};
 use danube_core::{Epoch, Offset, TopicId, WalSyncMode};
 use std::sync::Arc;
 
@@ -65,7 +65,8 @@ impl Writer {
             unsynced: u32::try_from(self.tip.lsn - self.journal.durable_lsn()).unwrap_or(u32::MAX),
             time: self.now,
         };
-        self.tip = JournalTip { lsn: self.tip.lsn.saturating_add(1), topic: topic.0, extras: false };
+        self.tip =
+            JournalTip { lsn: self.tip.lsn.saturating_add(1), topic: topic.0, extras: false };
         header
     }
 
@@ -84,7 +85,8 @@ impl Writer {
         let position = start + self.group.len();
         let payload_len = (frame_len(&work) - FRAME_HEADER_LEN) as u32;
         let synced_mode = sync == WalSyncMode::FsyncBatch;
-        let mut batch = BatchLocation { first: 0, file, position, time: self.now, count: 0, payload_len };
+        let mut batch =
+            BatchLocation { first: 0, file, position, time: self.now, count: 0, payload_len };
         let header = match &mut work {
             WritePayload::Append { batch: encoded, imported: place, done, .. } => {
                 let mut header = self.header(topic.id, epoch, FrameKind::Messages);

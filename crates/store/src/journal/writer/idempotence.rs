@@ -10,7 +10,7 @@ use crate::format::frame::JournalTip;
 use crate::shared::Appended;
 use crate::shared::deferred::DeferredAcks;
 use crate::shared::{OpenProducerRequest, WritePayload, WriteRequest, complete};
-use danube_core::sequence::{SequenceAdmission, BatchOrigin};
+use danube_core::sequence::{BatchOrigin, SequenceAdmission};
 
 /// Starts a new epoch for an idempotent producer and completes the request.
 pub(super) fn open_producer(open: OpenProducerRequest) {
@@ -26,7 +26,11 @@ pub(super) fn open_producer(open: OpenProducerRequest) {
 
 /// Returns `write` if it should be stored. A duplicate batch is acknowledged with its original
 /// offsets, and an out-of-sequence batch is rejected; both return `None`.
-pub(super) fn check_sequence(mut write: WriteRequest, waits: &DeferredAcks, tip: JournalTip) -> Option<WriteRequest> {
+pub(super) fn check_sequence(
+    mut write: WriteRequest,
+    waits: &DeferredAcks,
+    tip: JournalTip,
+) -> Option<WriteRequest> {
     let Some(origin) = origin_of(&write.work) else { return Some(write) };
     let WritePayload::Append { batch, done, .. } = &mut write.work else { return Some(write) };
     // The queue's limits keep the count far below 2^32.
@@ -55,6 +59,8 @@ pub(super) fn check_sequence(mut write: WriteRequest, waits: &DeferredAcks, tip:
 pub(super) fn origin_of(work: &WritePayload) -> Option<BatchOrigin> {
     match work {
         WritePayload::Append { batch, .. } => batch.origin().copied(),
-        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => None,
+        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => {
+            None
+        }
     }
 }

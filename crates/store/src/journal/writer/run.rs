@@ -2,7 +2,7 @@
 
 use super::Writer;
 use crate::error::{AppendError, CloseError};
-use crate::shared::{WriterCommand, SharedLog, complete};
+use crate::shared::{SharedLog, WriterCommand, complete};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +17,14 @@ impl Drop for CloseOnExit {
             for command in commands {
                 match command {
                     WriterCommand::Write(write) => write.work.fail(AppendError::Closed),
-                    WriterCommand::Open(open) => complete(Some(open.done), Err(AppendError::Closed)),
+                    WriterCommand::Open(open) => {
+                        complete(Some(open.done), Err(AppendError::Closed))
+                    }
                     WriterCommand::Sync(done) => complete(Some(done), Err(AppendError::Closed)),
                     WriterCommand::Barrier(done) => complete(Some(done), Ok(())),
-                    WriterCommand::DeleteTopic(_) | WriterCommand::Roll | WriterCommand::SyncSoon => {}
+                    WriterCommand::DeleteTopic(_)
+                    | WriterCommand::Roll
+                    | WriterCommand::SyncSoon => {}
                 }
             }
         }

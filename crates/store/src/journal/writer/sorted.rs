@@ -4,7 +4,9 @@
 use crate::error::AppendError;
 use crate::format::frame::FRAME_HEADER_LEN;
 use crate::journal::space::WritePriority;
-use crate::shared::{WriterCommand, LogCallback, OpenProducerRequest, WritePayload, WriteRequest, complete};
+use crate::shared::{
+    LogCallback, OpenProducerRequest, WritePayload, WriteRequest, WriterCommand, complete,
+};
 use crate::topic::Topic;
 use danube_core::prefetch::CacheLines;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -53,7 +55,11 @@ impl CommitPlan {
     }
 
     /// Removes the writes that the predicate selects and fails them with `error`.
-    pub fn reject_if(&mut self, error: &AppendError, mut refused: impl FnMut(&WriteRequest) -> bool) {
+    pub fn reject_if(
+        &mut self,
+        error: &AppendError,
+        mut refused: impl FnMut(&WriteRequest) -> bool,
+    ) {
         for writes in [&mut self.before_sync, &mut self.after_sync] {
             for write in writes.extract_if(.., |write| refused(write)) {
                 write.work.fail(error.clone());
@@ -65,7 +71,8 @@ impl CommitPlan {
 /// Partitions `commands` for a group commit and rejects invalid writes.
 pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
     commands.iter().for_each(prefetch);
-    let mut sorted = CommitPlan { before_sync: Vec::with_capacity(commands.len()), ..CommitPlan::default() };
+    let mut sorted =
+        CommitPlan { before_sync: Vec::with_capacity(commands.len()), ..CommitPlan::default() };
     let mut waits_for_sync: HashSet<TopicId, foldhash::fast::RandomState> = HashSet::default();
     for command in commands {
         match command {
@@ -78,7 +85,8 @@ pub(super) fn plan_commit(commands: Vec<WriterCommand>) -> CommitPlan {
             WriterCommand::Write(write) => {
                 let Some(write) = check_write(write) else { continue };
                 let waits = |(topic, _): (&Topic, Epoch)| waits_for_sync.contains(&topic.id);
-                let late = write.sync == WalSyncMode::FsyncBatch || affected_topics(&write).any(waits);
+                let late =
+                    write.sync == WalSyncMode::FsyncBatch || affected_topics(&write).any(waits);
                 if late {
                     waits_for_sync.extend(affected_topics(&write).map(|(topic, _)| topic.id));
                 }
@@ -143,7 +151,9 @@ fn check_epoch(topic: &Topic, epoch: Epoch) -> Result<(), AppendError> {
 fn affected_topics(write: &WriteRequest) -> impl Iterator<Item = (&Topic, Epoch)> {
     let also = match &write.work {
         WritePayload::Append { attached: also, .. } => also.as_slice(),
-        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => &[],
+        WritePayload::Record { .. } | WritePayload::Branch { .. } | WritePayload::State { .. } => {
+            &[]
+        }
     };
     let others = also.iter().map(|(topic, epoch, _)| (&**topic, *epoch));
     std::iter::once((&*write.topic, write.epoch)).chain(others)

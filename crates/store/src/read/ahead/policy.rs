@@ -51,18 +51,23 @@ impl ReadAheadPolicy {
         if self.positions.len() >= FILES_MAX {
             self.positions.pop_front();
         }
-        let is_sequential = |position: &ReadPosition| at <= position.end + SLACK && position.end <= at + SLACK;
-        let in_order = before.filter(is_sequential).map_or(0, |position| position.in_order.saturating_add(1));
+        let is_sequential =
+            |position: &ReadPosition| at <= position.end + SLACK && position.end <= at + SLACK;
+        let in_order =
+            before.filter(is_sequential).map_or(0, |position| position.in_order.saturating_add(1));
         self.positions.push_back(ReadPosition { file, end: at.saturating_add(len), in_order });
         match &mut self.served {
             Some((served, last)) if *served == file => {
                 *last = self.reads;
                 return in_order > 0;
             }
-            Some((_, last)) if self.reads - *last <= TAKEOVER_READS && !self.ending => return false,
+            Some((_, last)) if self.reads - *last <= TAKEOVER_READS && !self.ending => {
+                return false;
+            }
             _ => {}
         }
-        let is_sequential = in_order >= SEQUENTIAL_READS_MIN || std::mem::take(&mut self.ending) && at <= SLACK;
+        let is_sequential =
+            in_order >= SEQUENTIAL_READS_MIN || std::mem::take(&mut self.ending) && at <= SLACK;
         is_sequential && self.reads >= self.not_before
     }
 
@@ -118,7 +123,10 @@ mod tests {
         policy.mark_started(1);
         for read in 5..50 {
             assert!(policy.record_read(1, read * MIB, MIB));
-            assert!(!policy.record_read(2, read * MIB, MIB), "read-ahead is in use for another file");
+            assert!(
+                !policy.record_read(2, read * MIB, MIB),
+                "read-ahead is in use for another file"
+            );
         }
         let alone = reads(&mut policy, 2, 50 * MIB, 20);
         assert_eq!(alone.iter().position(|served| *served), Some(TAKEOVER_READS as usize - 1));

@@ -34,7 +34,10 @@ pub(super) struct ReadAheadWindow {
 }
 
 impl ReadAheadWindow {
-    fn read(DirectRead { stream, file, at, len }: DirectRead, mut buffer: HugePageBuffer) -> ReadAheadWindow {
+    fn read(
+        DirectRead { stream, file, at, len }: DirectRead,
+        mut buffer: HugePageBuffer,
+    ) -> ReadAheadWindow {
         let outcome = file.read_at(at, buffer.bytes_mut(len));
         ReadAheadWindow { stream, at, len, buffer, outcome }
     }

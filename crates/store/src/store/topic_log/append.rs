@@ -10,7 +10,9 @@ use crate::format::step;
 use crate::journal::writer::frame_len;
 use crate::shared::Appended;
 use crate::shared::queue::Refused;
-use crate::shared::{WriterCommand, OpenProducerRequest, SharedLog, WritePayload, WriteRequest, complete};
+use crate::shared::{
+    OpenProducerRequest, SharedLog, WritePayload, WriteRequest, WriterCommand, complete,
+};
 use bytes::{BufMut, Bytes};
 use danube_core::delivery::progress::ProgressRecord;
 use danube_core::prefetch::Footprint;
@@ -52,7 +54,12 @@ impl TopicLog {
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
         let also = Vec::new();
-        let work = WritePayload::Append { batch, imported: None, attached: also, done: Some(Box::new(done)) };
+        let work = WritePayload::Append {
+            batch,
+            imported: None,
+            attached: also,
+            done: Some(Box::new(done)),
+        };
         let Some(write) = self.command(work, sync) else { return };
         match &appends.shared {
             Some(shared) if Arc::ptr_eq(shared, &self.shared) => {}
@@ -83,7 +90,8 @@ impl TopicLog {
         producer: ProducerId,
         done: impl FnOnce(Result<OpenedProducer, AppendError>) + Send + 'static,
     ) {
-        let open = OpenProducerRequest { topic: Arc::clone(&self.topic), producer, done: Box::new(done) };
+        let open =
+            OpenProducerRequest { topic: Arc::clone(&self.topic), producer, done: Box::new(done) };
         if let Err((refused, WriterCommand::Open(open))) =
             self.shared.commands.push(WriterCommand::Open(open), 0)
         {
@@ -101,11 +109,13 @@ impl TopicLog {
         sync: WalSyncMode,
         done: impl FnOnce(Result<Appended, AppendError>) + Send + 'static,
     ) {
-        if let Some((other, _)) = attached.iter().find(|(it, _)| !Arc::ptr_eq(&it.shared, &self.shared))
+        if let Some((other, _)) =
+            attached.iter().find(|(it, _)| !Arc::ptr_eq(&it.shared, &self.shared))
         {
             return done(Err(AppendError::DifferentLog(other.id())));
         }
-        let attached: Vec<_> = attached.into_iter().filter(|(_, records)| !records.is_empty()).collect();
+        let attached: Vec<_> =
+            attached.into_iter().filter(|(_, records)| !records.is_empty()).collect();
         let each = attached.iter().map(|(log, records)| AttachedProgress {
             topic: log.id(),
             epoch: log.epoch.0,
@@ -116,7 +126,8 @@ impl TopicLog {
             Ok(batch) => batch,
             Err(error) => return done(Err(error)),
         };
-        let attached = attached.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
+        let attached =
+            attached.into_iter().map(|(log, records)| (log.topic, log.epoch, records)).collect();
         let done = Some(Box::new(done) as _);
         self.write(WritePayload::Append { batch, imported: None, attached, done }, sync);
     }
@@ -156,7 +167,11 @@ impl TopicLog {
     }
 
     /// Encodes `extras` and `records` as a batch.
-    fn encode_batch(&self, extras: &FrameExtras, records: &[Bytes]) -> Result<RecordBatch, AppendError> {
+    fn encode_batch(
+        &self,
+        extras: &FrameExtras,
+        records: &[Bytes],
+    ) -> Result<RecordBatch, AppendError> {
         let bytes: usize = records.iter().map(Bytes::len).sum();
         let encoded_len = bytes.saturating_add(records.len() * RECORD_LEN_BYTES);
         // Check the size before copying. It is checked again later, including the extras.

@@ -5,7 +5,9 @@
 
 use super::TopicLog;
 use crate::error::{AppendError, ReadError};
-use crate::shared::{WriterCommand, ImportPosition, ReadRequest, ReadKind, WritePayload, WriteRequest};
+use crate::shared::{
+    ImportPosition, ReadKind, ReadRequest, WritePayload, WriteRequest, WriterCommand,
+};
 use crate::topic::export::{self, ExportedFrames, ImportedFrame};
 use crate::topic::read_batch::ReadLimit;
 use bytes::Bytes;
@@ -78,7 +80,8 @@ impl TopicLog {
             let work = match taken {
                 ImportedFrame::Messages(first, time, batch) => {
                     let done = move |outcome: Result<_, _>| drop(tx.send(outcome.map(drop)));
-                    let (place, done) = (Some(ImportPosition { first, time }), Some(Box::new(done) as _));
+                    let (place, done) =
+                        (Some(ImportPosition { first, time }), Some(Box::new(done) as _));
                     WritePayload::Append { batch, imported: place, attached: Vec::new(), done }
                 }
                 ImportedFrame::State(point, payload) => {

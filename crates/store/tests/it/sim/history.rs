@@ -632,7 +632,9 @@ impl History {
                 reason: "no".repeat(random.below(9) as usize),
             },
             4..9 => ProgressStep::Finished { first: Offset(0), end: Offset(first) },
-            _ => ProgressStep::Finished { first: Offset(first), end: Offset((first + 2).min(next)) },
+            _ => {
+                ProgressStep::Finished { first: Offset(first), end: Offset((first + 2).min(next)) }
+            }
         };
         (subscription, step)
     }

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::sequence::BatchOrigin;
 use danube_core::{SubscriptionId, WalSyncMode};
-use danube_store::{AppendError, PendingAppends, ReadError, ReadLimit, RecordBatchBuilder, TopicLog};
+use danube_store::{
+    AppendError, PendingAppends, ReadError, ReadLimit, RecordBatchBuilder, TopicLog,
+};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;

@@ -148,10 +148,12 @@ impl TopicOracle {
 
     /// A step of `subscription` was acknowledged in `mode`, or refused.
     pub fn recorded(&mut self, subscription: u32, step: &ProgressStep, mode: Option<WalSyncMode>) {
-        if let ProgressStep::Finished { end: Offset(end), .. } | ProgressStep::Moved { cursor: Offset(end) } = step
+        if let ProgressStep::Finished { end: Offset(end), .. }
+        | ProgressStep::Moved { cursor: Offset(end) } = step
         {
             self.finished = self.finished.max(*end);
-            let first = if let ProgressStep::Finished { first, .. } = step { *first } else { Offset(0) };
+            let first =
+                if let ProgressStep::Finished { first, .. } = step { *first } else { Offset(0) };
             let most = self.most.entry(subscription).or_default();
             most.apply(&ProgressStep::Finished { first, end: Offset(*end) });
         }

@@ -10,12 +10,12 @@ pub(crate) use offsets::VolatileOffsets;
 pub(crate) use replies::ephemeral;
 
 use super::TopicIdentity;
-use super::claim::{ClientSettlement, SettlementOutcome, SettleCallback};
+use super::claim::{ClientSettlement, SettleCallback, SettlementOutcome};
 use super::describe::SubscriptionDescription;
-use super::dispatch::{Dispatch, ReadableRange, AttachRefusal};
+use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
 use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
-use super::stream::{StreamEndReason, ActorSignals, ConsumerProtocol};
-use super::tasks::{TaskInspection, TaskCall};
+use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
+use super::tasks::{TaskCall, TaskInspection};
 use super::vitals::SubscriptionTotals;
 use crate::topic::TopicDeps;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use danube_broker_telemetry::metrics::TopicMetrics;
 use danube_catalog as catalog;
 use danube_catalog::Tombstones;
 use danube_catalog::settings::Limit;
-use danube_core::sequence::OpenedProducer;
+use danube_core::sequence;
 use danube_core::task::attribute::ROOT;
 use danube_core::{
     ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
@@ -112,7 +112,7 @@ impl Dispatch for FanoutTopic {
     /// Opens a producer with its sequence numbers reset: a non-reliable topic stores nothing to
     /// deduplicate against.
     fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
-        let opened = OpenedProducer { epoch: 1, last_sequence: 0 };
+        let opened = sequence::OpenedProducer { epoch: 1, last_sequence: 0 };
         // The client may have disconnected.
         let _ = reply.send(Ok(OpenedProducer { id, opened }));
     }
@@ -160,8 +160,7 @@ impl Dispatch for FanoutTopic {
     fn sync_subscription(&mut self, _: Tick, _: &SubscriptionName, _: &catalog::Subscription) {}
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
-        let listed =
-            self.subscriptions.iter().filter(|(_, sub)| !replies::is_ephemeral(sub.id));
+        let listed = self.subscriptions.iter().filter(|(_, sub)| !replies::is_ephemeral(sub.id));
         listed.map(|(name, sub)| (name.clone(), sub.id)).collect()
     }
 
@@ -199,7 +198,13 @@ impl Dispatch for FanoutTopic {
 
     /// Accepts acks and nacks without effect, because a non-reliable topic does not track
     /// deliveries.
-    fn settle(&mut self, _: Tick, _: &SubscriptionName, claims: Vec<ClientSettlement>, done: SettleCallback) {
+    fn settle(
+        &mut self,
+        _: Tick,
+        _: &SubscriptionName,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
+    ) {
         done(Ok(claims.iter().map(|_| SettlementOutcome::default()).collect()));
     }
 
@@ -234,9 +239,10 @@ impl Dispatch for FanoutTopic {
         match call {
             TaskCall::Interrupted { reply, .. } => drop(reply.send(Ok(0))),
             TaskCall::Change { reply, .. } => drop(reply.send(Ok(Vec::new()))),
-            TaskCall::Inspect { reply, .. } => {
-                drop(reply.send(Ok(TaskInspection { consumers: self.connected(), ..TaskInspection::default() })))
-            }
+            TaskCall::Inspect { reply, .. } => drop(reply.send(Ok(TaskInspection {
+                consumers: self.connected(),
+                ..TaskInspection::default()
+            }))),
         }
     }
 

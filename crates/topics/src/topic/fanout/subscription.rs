@@ -7,12 +7,14 @@
 use super::super::TopicIdentity;
 use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::AttachRefusal;
-use super::super::stream::{ConsumerQueue, StreamEndReason, QueueReader, ActorSignals, StreamKey, queued_len};
+use super::super::stream::{
+    ActorSignals, ConsumerQueue, QueueReader, StreamEndReason, StreamKey, queued_len,
+};
 use super::replies::is_ephemeral;
 use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::SubscriptionMetrics;
-use danube_core::delivery::{ConsumerSet, ConsumerPick};
+use danube_core::delivery::{ConsumerPick, ConsumerSet};
 use danube_core::rate::RateLimit;
 use danube_core::{
     ConsumerId, Fault, Offset, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
@@ -85,7 +87,9 @@ impl FanoutSubscription {
         let mut others = self.consumers.iter().filter(|(id, _)| **id != consumer);
         match others.find(|(_, other)| other.is_live(now)) {
             Some(_) if kind != self.kind => Err(AttachRefusal::InUse(self.kind)),
-            Some((holder, _)) if kind == SubscriptionType::Exclusive => Err(AttachRefusal::Held(*holder)),
+            Some((holder, _)) if kind == SubscriptionType::Exclusive => {
+                Err(AttachRefusal::Held(*holder))
+            }
             _ => Ok(()),
         }
     }
@@ -233,7 +237,11 @@ impl FanoutSubscription {
             let bytes = batch.iter().map(queued_len).sum();
             self.metrics.delivered(batch.len(), bytes);
             if let Some(first) = batch.first() {
-                self.metrics.delivery_latency(first.record.publish_time(), Clock::wall(), batch.len());
+                self.metrics.delivery_latency(
+                    first.record.publish_time(),
+                    Clock::wall(),
+                    batch.len(),
+                );
             }
         }
     }

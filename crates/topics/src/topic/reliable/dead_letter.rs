@@ -67,7 +67,10 @@ impl PendingDeadLetter {
             return;
         }
         let target_handle = self.target_handle(deps, topic);
-        match (target_handle.and_then(|letters| Ok((letters.write_token()?, letters))), &self.target) {
+        match (
+            target_handle.and_then(|letters| Ok((letters.write_token()?, letters))),
+            &self.target,
+        ) {
             (Ok(held), _) => self.append(deps, topic, log, held, complete),
             (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
                 let (deps, target) = (Arc::clone(deps), target.clone());
@@ -80,15 +83,20 @@ impl PendingDeadLetter {
     /// Returns the encoded copy if another broker owns the dead-letter topic.
     fn remote_copy(&self, deps: &TopicDeps, topic: &TopicIdentity) -> Option<Copies> {
         let view = deps.catalog.view();
-        let target =
-            view.topic(self.target.as_ref()?).filter(|record| record.owner != deps.catalog.node())?;
+        let target = view
+            .topic(self.target.as_ref()?)
+            .filter(|record| record.owner != deps.catalog.node())?;
         let producer = ProducerId::derive(target.id, PRODUCER);
         let copy = record::encode_trusted(producer, &self.copy(topic, deps.broker_url.as_str()));
         Some(Copies { topic: target.id.0, records: vec![copy], ..Copies::default() })
     }
 
     /// Returns the handle of the dead-letter topic. Fails if none is set or it is not reliable.
-    fn target_handle(&self, deps: &Arc<TopicDeps>, topic: &TopicIdentity) -> Result<TopicHandle, Fault> {
+    fn target_handle(
+        &self,
+        deps: &Arc<TopicDeps>,
+        topic: &TopicIdentity,
+    ) -> Result<TopicHandle, Fault> {
         let Some(target) = &self.target else {
             return Err(Fault::precondition(format!(
                 "subscription `{}` of `{}` has no dead-letter topic; set one with \
@@ -172,7 +180,9 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
         implicit: true,
     });
     match deps.catalog.commit(change).await {
-        Ok(_) => Fault::retry(format!("dead-letter topic `{target}` was missing and is being recreated")),
+        Ok(_) => {
+            Fault::retry(format!("dead-letter topic `{target}` was missing and is being recreated"))
+        }
         Err(fault) => fault,
     }
 }

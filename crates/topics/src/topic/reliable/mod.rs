@@ -14,12 +14,12 @@ mod tasks;
 mod tests;
 mod watch;
 
-use super::claim::{ClientSettlement, SettleCallback, JournalWaiter};
+use super::claim::{ClientSettlement, JournalWaiter, SettleCallback};
 use super::describe::SubscriptionDescription;
-use super::dispatch::{Dispatch, ReadableRange, AttachRefusal};
+use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::publish::append_fault;
-use super::stream::{StreamEndReason, ActorSignals, ConsumerProtocol};
+use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
 use super::vitals::SubscriptionTotals;
 use super::{FeatureMark, TopicIdentity};
@@ -216,7 +216,12 @@ impl ReliableTopic {
     }
 
     /// Adds a new subscription and registers it with the log.
-    fn add_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+    fn add_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    ) {
         self.insert(now, name, record);
         self.sync_log_subscriptions();
         let rate = self.dispatch_rate;
@@ -353,7 +358,12 @@ impl Dispatch for ReliableTopic {
         self.with_each(now, ReliableSubscription::apply_queue_policy);
     }
 
-    fn sync_subscription(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+    fn sync_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    ) {
         if !self.has_subscription(name) {
             self.add_subscription(now, name, record);
         }

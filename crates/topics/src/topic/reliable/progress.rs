@@ -112,7 +112,9 @@ fn merge_finished_ranges(steps: Vec<ProgressRecord>) -> Vec<ProgressRecord> {
     let mut run_owner = None;
     for record in steps {
         match record.step {
-            ProgressStep::Finished { first, end } if run_owner.is_none_or(|owner| owner == record.subscription) => {
+            ProgressStep::Finished { first, end }
+                if run_owner.is_none_or(|owner| owner == record.subscription) =>
+            {
                 run_owner = Some(record.subscription);
                 run.push((first, end));
             }
@@ -141,8 +143,11 @@ fn end_run(
     for (first, end) in run.drain(..) {
         let last = out.get_mut(begun..).and_then(<[ProgressRecord]>::last_mut);
         match last.map(|last| &mut last.step) {
-            Some(ProgressStep::Finished { end: last, .. }) if *last >= first => *last = end.max(*last),
-            _ => out.push(ProgressRecord { subscription, step: ProgressStep::Finished { first, end } }),
+            Some(ProgressStep::Finished { end: last, .. }) if *last >= first => {
+                *last = end.max(*last)
+            }
+            _ => out
+                .push(ProgressRecord { subscription, step: ProgressStep::Finished { first, end } }),
         }
     }
 }

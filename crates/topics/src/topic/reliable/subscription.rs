@@ -7,10 +7,13 @@
 mod tasks;
 
 use super::super::TopicIdentity;
-use super::super::claim::{ClientSettlement, SettlementOutcome, ClientDisposition, JournalWaiter};
+use super::super::claim::{ClientDisposition, ClientSettlement, JournalWaiter, SettlementOutcome};
 use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::AttachRefusal;
-use super::super::stream::{ConsumerQueue, StreamEndReason, QueueReader, ActorSignals, StreamKey, DeliveryTerms, ConsumerProtocol};
+use super::super::stream::{
+    ActorSignals, ConsumerProtocol, ConsumerQueue, DeliveryTerms, QueueReader, StreamEndReason,
+    StreamKey,
+};
 use super::bodies::MessageBodies;
 use super::dead_letter::PendingDeadLetter;
 use super::watch::StallDetector;
@@ -22,7 +25,8 @@ use danube_broker_telemetry::metrics::SubscriptionMetrics;
 use danube_broker_telemetry::traces::DeliverySpans;
 use danube_catalog::Tombstones;
 use danube_core::delivery::{
-    EventOutcome, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, DeliveryNotice, ProgressRecord, DeliveryStats, ProgressStep, DeliveryEngine,
+    DeliveryEngine, DeliveryNotice, DeliveryStats, EngineConfig, EngineEffect, EngineEvent,
+    EventOutcome, FetchedMessage, ProgressRecord, ProgressStep,
 };
 use danube_core::prefetch::CacheLines;
 use danube_core::small_map::SmallMap;
@@ -195,7 +199,8 @@ impl ReliableSubscription {
     fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let EngineConfig { queue, records_end_reasons: records_endings, .. } = self.engine.config().clone();
+        let EngineConfig { queue, records_end_reasons: records_endings, .. } =
+            self.engine.config().clone();
         let config = EngineConfig {
             queue,
             records_end_reasons: records_endings,
@@ -224,7 +229,8 @@ impl ReliableSubscription {
             // A worker keeps the tasks that it received on the old stream.
             let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             events.extend(
-                is_worker.then(|| EngineEvent::Drained { consumer, count: replaced.take_drained() }),
+                is_worker
+                    .then(|| EngineEvent::Drained { consumer, count: replaced.take_drained() }),
             );
         }
         self.generation += 1;
@@ -241,13 +247,16 @@ impl ReliableSubscription {
             }
             ConsumerProtocol::Native { concurrency, .. } => {
                 events.extend(
-                    concurrency.map(|max| EngineEvent::WorkerOpened { consumer, concurrency: max.get() }),
+                    concurrency
+                        .map(|max| EngineEvent::WorkerOpened { consumer, concurrency: max.get() }),
                 );
             }
         }
         self.streams.insert(consumer, queue);
         self.step_all(turn, events);
-        if let (ConsumerProtocol::Native { in_flight_max, .. }, Some(window_max)) = (wire, self.native_window) {
+        if let (ConsumerProtocol::Native { in_flight_max, .. }, Some(window_max)) =
+            (wire, self.native_window)
+        {
             self.window_max = match in_flight_max {
                 // A consumer that requests no limit does not lower the current one.
                 Some(max) => *self.native_window.insert(max.get()),
@@ -285,7 +294,11 @@ impl ReliableSubscription {
     }
 
     /// Applies a client's ack, nack or other settlement to a range of delivered messages.
-    pub(super) fn settle(&mut self, turn: &mut Turn<'_>, claim: &ClientSettlement) -> SettlementOutcome {
+    pub(super) fn settle(
+        &mut self,
+        turn: &mut Turn<'_>,
+        claim: &ClientSettlement,
+    ) -> SettlementOutcome {
         if claim.attempt.is_none() && !self.accepts_settlement(turn, claim) {
             return SettlementOutcome { stale: vec![claim.first], held_ms: None };
         }
@@ -474,14 +487,18 @@ impl ReliableSubscription {
     pub(super) fn next_deadline(&self) -> Option<Tick> {
         let watch = self.stall_detector.next_deadline(self.engine.overdue_at());
         let own = self.engine.next_deadline().into_iter().chain(watch);
-        own.chain(self.stranded.as_ref().map(|stranded| stranded.0)).chain(self.absent.values().copied()).min()
+        own.chain(self.stranded.as_ref().map(|stranded| stranded.0))
+            .chain(self.absent.values().copied())
+            .min()
     }
 
     /// Checks whether delivery has stalled although it could proceed, and if so logs an error and
     /// counts it.
     pub(super) fn check_stall(&mut self, turn: &Turn<'_>) {
         self.note_stranded(turn.now);
-        let Some(alarm) = self.stall_detector.observe(turn.now, self.engine.stall(turn.now)) else { return };
+        let Some(alarm) = self.stall_detector.observe(turn.now, self.engine.stall(turn.now)) else {
+            return;
+        };
         let stats = self.engine.stats(turn.now);
         self.metrics.stalled();
         tracing::error!(topic = %turn.topic.name, subscription = %self.name, ?stats, for_ms = alarm.for_ms, "{alarm}");
@@ -568,7 +585,8 @@ impl ReliableSubscription {
 
     /// Returns the cache lines that delivering a message accesses, for prefetching.
     pub(super) fn lines(&self) -> impl Iterator<Item = CacheLines> {
-        let own = [CacheLines::of(self), CacheLines::of(self.name.as_str()), self.metrics.cache_lines()];
+        let own =
+            [CacheLines::of(self), CacheLines::of(self.name.as_str()), self.metrics.cache_lines()];
         let stream = self.streams.values().take(1).flat_map(ConsumerQueue::lines);
         own.into_iter().chain(self.engine.cache_lines()).chain(stream)
     }
@@ -702,8 +720,10 @@ impl ReliableSubscription {
         };
         self.traced.begin(&turn.topic.name, &self.name, (offset, attempt), body);
         let saved = self.engine.progress().tasks().saved.get(&offset);
-        let record = saved
-            .map_or_else(|| body.clone(), |saved| tasks::with_saved(turn.topic, offset, body, saved));
+        let record = saved.map_or_else(
+            || body.clone(),
+            |saved| tasks::with_saved(turn.topic, offset, body, saved),
+        );
         if queue.stage(ticket, Delivered { offset, attempt, record }) {
             self.filled.push(consumer);
         }

@@ -4,10 +4,10 @@
 //! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
 //! transfers them that way.
 
-use super::super::claim::{ClientSettlement, ClientDisposition, JournalWaiter};
+use super::super::claim::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::dispatch::Dispatch;
 use super::super::message::Reply;
-use super::super::tasks::{TaskInspection, InspectedTask, TaskCall, TaskSelector};
+use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
 use crate::Few;
@@ -15,7 +15,7 @@ use crate::topic::FeatureMark;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::SavedTaskState;
-use danube_core::delivery::{TaskPhase, TaskDeliveryStatus};
+use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
 use danube_core::task::CHECKPOINT_LEN_MAX;
 use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
 use std::collections::BTreeSet;
@@ -73,7 +73,9 @@ impl ReliableTopic {
             TaskCall::Change { subscription, claim, reply } => {
                 self.change_task(now, subscription, &claim, reply)
             }
-            TaskCall::Inspect { selector: wanted, reply } => drop(reply.send(Ok(self.inspect_tasks(now, &wanted, name)))),
+            TaskCall::Inspect { selector: wanted, reply } => {
+                drop(reply.send(Ok(self.inspect_tasks(now, &wanted, name))))
+            }
         }
     }
 
@@ -101,7 +103,12 @@ impl ReliableTopic {
         self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
     }
 
-    fn inspect_tasks(&self, now: Tick, wanted: &TaskSelector, name: &dyn Fn(ConsumerId) -> String) -> TaskInspection {
+    fn inspect_tasks(
+        &self,
+        now: Tick,
+        wanted: &TaskSelector,
+        name: &dyn Fn(ConsumerId) -> String,
+    ) -> TaskInspection {
         let mut seen = TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
         for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
         {
@@ -117,7 +124,12 @@ impl ReliableTopic {
                 } else {
                     None
                 };
-                InspectedTask { offset, subscription: Some(subscription.clone()), status: standing, worker }
+                InspectedTask {
+                    offset,
+                    subscription: Some(subscription.clone()),
+                    status: standing,
+                    worker,
+                }
             }));
         }
         if self.subscriptions.all().is_empty() {
@@ -150,7 +162,9 @@ impl ReliableTopic {
         let (topic, mut more) = (&self.topic.name, 0);
         for claim in claims {
             let (bytes, status_text) = match &claim.verdict {
-                ClientDisposition::Report(report) => (report.checkpoint.as_deref(), report.status.as_deref()),
+                ClientDisposition::Report(report) => {
+                    (report.checkpoint.as_deref(), report.status.as_deref())
+                }
                 ClientDisposition::Park(park) => (Some(&*park.default), Some(&*park.reason)),
                 ClientDisposition::Resume(answer) => (Some(&**answer), None),
                 _ => continue,
@@ -169,10 +183,11 @@ impl ReliableTopic {
                 .get(subscription)
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
             let empty = SavedTaskState::default().bytes();
-            more += match (&claim.verdict, sub.engine.progress().tasks().saved.get(&claim.first))
-            {
+            more += match (&claim.verdict, sub.engine.progress().tasks().saved.get(&claim.first)) {
                 (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,
-                (ClientDisposition::Report(_), Some(before)) => len.saturating_sub(before.checkpoint.len()),
+                (ClientDisposition::Report(_), Some(before)) => {
+                    len.saturating_sub(before.checkpoint.len())
+                }
                 (ClientDisposition::Resume(_), _) => len.saturating_sub(empty),
                 _ => empty + len + status_text.map_or(0, str::len),
             };

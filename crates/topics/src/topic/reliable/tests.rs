@@ -28,7 +28,8 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
     topics.attach(&topic, request, None).await.expect("attached");
     let record = danube_wire::record::encode(ProducerId(1), &StreamMessage::default());
     handle.append_copies(vec![record]).await.expect("stored");
-    let scrape = || deps.metrics.render(BrokerWideStats::default(), deps.clock.elapsed(), Clock::wall());
+    let scrape =
+        || deps.metrics.render(BrokerWideStats::default(), deps.clock.elapsed(), Clock::wall());
     let identity = handle.identity();
     topics.drain(identity.id, DrainReason::Unload).await;
 
@@ -57,7 +58,8 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
         sub.next_deadline()
     };
     let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
-    let opened = at(0, &mut |sub, turn| drop(sub.open(turn, consumer, ConsumerProtocol::Compatible(None))));
+    let opened =
+        at(0, &mut |sub, turn| drop(sub.open(turn, consumer, ConsumerProtocol::Compatible(None))));
     assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
     at(10_000, &mut |_, _| {});
     assert!(!scrape().contains(STALLED));

@@ -17,7 +17,7 @@
 //! | U12 seek with messages in flight | `cases::u12_*` | `crates/danube/tests/it/tools/seek.rs` |
 //! | U15 ack holes and a restart | `cases::u15_*` | `ack_holes`, `crates/danube/tests/it/cases/late_acks.rs` |
 //! | U22 peek leaves no trace | no engine is asked | `crates/danube/tests/it/tools/peek.rs` |
-//! | U25 a lost lease stays lost | `leases`, the simulator's `lost_is_lost` | `crates/broker/src/topic/reliable/tests.rs`; this client's wire has no leases |
+//! | U25 a lost lease stays lost | `leases`, the simulator's `lost_is_lost` | `crates/broker/src/tests/reliable.rs`; this client's wire has no leases |
 
 mod ack_holes;
 mod attempts;

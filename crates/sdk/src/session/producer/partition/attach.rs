@@ -84,9 +84,13 @@ impl PartitionProducer {
         inner.is_released && inner.queue.is_empty()
     }
 
-    async fn attach(self: &Arc<PartitionProducer>, cluster: &Arc<ClusterConnections>) -> Result<(), SessionFailure> {
+    async fn attach(
+        self: &Arc<PartitionProducer>,
+        cluster: &Arc<ClusterConnections>,
+    ) -> Result<(), SessionFailure> {
         let attach = async {
-            let route = cluster.route(&self.spec.topic).await.map_err(SessionFailure::from_error)?;
+            let route =
+                cluster.route(&self.spec.topic).await.map_err(SessionFailure::from_error)?;
             let session = cluster.session(&route);
             let outbox = {
                 let mut inner = self.inner.lock();

@@ -3,7 +3,7 @@
 //! Invariant: after a refusal only one batch is in flight until it is resolved, so a response to an
 //! earlier send cannot be mistaken for a response to the resend.
 
-use super::{ResendBackoff, QueueAction, SendQueue, RESEND_BACKOFF_MIN};
+use super::{QueueAction, RESEND_BACKOFF_MIN, ResendBackoff, SendQueue};
 use crate::error::{Error, SessionFailure};
 use crate::session::producer::batch::SealedBatch;
 use crate::session::producer::receipt::PublishOutcome;
@@ -77,7 +77,9 @@ impl SendQueue {
     fn rewind(&mut self, sequence: u64, until: Instant) -> QueueAction {
         match &mut self.backoff {
             // This responds to a batch that was sent before the refusal that started the backoff.
-            Some(backoff) if backoff.probe.is_some() && !backoff.is_probe(sequence) => return QueueAction::Continue,
+            Some(backoff) if backoff.probe.is_some() && !backoff.is_probe(sequence) => {
+                return QueueAction::Continue;
+            }
             Some(backoff) if backoff.probe.is_none() => {
                 backoff.until = backoff.until.max(until);
                 return QueueAction::Continue;

@@ -173,7 +173,12 @@ impl Simulation {
     fn new() -> Simulation {
         let mut queue = queue(limits(3));
         queue.attached(&opened(0), "");
-        Simulation { queue, broker: ModelBroker::default(), now: Instant::now(), receipts: Vec::new() }
+        Simulation {
+            queue,
+            broker: ModelBroker::default(),
+            now: Instant::now(),
+            receipts: Vec::new(),
+        }
     }
 
     fn step(&mut self, step: Step) {
@@ -223,7 +228,9 @@ impl Simulation {
             if self.queue.is_empty() {
                 return;
             }
-            for step in [Step::Wait(5), Step::Send, Step::Handle(BrokerBehavior::Store), Step::Respond(4)] {
+            for step in
+                [Step::Wait(5), Step::Send, Step::Handle(BrokerBehavior::Store), Step::Respond(4)]
+            {
                 self.step(step);
             }
         }

@@ -109,7 +109,8 @@ impl History {
                 let number = self.next_message;
                 self.next_message += 1;
                 let offset = Offset(PAIRS_FROM + number);
-                let step = ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "".into() };
+                let step =
+                    ProgressStep::Failed { offset, attempt: 1, blocked: false, reason: "".into() };
                 let (topic, other) = (self.topics[topic].id, self.topics[other].id);
                 let record = records[0].clone();
                 self.pairs.push(Pair { topic, record, other, offset });

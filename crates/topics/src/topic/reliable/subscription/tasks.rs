@@ -2,11 +2,11 @@
 //! options to the engine, and adds saved checkpoints to deliveries.
 
 use super::{ReliableSubscription, Turn};
-use crate::topic::{ClientSettlement, FeatureMark, TopicIdentity, ClientDisposition};
+use crate::topic::{ClientDisposition, ClientSettlement, FeatureMark, TopicIdentity};
 use danube_catalog::Tombstones;
 use danube_core::delivery::records::SavedTaskState;
 use danube_core::delivery::{EngineEffect, EngineEvent};
-use danube_core::task::{TaskOptions, TaskId};
+use danube_core::task::{TaskId, TaskOptions};
 use danube_core::{Offset, Tick};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use danube_wire::record::Record;
@@ -20,7 +20,8 @@ impl ReliableSubscription {
     /// Applies the topic's task queue policy and feature flags to the engine.
     pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
         let policy = Arc::clone(&turn.topic.settings.load().queue);
-        let begins = !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
+        let begins =
+            !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
         self.reorders |= begins;
         let uses_leases = policy.uses_leases || turn.signals.has(FeatureMark::Leases);
         let events = [
@@ -33,7 +34,11 @@ impl ReliableSubscription {
 
     /// Returns whether to accept a settlement that does not identify its delivery attempt. The
     /// first lease extension also enables leases on the topic.
-    pub(super) fn accepts_settlement(&mut self, turn: &mut Turn<'_>, claim: &ClientSettlement) -> bool {
+    pub(super) fn accepts_settlement(
+        &mut self,
+        turn: &mut Turn<'_>,
+        claim: &ClientSettlement,
+    ) -> bool {
         if matches!(claim.verdict, ClientDisposition::Report(_)) {
             turn.signals.mark(FeatureMark::Leases);
             self.step(turn, EngineEvent::UsesLeases);
@@ -56,7 +61,8 @@ impl ReliableSubscription {
         for tombstone in cancelled.since(&before) {
             let mut effects = super::EFFECTS.take();
             self.engine.step(turn.now, cancellation(turn.topic, &tombstone.root), &mut effects);
-            let revoked = effects.iter().filter(|effect| matches!(effect, EngineEffect::Revoke { .. }));
+            let revoked =
+                effects.iter().filter(|effect| matches!(effect, EngineEffect::Revoke { .. }));
             on_revoked(&tombstone.root, revoked.count() as u32);
             self.perform_all(turn, effects);
         }
