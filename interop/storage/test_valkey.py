@@ -91,7 +91,7 @@ class AWriteBufferHasWhatTheStoreLacks(unittest.TestCase):
         text = "write_buffer: {enabled: true, endpoints: ['%s'], profile: ha}\ntopics: [{name: %s, storage_mode: cloud_tiered}]"
         manifest.write_text(text % ("redis://127.0.0.1:1", TOPIC))
         apply = [DANUBE, "ctl", "--endpoint", self.broker.addresses[0], "apply", "-f", manifest]
-        self.assertIn("can be reached", subprocess.run(apply, capture_output=True, text=True, timeout=60).stderr)
+        self.assertIn("write buffer is unreachable", subprocess.run(apply, capture_output=True, text=True, timeout=60).stderr)
         manifest.write_text(text % (self.url, TOPIC))
         self.broker.ctl("apply", "-f", manifest)
         self.assertIn("wal_buffered", self.broker.ctl("topics", "describe", TOPIC))

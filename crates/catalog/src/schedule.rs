@@ -242,11 +242,11 @@ mod tests {
             Schedule::default(),
         ];
         expect![[r#"
-            schedule `s`: `every day` is not cron, such as `30 6 * * MON-FRI`: Invalid pattern: Pattern must have between 5 and 7 fields.
-            schedule `s`: no calendar has such a day
+            schedule `s`: `every day` is not a valid cron expression, such as `30 6 * * MON-FRI`: Invalid pattern: Pattern must have between 5 and 7 fields.
+            schedule `s`: the cron expression matches no date
             schedule `s`: `Vienna` is not a time zone, such as Europe/Vienna
-            schedule `s`: `5ms` is not a duration from 1s on, such as 30s, 5m or 1d
-            schedule `s`: say either `every`, or `cron` and perhaps its `timezone`"#]]
+            schedule `s`: `5ms` is not a duration of at least 1s, such as 30s, 5m or 1d
+            schedule `s`: set either `every`, or `cron` with an optional `timezone`"#]]
             .assert_eq(&wrong.map(|it| it.check("s").expect_err("wrong").message).join("\n"));
     }
 }

@@ -240,10 +240,12 @@ fn an_unreadable_snapshot_says_why() {
         .assert_eq(&refusal(r#"{"level": 9, "flights": []}"#));
     expect!["catalog snapshot is damaged: EOF while parsing a value at line 1 column 0"]
         .assert_eq(&refusal(""));
-    expect!["catalog snapshot is damaged: topics `/default/jobs-part-0` and `/default/jobs-part-1` share number 1"]
+    expect!["catalog snapshot is damaged: topics `/default/jobs-part-0` and `/default/jobs-part-1` share id 1"]
         .assert_eq(&refusal(&text.replace(r#""id":2,"#, r#""id":1,"#)));
-    expect!["catalog snapshot is damaged: topic `/default/jobs-2` has the unused number 4"]
-        .assert_eq(&refusal(&text.replace(r#""next_topic":6"#, r#""next_topic":3"#)));
+    expect![
+        "catalog snapshot is damaged: topic `/default/jobs-2` has id 4, which was never assigned"
+    ]
+    .assert_eq(&refusal(&text.replace(r#""next_topic":6"#, r#""next_topic":3"#)));
 }
 
 #[test]

@@ -278,12 +278,12 @@ mod tests {
         let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
         expect![[r#"
             address `x y` is not a URL; give one
-            no broker answers at `http://h:1`: connection refused; check that it runs, then try again
-            producer `p`: no answer within 30s; the broker is busy or away, try again later
-            producer `p`: no; the broker at `http://h:1` does not speak `danube.stream.v1`, start a newer one
-            producer `p` was taken over: opened again; this one is closed for good, give each its own name or let only one of them run
-            message `3` of topic `/n/t` is no longer held by this consumer: its lease ran out; it may come again, nothing is to be done
-            acknowledgements on topic `/n/t` were not taken: the disk is full; acknowledge again
+            cannot reach a broker at `http://h:1`: connection refused; check that it is running, then try again
+            producer `p`: timed out after 30s; the broker is busy or unreachable, try again later
+            producer `p`: no; the broker at `http://h:1` does not support `danube.stream.v1`, upgrade the broker
+            producer `p` was taken over: opened again; it is permanently closed, use a unique name for each instance or run only one
+            message `3` of topic `/n/t` is no longer held by this consumer: its lease ran out; it may be redelivered, no action is needed
+            the broker failed to record acknowledgements on topic `/n/t`: the disk is full; acknowledge again
             producer `p` is closed; open another one
             a value of topic `/n/t` cannot be read: not JSON"#]]
         .assert_eq(&lines.join("\n"));

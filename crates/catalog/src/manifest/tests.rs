@@ -296,7 +296,7 @@ topics:
         create topic `/agents/new`
           intent: - -> "realtime"
         conflict subscription `/agents/new:s`
-          why: topic `/agents/new` is NonReliable: a subscription of it exists only while somebody listens, so it cannot be made ahead
+          why: topic `/agents/new` is NonReliable: its subscriptions exist only while a consumer is connected and cannot be created in advance
     "#]].assert_eq(&shown(&plan));
 }
 
@@ -410,7 +410,7 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
         conflict topic `/default/t`
           why: it has 3 messages, which a replacement loses; give --force to replace it all the same
         conflict subscription `/default/t:s`
-          why: topic `/default/t` is NonReliable: a subscription of it exists only while somebody listens, so it cannot be made ahead
+          why: topic `/default/t` is NonReliable: its subscriptions exist only while a consumer is connected and cannot be created in advance
     "#]]
     .assert_eq(&shown(&kept));
     let forced = PlanOptions { force: true, ..options };
@@ -711,7 +711,7 @@ quotas: []
             m.yml:20: unknown key `quotas`; known are apiVersion, metadata, namespaces, schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, load_manager
             m.yml:1: `apiVersion`: `danube/v7` is not known; this version reads danube/v1
             m.yml:5: topic: unknown key `intnet`; did you mean `intent`?
-            m.yml:6: topic `/agents/events`: `partitions`: `many` is not a number from 0 up that fits
+            m.yml:6: topic `/agents/events`: `partitions`: `many` is not a number, is negative, or is too large
             m.yml:7: topic: the entry has no `name`
             m.yml:9: topic `/agents/tasks`: `intent`: unknown intent `sometimes`; known are realtime (telemetry_firehose, firehose, telemetry, ephemeral); event_stream (agent_event_mesh, event_mesh, events, lakehouse_feed, lakehouse, custom); task_queue (agent_task_queue, tasks, work_queue); audit_log (tool_invocation_log, tool_log, audit, state_log)
             m.yml:11: topic `/agents/tasks`: `time`: `7` is not a duration; write for example 7d, 12h, 30m, 45s, 500ms or forever
@@ -731,7 +731,7 @@ quotas: []
     check_problems(
         "- a\n- b\n",
         expect![
-            "m.yml:1: here is a list, where keys are wanted: apiVersion, metadata, namespaces, schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, load_manager"
+            "m.yml:1: found a list, expected a map with keys: apiVersion, metadata, namespaces, schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, load_manager"
         ],
     );
     check_problems(

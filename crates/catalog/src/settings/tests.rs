@@ -221,16 +221,16 @@ fn explain_describes_publish_and_ack_durability() {
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
     text += &format!("{}\n{}\n", found.publish, found.ack);
     expect![[r#"
-        an acknowledged publish survives nothing for certain: it is answered once the broker has taken it, and written a moment later
-        an answered ack survives nothing for certain: it is answered once the broker has taken it, and written a moment later
-        an acknowledged publish survives a crash or kill of the broker: it is answered once the kernel has it; a power loss or kernel crash may lose the last moments
-        an answered ack survives a crash or kill of the broker: it is answered once the kernel has it; a power loss or kernel crash may lose the last moments
-        an acknowledged publish survives a power loss: it is answered once the device has it
-        an answered ack survives a power loss: it is answered once the device has it
-        an acknowledged publish was offered to whoever listened at that moment; it is kept in memory only, is never delivered again, and survives nothing
+        an acknowledged publish survives nothing for certain: it is acknowledged once the broker has accepted it, and written shortly afterwards
+        a confirmed ack survives nothing for certain: it is acknowledged once the broker has accepted it, and written shortly afterwards
+        an acknowledged publish survives a crash or kill of the broker: it is acknowledged once the kernel has it; a power loss or kernel crash may lose the most recent writes
+        a confirmed ack survives a crash or kill of the broker: it is acknowledged once the kernel has it; a power loss or kernel crash may lose the most recent writes
+        an acknowledged publish survives a power loss: it is acknowledged once it is synced to disk
+        a confirmed ack survives a power loss: it is acknowledged once it is synced to disk
+        an acknowledged publish was offered to the consumers connected at that moment; it is kept in memory only, is never delivered again, and survives nothing
         an ack has no effect: nothing is delivered again
     "#]].assert_eq(&text);
     let catalog = catalog_after(vec![create(Some(Intent::TaskQueue)), subscribe()]);
     let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
-    expect!["a message that is nacked, or not acked within 30000 ms, is delivered again up to 5 times, the first after 1000 ms, each after twice the time before, at most 60000 ms; then a copy goes to `/default/t-dlq` and the cursor moves on"].assert_eq(&found.failures[0].1);
+    expect!["a message that is nacked, or not acked within 30000 ms, is delivered again up to 5 times, the first after 1000 ms, then with the delay doubling up to 60000 ms; then a copy goes to `/default/t-dlq` and the cursor moves on"].assert_eq(&found.failures[0].1);
 }

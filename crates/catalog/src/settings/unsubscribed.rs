@@ -159,13 +159,13 @@ mod tests {
         }
         expect![[r#"
             realtime: begins at 90: Some(Lost)
-            event_stream: begins at 90: Some(PassedBy)
+            event_stream: begins at 90: Some(Skipped)
             task_queue: begins at 10: Some(Waits)
             its dead letters: begins at 10: Some(Waits)
             with a subscription: begins at 90: None
             after it: begins at 50: Some(Waits)
             audit_log: begins at 10: Some(Waits)
-            none: begins at 90: Some(PassedBy), warns
+            none: begins at 90: Some(Skipped), warns
         "#]]
         .assert_eq(&table);
     }

@@ -19,9 +19,9 @@ fn an_invalid_attribute_is_rejected_with_the_accepted_values() {
     expect![[r#"
         attribute `x-danube-deliver-at-ms`: `tomorrow` is not a whole number of milliseconds
         attribute `x-danube-priority`: `1` is not urgent, high, normal or bulk
-        attribute `x-danube-concurrency`: `0` is not a whole number from 1 on
+        attribute `x-danube-concurrency`: `0` is not a positive whole number
         attribute `x-danube-rate`: `5/0s` is not a rate, such as 10/s, 500/m or 1/5s
-        attribute `x-danube-dedup-key`: it is empty; leave it out
+        attribute `x-danube-dedup-key`: the value is empty; omit the attribute instead
         attribute `x-danube-dedup-keep`: `all` is not first, latest or once_more"#]]
     .assert_eq(&errors.join("\n"));
     task.apply_attribute(attribute::COST, "a lot").expect("upstream attributes are free text");

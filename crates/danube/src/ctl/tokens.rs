@@ -91,7 +91,7 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
             let expires_at = view::time(issued.claims.expires_at.0);
             let document = json!({"token": issued.token, "expires_at": expires_at});
             output::print(format, &document, &issued.token)?;
-            eprint_line!("note: good until {expires_at}; keep it as you keep a password");
+            eprint_line!("note: valid until {expires_at}; keep it secret, like a password");
         }
         Tokens::Validate { key } => {
             let token = security.token()?.ok_or_else(|| {

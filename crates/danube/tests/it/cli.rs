@@ -35,14 +35,14 @@ fn help_of_all() {
               produce      Publish messages to a topic
               consume      Receive messages of a topic and print them
               ctl          Create, describe and change topics, namespaces and metadata
-              demo         Watch redelivery, dead letters and replay at work, with a broker of its own
-              doctor       Explain the files of a stopped data directory, find damage and repair it
-              tier         Look at the store that a log is kept in
-              bench        Measure a broker
+              demo         Demonstrate redelivery, dead letters and replay on a temporary broker
+              doctor       Inspect a stopped broker's data directory and repair damage
+              tier         Inspect a log in an object store
+              bench        Run benchmarks
               mcp          Let AI agents and assistants operate a broker (Model Context Protocol)
-              completions  Print a script that completes commands in a shell
+              completions  Print a shell completion script
               man          Write man pages
-              health       Ask a broker whether it is ready; exit code 0 says yes
+              health       Check whether a broker is ready; exits with 0 if it is
               version      Print the version
               help         Print this message or the help of the given subcommand(s)
 
@@ -62,58 +62,54 @@ fn help_of_start() {
             Usage: danube start [OPTIONS]
 
             Options:
-                  --mode <MODE>                   How this broker runs: standalone, or cluster: as one of
-                                                  several [default: standalone]
-                  --raft-addr <ADDR:PORT>         Where other brokers of the cluster connect [default: port 7650
-                                                  of the broker address]
-                  --seed-nodes <ADDRS>            The brokers that form the cluster together, with this one:
-                                                  host:port of each for the others
+                  --mode <MODE>                   Deployment mode: standalone or cluster [default: standalone]
+                  --raft-addr <ADDR:PORT>         Listen address for other brokers [default: port 7650 of the
+                                                  broker address]
+                  --seed-nodes <ADDRS>            Raft addresses (host:port) of the initial cluster members,
+                                                  including this broker
                   --join                          Wait until this broker is added to a cluster: danube ctl
                                                   cluster add-node
-                  --data-dir <DIR>                Where everything is kept [default: ./danube-data]
-                  --wal-dir <DIR>                 Where the log is kept, if not in the data directory
-                  --broker-addr <ADDR:PORT>       Where clients and `danube ctl` connect; port 0 picks a free
-                                                  one [default: 127.0.0.1:6650]
-                  --admin-addr <ADDR:PORT>        Where `danube ctl` connects instead, for administration with a
-                                                  port of its own
+                  --data-dir <DIR>                Directory for all broker data [default: ./danube-data]
+                  --wal-dir <DIR>                 Directory for the log, if not in the data directory
+                  --broker-addr <ADDR:PORT>       Listen address for clients and `danube ctl`; port 0 picks a
+                                                  free one [default: 127.0.0.1:6650]
+                  --admin-addr <ADDR:PORT>        Separate listen address for administration (`danube ctl`)
                   --extra-admin-addr <ADDR:PORT>  Without --admin-addr, a second address for `danube ctl` if it
                                                   is free, or off [default: 127.0.0.1:50051]
-                  --http-addr <ADDR:PORT>         Where the console, /healthz, /readyz and /metrics are
+                  --http-addr <ADDR:PORT>         Listen address for the console, /healthz, /readyz and /metrics
                                                   [default: 127.0.0.1:8080]
-                  --advertised-addr <HOST:PORT>   What clients are told to connect to, if not the broker address
-                  --connect-url <HOST:PORT>       Where clients connect instead, such as a proxy; other brokers
-                                                  do not
-                  --console <HOW>                 What the console may do: on, read-only, off, or auto: on where
-                                                  only this machine reaches it, else read-only [default: auto]
-                  --config-file <FILE>            A YAML file with any of these and more keys
-                  --recovery-config <FILE>        The same, which wins over flags, for a bad day: its seed_nodes
-                                                  are all that is left of the cluster
-                  --log-format <FORMAT>           How log lines on stderr look: text or json [default: text]
-                  --log-level <LEVEL>             What is logged: a level, or directives such as
-                                                  info,danube_broker=debug [default: info]
-                  --otlp-endpoint <URL>           Where traces go (OTLP over gRPC), such as
-                                                  http://localhost:4317; off without it
-                  --auth-mode <MODE>              Who is let in: none (anybody), auto-tls (who has a token; all
-                                                  it takes is made), or tls [default: none]
+                  --advertised-addr <HOST:PORT>   Address advertised to clients, if not the broker address
+                  --connect-url <HOST:PORT>       Address that clients, but not other brokers, connect to, such
+                                                  as a proxy
+                  --console <HOW>                 Console access: on, read-only, off, or auto (on with
+                                                  authentication or on loopback, else read-only) [default: auto]
+                  --config-file <FILE>            YAML configuration file
+                  --recovery-config <FILE>        Disaster recovery configuration file; it overrides flags, and
+                                                  its seed_nodes list the surviving brokers
+                  --log-format <FORMAT>           Log format: text or json [default: text]
+                  --log-level <LEVEL>             Log level, or directives such as info,danube_broker=debug
+                                                  [default: info]
+                  --otlp-endpoint <URL>           Export traces to this collector (OTLP over gRPC), such as
+                                                  http://localhost:4317
+                  --auth-mode <MODE>              Authentication: none, auto-tls (tokens, with generated
+                                                  certificates and secrets), or tls [default: none]
                   --tls-cert <FILE>               In mode tls, the broker's certificate (PEM)
-                  --tls-key <FILE>                In mode tls, the key of that certificate (PEM)
-                  --ca-cert <FILE>                In mode tls, the certificate of the authority that it comes
-                                                  from (PEM)
-                  --jwt-secret <SECRET>           In mode tls, what tokens are signed with; other users of this
+                  --tls-key <FILE>                In mode tls, the broker's private key (PEM)
+                  --ca-cert <FILE>                In mode tls, the CA certificate (PEM)
+                  --jwt-secret <SECRET>           In mode tls, the token signing secret; other users of this
                                                   machine can read flags
-                  --jwt-secret-file <FILE>        In mode tls, the file with what tokens are signed with
-                  --super-admins <NAMES>          Users who may do anything without a role
-                  --insecure                      Say that you know that anybody who reaches the broker may do
-                                                  anything
-                  --restore-from <URL>            On a machine that has no log yet, go on with the one that was
-                                                  stored here: s3://bucket/prefix, gs://bucket/prefix,
-                                                  az://container/prefix or file:///mnt/shared
-                  --store-option <NAME=VALUE>     How to get in there, such as endpoint=http://127.0.0.1:9000
-                  --restore-owner <STATE>         What has become of the broker that wrote it: gone; ended: it
-                                                  may live, and its log is taken away from it; stays: it goes
-                                                  on, and this is a copy [default: gone]
-                  --restore-buffer <URL>          Where the write buffer is that has the newest messages, if it
-                                                  is not where it was; none: do without them
+                  --jwt-secret-file <FILE>        In mode tls, the file with the token signing secret
+                  --super-admins <NAMES>          Users with full access, regardless of roles
+                  --insecure                      Silence the warning about running without authentication
+                  --restore-from <URL>            If there is no local log, restore it from this object store:
+                                                  s3://bucket/prefix, gs://bucket/prefix, az://container/prefix
+                                                  or file:///mnt/shared
+                  --store-option <NAME=VALUE>     Object store option, such as endpoint=http://127.0.0.1:9000
+                  --restore-owner <STATE>         State of the broker that wrote the log: gone (its machine is
+                                                  lost), ended (it may be running, so fence it) or stays (it
+                                                  keeps running, and this is a copy) [default: gone]
+                  --restore-buffer <URL>          URL of the write buffer with the newest messages, if it has
+                                                  moved; none skips those messages
               -h, --help                          Print help"#]],
     );
 }
@@ -135,12 +131,12 @@ fn help_of_produce() {
                       [env: DANUBE_SERVICE_ADDR=]
 
               -n, --producer-name <NAME>
-                      The producer's name; the same name again is the same producer
+                      The producer's name; reusing a name resumes that producer
 
                       [default: danube_producer]
 
               -t, --topic <TOPIC>
-                      The topic, made if it does not exist
+                      The topic, created if it does not exist
 
                       [default: /default/test_topic]
 
@@ -153,21 +149,21 @@ fn help_of_produce() {
                       empty is a message
 
                   --schema-subject <SUBJECT>
-                      The schema subject that messages follow; JSON is encoded by an Avro or Protobuf schema,
-                      and checked by any other
+                      Schema subject of the messages; JSON input is encoded with an Avro or Protobuf schema, and
+                      validated against any other
 
                   --schema-version <N>
-                      Follow this version [default: the latest]
+                      Use this schema version [default: the latest]
 
                   --schema-min-version <N>
-                      Follow the latest version, which must be at least this one
+                      Use the latest schema version, which must be at least N
 
                   --schema-file <FILE>
-                      Register this definition first, and follow it; the subject, where none is given, is the
-                      topic's name with `-` for each `/`
+                      Register this schema definition and use it; the subject defaults to the topic name with
+                      `-` for each `/`
 
                   --schema-type <TYPE>
-                      The type of that definition: avro, json_schema, protobuf, string, number or bytes
+                      Type of --schema-file: avro, json_schema, protobuf, string, number or bytes
 
                   --no-validate
                       Do not check payloads against a JSON, string or number schema before sending them
@@ -183,37 +179,37 @@ fn help_of_produce() {
                       Attributes, such as `source=app-1,priority=high`
 
               -k, --key <KEY>
-                      The routing key: messages of one key stay together and in order
+                      The routing key: messages with the same key go to one partition, in order
 
               -p, --partitions <N>
                       How many partitions to publish to [default: those of the topic]
 
               -c, --count <N>
-                      How often to publish the text or file [default: once]
+                      How many times to publish the text or file [default: once]
 
               -i, --interval <MS>
                       Pause between two messages, in milliseconds [default: 500; none for standard input]
 
               -r, --reliable
-                      Make the topic a reliable one if it does not exist: messages survive a crash
+                      If the topic does not exist, create it as reliable: messages survive a crash
 
               -o, --output <FORMAT>
-                      How to print what became of each message
+                      How to print the acknowledgement of each message
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --wire <WIRE>
-                      The protocol to speak
+                      Client protocol
 
                       Possible values:
-                      - native:     Streams of batches, `danube.stream.v1`
-                      - compatible: One call per message, as the published clients do it
+                      - native:     The native protocol: streamed batches, `danube.stream.v1`
+                      - compatible: The compatible API: one RPC per message, as the upstream clients use
 
                       [default: native]
 
@@ -222,33 +218,32 @@ fn help_of_produce() {
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
 }
 
@@ -269,34 +264,34 @@ fn help_of_consume() {
                       [env: DANUBE_SERVICE_ADDR=]
 
               -t, --topic <TOPIC>
-                      The topic with all its partitions, or all topics that a pattern such as '/tenants/*/jobs'
-                      or '/agents/**' names, now and later
+                      The topic, or a pattern such as '/tenants/*/jobs' or '/agents/**' that also matches topics
+                      created later
 
                       [default: /default/test_topic]
 
               -n, --consumer <NAME>
-                      The consumer's name; the same name again takes over
+                      The consumer's name; replaces a connected consumer of the same name
 
                       [default: danube_consumer]
                       [alias: --consumer-name]
 
               -m, --subscription <NAME>
-                      The subscription, made if it does not exist; -s is the address here [default: danube_sub,
-                      or none with --from]
+                      The subscription, created if missing (-s is the broker address) [default: danube_sub, or
+                      none with --from]
 
                   --from <POSITION>
-                      Where to begin: earliest, latest, offset:N or time:RFC3339. Without --subscription,
-                      messages are read from there on and nothing is left behind; with it, a subscription that
-                      is made begins there
+                      Start position: earliest, latest, offset:N or time:RFC3339. Without --subscription, reads
+                      from there without creating one; with it, sets where a new subscription starts
 
                   --subscription-type <TYPE>
-                      Who of the subscription's consumers receives a message
+                      How messages are distributed among the subscription's consumers
 
                       Possible values:
-                      - exclusive:  One consumer, everything in order
-                      - shared:     All consumers in turn
-                      - fail-over:  The consumer that has been there longest, and the next one when it goes
-                      - key-shared: The consumer that has the message's key, one message of a key at a time
+                      - exclusive:  A single consumer receives all messages in order
+                      - shared:     Messages go to the consumers in round-robin order
+                      - fail-over:  The oldest consumer receives all messages; the next takes over when it
+                        disconnects
+                      - key-shared: Each key belongs to one consumer, with one message per key in flight
 
                       [default: shared]
                       [alias: --sub-type]
@@ -305,26 +300,25 @@ fn help_of_consume() {
                       key-shared: receive only keys that match; may be given several times
 
                   --in-flight-max <N>
-                      Have at most this many messages of each topic out at a time, over all consumers of the
-                      subscription
+                      Maximum unacknowledged messages per topic, over all consumers of the subscription
 
               -l, --count <N>
-                      Stop after this many messages; 0: go on
+                      Stop after this many messages; 0 is unlimited
 
                       [default: 0]
                       [alias: --limit]
 
                   --timeout <SECONDS>
-                      Stop when no message came for this long
+                      Stop after this many seconds without a message
 
               -o, --output <FORMAT>
                       How to print messages
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
@@ -332,11 +326,11 @@ fn help_of_consume() {
                       Do not acknowledge: all messages stay with the subscription
 
                   --nack [<REASON>]
-                      Give each message back as failed, for this reason: it comes again as the subscription's
-                      failure policy says
+                      Nack each message with this reason; it is redelivered according to the subscription's
+                      failure policy
 
                   --no-decode
-                      Print payloads as they are, also those that an Avro or Protobuf schema decodes
+                      Print raw payloads instead of decoding Avro and Protobuf
 
                   --avro-json <FORM>
                       The JSON form of Avro values: logical types as text (`natural`), as their underlying types
@@ -346,11 +340,11 @@ fn help_of_consume() {
                       [possible values: natural, underlying, spec]
 
                   --wire <WIRE>
-                      The protocol to speak
+                      Client protocol
 
                       Possible values:
-                      - native:     Streams of batches, `danube.stream.v1`
-                      - compatible: One call per message, as the published clients do it
+                      - native:     The native protocol: streamed batches, `danube.stream.v1`
+                      - compatible: The compatible API: one RPC per message, as the upstream clients use
 
                       [default: native]
 
@@ -359,33 +353,32 @@ fn help_of_consume() {
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
 }
 
@@ -399,23 +392,24 @@ fn help_of_ctl() {
             Usage: danube ctl [OPTIONS] <COMMAND>
 
             Commands:
-              topics      Topics and their subscriptions
-              tasks       Tasks: what runs, where, how far it has come, and what waits for what
-              templates   Templates: what topics are that nobody made before their first use
-              namespaces  Namespaces, which topics live in
-              schemas     Schemas: subjects, their versions, and what they promise
-              brokers     Brokers
-              cluster     The cluster that brokers belong to
-              tier        What the shared store has of the log
-              security    Who may do what
-              metadata    The documents the broker keeps about all of it
-              overview    Print what the broker does, what needs attention first, and its topics with their
-                          figures
-              apply       Make namespaces, schemas, templates, topics and subscriptions what a manifest declares
-              diff        Print what differs from a manifest; exit code 1 when something does
-              export      Print what there is as a manifest; applied where it came from, it changes nothing
-              drift       Print what is not as manifests declared it, and who changed it; exit code 1 when
-                          something is
+              topics      Manage topics and their subscriptions
+              tasks       Inspect, cancel, park and schedule tasks
+              templates   Manage templates for topics that are created on first use
+              namespaces  Manage namespaces, which group topics
+              schemas     Manage schema subjects, their versions and compatibility rules
+              brokers     Inspect, drain and rebalance brokers
+              cluster     Manage cluster membership, settings and upgrades
+              tier        Inspect the use of remote storage
+              security    Manage authentication and authorization
+              metadata    Read the raw documents in the broker's metadata catalog
+              overview    Show broker activity, the problems that need attention, and statistics for each topic
+              apply       Create or update namespaces, schemas, templates, topics and subscriptions to match a
+                          manifest
+              diff        Show how the cluster differs from a manifest; exits with code 1 if it differs
+              export      Print the existing objects as a manifest; applying it to the same cluster changes
+                          nothing
+              drift       List objects that no longer match their applied manifest, and who changed them; exits
+                          with code 1 if there are any
               context     The clusters that this machine knows by name
               produce     Publish messages to a topic
               consume     Receive messages of a topic and print them
@@ -428,7 +422,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
                   --context <NAME>
-                      The cluster to talk to, by its name in the context file
+                      The cluster to connect to, by its name in the context file
 
                       [env: DANUBE_CONTEXT=]
 
@@ -436,97 +430,101 @@ fn help_of_ctl() {
                       How to print the result
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --watch[=<SECONDS>]
-                      Print it again each time it has changed, looking every SECONDS
+                      Poll every SECONDS and print the result whenever it changes
 
               -h, --help
                       Print help (see a summary with '-h')
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_ADMIN_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_ADMIN_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_ADMIN_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_ADMIN_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics"],
         expect![[r#"
-            Topics and their subscriptions
+            Manage topics and their subscriptions
 
             Usage: danube ctl topics [OPTIONS] <COMMAND>
 
             Commands:
-              create                 Create a topic, or all partitions of one
-              describe               Print what a topic is, and where its subscriptions stand
-              explain                Print every setting that holds for a topic and its subscriptions, and where
-                                     each comes from
-              configure              Set what a topic has beside its intent; what is not given stays
-              storage-mode           Say whether a topic's messages are shipped to the shared store; `topics
-                                     configure --persistence` says it finer
-              list                   Print the topics of all namespaces, or of one
+              create                 Create a topic, with all its partitions if it is partitioned
+              describe               Show a topic's settings and partitions, and the progress of its
+                                     subscriptions
+              explain                Show every effective setting of a topic and its subscriptions, and where
+                                     each is set
+              configure              Change a topic's settings, overriding the defaults of its intent; omitted
+                                     options stay unchanged
+              storage-mode           Set whether a topic's messages are uploaded to remote storage; `topics
+                                     configure --persistence` offers more levels
+              list                   List the topics of all namespaces, or of one
               delete                 Delete a topic with all its messages and subscriptions
-              subscriptions          Print the names of a topic's subscriptions
-              create-subscription    Create a subscription before its first consumer comes
-              unsubscribe            Delete a subscription; its consumers are sent away
-              get-failure-policy     Print what a subscription does with failures
-              set-failure-policy     Change what a subscription does with failures; what is not given stays
-              get-dispatch-config    Print how many messages of a subscription may be delivered and not
-                                     acknowledged
-              set-dispatch-config    Set how many messages of a subscription may be delivered and not
-                                     acknowledged
-              publish                Publish one message to a topic that exists
-              peek                   Print messages of a topic without receiving them; nothing is left behind
-              infer-schema           Print the JSON Schema that the latest messages of a topic have in common
-              seek                   Put a subscription's cursor; what was delivered before and is not
-                                     acknowledged is void
-              branch                 Make a topic that begins with the messages of another one, and goes on
-                                     alone
-              replay-dlq             Publish dead letters of a topic again, to where they came from; run again,
-                                     it goes on where it was
-              discard                Discard one dead letter
-              purge                  Remove the messages of a topic, all or up to a place
-              force-move             Have topics of a broker that is away go on elsewhere, without the messages
-                                     that only its disk has
-              why                    Print why a subscription does not move, of one topic or of all that a
-                                     pattern names
-              unload                 Let a broker put a topic out of its memory, in a cluster by moving it; its
-                                     clients come back by themselves
-              configure-schema       Set the schema subject of a topic and what becomes of messages that do not
-                                     fit
-              set-validation-policy  Set what becomes of messages that do not fit the topic's schema; the
-                                     subject stays
-              get-schema-config      Print the schema subject of a topic and how it validates
+              subscriptions          List the names of a topic's subscriptions
+              create-subscription    Create a subscription before its first consumer connects
+              unsubscribe            Delete a subscription and disconnect its consumers
+              get-failure-policy     Show a subscription's failure policy: ack timeout, retries, backoff and
+                                     dead-lettering
+              set-failure-policy     Change a subscription's failure policy (ack timeout, retries, backoff,
+                                     dead-lettering); omitted options stay unchanged
+              get-dispatch-config    Show the maximum number of delivered but unacknowledged messages for a
+                                     subscription
+              set-dispatch-config    Set the maximum number of delivered but unacknowledged messages for a
+                                     subscription
+              publish                Publish one message to an existing topic
+              peek                   Print messages of a topic without consuming them; no subscription is
+                                     created or changed
+              infer-schema           Infer a JSON Schema from the latest messages of a topic
+              seek                   Move a subscription's cursor; unacknowledged deliveries are cancelled
+              branch                 Create a topic that starts with the messages of another topic and then
+                                     continues independently; no data is copied
+              replay-dlq             Republish a topic's dead letters to the topic where they failed; an
+                                     interrupted replay resumes when it is run again
+              discard                Discard one dead letter, so that it is not replayed
+              purge                  Delete all messages of a topic, or those before a position; the topic is
+                                     kept
+              force-move             Move topics from a dead broker to other brokers, giving up the messages
+                                     that exist only on its disk
+              why                    Explain why a subscription is not making progress, on one topic or on all
+                                     topics that match a pattern
+              unload                 Unload a topic from its broker's memory; in a cluster it moves to another
+                                     broker, and clients reconnect automatically
+              configure-schema       Set a topic's schema subject and how messages that do not match it are
+                                     handled
+              set-validation-policy  Set how a topic handles messages that do not match its schema; the subject
+                                     stays unchanged
+              get-schema-config      Show a topic's schema subject and validation policy
               help                   Print this message or the help of the given subcommand(s)
 
             Options:
@@ -536,7 +534,7 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
                   --context <NAME>
-                      The cluster to talk to, by its name in the context file
+                      The cluster to connect to, by its name in the context file
 
                       [env: DANUBE_CONTEXT=]
 
@@ -544,59 +542,58 @@ fn help_of_ctl() {
                       How to print the result
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --watch[=<SECONDS>]
-                      Print it again each time it has changed, looking every SECONDS
+                      Poll every SECONDS and print the result whenever it changes
 
               -h, --help
                       Print help (see a summary with '-h')
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_ADMIN_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_ADMIN_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_ADMIN_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_ADMIN_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics", "create"],
         expect![[r#"
-            Create a topic, or all partitions of one
+            Create a topic, with all its partitions if it is partitioned
 
             Usage: danube ctl topics create [OPTIONS] <TOPIC>
 
             Arguments:
               <TOPIC>
-                      The topic: `/namespace/topic`, `namespace/topic` or, in --namespace, `topic`
+                      Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
                   --endpoint <URL>
@@ -605,17 +602,18 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
                   --namespace <NAMESPACE>
-                      The namespace of a topic that names none
+                      Namespace to use if the topic name does not include one
 
                       [default: default]
 
                   --context <NAME>
-                      The cluster to talk to, by its name in the context file
+                      The cluster to connect to, by its name in the context file
 
                       [env: DANUBE_CONTEXT=]
 
                   --intent <INTENT>
-                      What it is for; everything else follows from that
+                      What the topic is for; selects the defaults for delivery, durability, retries and
+                      retention
 
                       [possible values: realtime, event_stream, task_queue, audit_log]
 
@@ -623,81 +621,81 @@ fn help_of_ctl() {
                       How to print the result
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --partitions <N>
-                      Make this many partitions of it; 0 is a topic without
+                      Number of partitions; 0 creates an unpartitioned topic
 
                   --dispatch-strategy <STRATEGY>
-                      How it delivers; an intent says that by itself [default: non_reliable]
+                      Delivery mode; not needed with --intent, which sets it [default: non_reliable]
 
                       Possible values:
-                      - non_reliable: In memory, to whoever listens now
-                      - reliable:     Through the log, at least once
+                      - non_reliable: From memory, to the consumers that are connected now
+                      - reliable:     From the log, at least once
 
                   --watch[=<SECONDS>]
-                      Print it again each time it has changed, looking every SECONDS
+                      Poll every SECONDS and print the result whenever it changes
 
                   --persistence <LEVEL>
-                      What an acknowledged publish waits for: this broker's disk, a shared store a moment later
-                      as well, or the store
+                      Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
+                      upload shortly after, or in remote storage
 
                       [possible values: wal, wal_shipped, wal_buffered, tier]
 
                   --schema-subject <SUBJECT>
-                      The schema subject its messages follow
+                      Schema subject that the topic's messages must match
 
                   --if-not-exists
-                      Do nothing, and call that a success, if it is there already, however it is set up
+                      Succeed without changes if the topic already exists, whatever its settings
 
               -h, --help
                       Print help (see a summary with '-h')
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_ADMIN_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_ADMIN_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_ADMIN_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_ADMIN_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
     help(
         &["ctl", "topics", "set-failure-policy"],
         expect![[r#"
-            Change what a subscription does with failures; what is not given stays
+            Change a subscription's failure policy (ack timeout, retries, backoff, dead-lettering); omitted
+            options stay unchanged
 
             Usage: danube ctl topics set-failure-policy [OPTIONS] --subscription <NAME> <--max-redelivery-count <N>|--ack-timeout-ms <MS>|--base-redelivery-delay-ms <MS>|--max-redelivery-delay-ms <MS>|--backoff-strategy <STRATEGY>|--dead-letter-topic <TOPIC>|--poison-policy <POLICY>> <TOPIC>
 
             Arguments:
               <TOPIC>
-                      The topic: `/namespace/topic`, `namespace/topic` or, in --namespace, `topic`
+                      Topic name: `/namespace/topic`, `namespace/topic`, or `topic` within --namespace
 
             Options:
                   --endpoint <URL>
@@ -706,94 +704,93 @@ fn help_of_ctl() {
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
                   --namespace <NAMESPACE>
-                      The namespace of a topic that names none
+                      Namespace to use if the topic name does not include one
 
                       [default: default]
 
                   --context <NAME>
-                      The cluster to talk to, by its name in the context file
+                      The cluster to connect to, by its name in the context file
 
                       [env: DANUBE_CONTEXT=]
 
               -s, --subscription <NAME>
-                      The subscription
+                      Subscription name
 
                   --max-redelivery-count <N>
-                      Re-deliveries after the first delivery
+                      Maximum number of redeliveries after the first delivery
 
               -o, --output <FORMAT>
                       How to print the result
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --ack-timeout-ms <MS>
-                      How long a consumer may hold a message, in milliseconds
+                      How long a consumer may hold a message without acknowledging it, in milliseconds
 
                   --watch[=<SECONDS>]
-                      Print it again each time it has changed, looking every SECONDS
+                      Poll every SECONDS and print the result whenever it changes
 
                   --base-redelivery-delay-ms <MS>
-                      Delay before the first re-delivery, in milliseconds
+                      Delay before the first redelivery, in milliseconds
 
                   --max-redelivery-delay-ms <MS>
-                      Longest delay before a re-delivery, in milliseconds
+                      Maximum delay before a redelivery, in milliseconds
 
                   --backoff-strategy <STRATEGY>
-                      How the delay grows
+                      How the redelivery delay grows
 
                       Possible values:
                       - fixed:       The same delay each time
-                      - exponential: Twice the delay each time
+                      - exponential: Double the delay each time
 
                   --dead-letter-topic <TOPIC>
-                      Where messages go that failed for good
+                      Topic that receives messages that have exhausted their redeliveries
 
                   --poison-policy <POLICY>
-                      What becomes of messages that failed for good
+                      What to do with a message that has exhausted its redeliveries
 
                       Possible values:
-                      - dead_letter: They go to the dead-letter topic
-                      - block:       They stay and hold up what comes after them
-                      - drop:        They are dropped
+                      - dead_letter: Move the message to the dead-letter topic
+                      - block:       Keep the message and block the messages behind it
+                      - drop:        Drop the message
 
               -h, --help
                       Print help (see a summary with '-h')
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_ADMIN_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_ADMIN_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_ADMIN_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_ADMIN_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_ADMIN_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
 }
 
@@ -802,18 +799,18 @@ fn help_of_bench() {
     help(
         &["bench"],
         expect![[r#"
-            Measure a broker
+            Run benchmarks
 
             Usage: danube bench <COMMAND>
 
             Commands:
-              publish  Publish, and measure until the acknowledgement
+              publish  Measure publish throughput and acknowledgement latency
               consume  Fill a subscription, then measure how fast it is received and acknowledged
-              e2e      Publish and receive at the same time, and measure from one end to the other
-              fanout   Publish once, receive many times, and measure deliveries
-              queue    Publish and work at the same time, each message to one of several workers
-              topics   Publish one message to each of many topics, again and again
-              request  Ask a worker, and measure until its reply
+              e2e      Publish and consume at the same time, and measure end-to-end latency
+              fanout   Publish to many subscriptions, and measure deliveries
+              queue    Measure a work queue in which each message goes to one of several workers
+              topics   Publish to many topics in round-robin order
+              request  Measure request-reply latency through a worker
               suite    Run all workloads and print a table of them
               echo     Measure a bare gRPC echo with the same messages, for comparison
               log      Measure the log engine without a network, against the disk's own limits
@@ -825,7 +822,7 @@ fn help_of_bench() {
     help(
         &["bench", "publish"],
         expect![[r#"
-            Publish, and measure until the acknowledgement
+            Measure publish throughput and acknowledgement latency
 
             Usage: danube bench publish [OPTIONS]
 
@@ -840,38 +837,38 @@ fn help_of_bench() {
                       The topic [default: a new one]
 
                   --reliable
-                      Make the topic a reliable one; this is the default
+                      Create the topic as reliable; this is the default
 
                   --non-reliable
-                      Make the topic a non-reliable one
+                      Create the topic as non-reliable
 
                   --intent <INTENT>
-                      Make the topic for this: realtime (in memory), event_stream (a crash loses nothing),
-                      task_queue or audit_log (a loss of power loses nothing)
+                      Create the topic with this intent: realtime (in memory), event_stream (survives a crash),
+                      task_queue or audit_log (survive a power loss)
 
                   --endpoint <URL>
-                      Where the broker's administration is, if it has a port of its own
+                      The broker's admin address, if it has a separate one
 
                       [env: DANUBE_ADMIN_ENDPOINT=]
 
                   --wire <WIRE>
-                      The protocol to speak
+                      Client protocol
 
                       Possible values:
-                      - native:     Streams of batches, `danube.stream.v1`
-                      - compatible: One call per message, as the published clients do it
+                      - native:     The native protocol: streamed batches, `danube.stream.v1`
+                      - compatible: The compatible API: one RPC per message, as the upstream clients use
 
                       [default: native]
 
                   --pid <PID>
-                      The broker's process id: the report shows its CPU time and memory [default: whoever
-                      listens at the client address on this machine]
+                      The broker's process id, for reporting its CPU time and memory [default: whoever listens
+                      at the client address on this machine]
 
                   --count <N>
-                      How many messages
+                      Number of messages
 
                   --seconds <SECONDS>
-                      How long [default: 10]
+                      Duration of the run [default: 10]
 
                   --size <BYTES>
                       Size of a payload, in bytes
@@ -884,16 +881,16 @@ fn help_of_bench() {
                       [default: 128]
 
                   --connections <N>
-                      Connections that publish
+                      Number of publishing connections
 
                       [default: 1]
 
                   --batch <N>
-                      Native wire: send batches of this many messages, waiting a little for the last of them
+                      Native protocol: send batches of this many messages, lingering briefly to fill them
                       [default: whatever waits goes]
 
                   --warm-up <N>
-                      Messages sent before the clock starts
+                      Number of warm-up messages sent before measuring
 
                       [default: 5000]
 
@@ -901,15 +898,15 @@ fn help_of_bench() {
                       How to print the report
 
                       Possible values:
-                      - text:  For people
-                      - json:  For programs
-                      - jsonl: For programs that read lines: a document on each
-                      - yaml:  For programs and people
+                      - text:  Human-readable text
+                      - json:  A JSON document
+                      - jsonl: One JSON document per line
+                      - yaml:  A YAML document
 
                       [default: text]
 
                   --topics <N>
-                      Publish to so many new topics in turn
+                      Publish to this many new topics in round-robin order
 
                       [default: 1]
 
@@ -917,40 +914,39 @@ fn help_of_bench() {
                       Measure a bare gRPC echo first, with the same load, and print the ratio
 
                   --compare-schema
-                      Publish to two topics by turns, one of which enforces a schema, and print the ratio
+                      Alternate between a plain topic and one that enforces a schema, and print the ratio
 
               -h, --help
                       Print help (see a summary with '-h')
 
             Security:
                   --tls
-                      Encrypt the connection; so do https:// and the flags below
+                      Use TLS; implied by https:// and by the flags below
 
                       [env: DANUBE_TLS=]
 
                   --ca <FILE>
-                      The authority that the broker's certificate must come from [default: those that the system
-                      trusts]
+                      CA certificate that verifies the broker [default: those that the system trusts]
 
                       [env: DANUBE_CA=]
 
                   --cert <FILE>
-                      The client's own certificate
+                      Client certificate
 
                       [env: DANUBE_CERT=]
 
                   --tls-key <FILE>
-                      The key of that certificate
+                      Private key of the client certificate
 
                       [env: DANUBE_KEY=]
 
                   --token <TOKEN>
-                      Who the caller is; what is typed here, other users of this machine can see
+                      Authentication token; other users of this machine can see command lines
 
                       [env: DANUBE_TOKEN]
 
                   --token-file <FILE>
-                      The file that has that token; it is read again whenever it is needed"#]],
+                      File with the authentication token; reread on each use"#]],
     );
 }
 

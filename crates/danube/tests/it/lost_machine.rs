@@ -190,7 +190,7 @@ async fn while_the_store_is_away_nothing_is_promised_and_nothing_is_lost() {
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let why = refused.message();
-    assert!(why.contains("/default/jobs") && why.contains("at most 5 s"), "{why}");
+    assert!(why.contains("/default/jobs") && why.contains("wal_shipped, 5 s"), "{why}");
     publish(&node, "/default/here", "local").await.expect("it promises no more than this disk");
     let no = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
     assert!(no.code != 0 && no.stderr.contains("/default/jobs"), "{no:?}");

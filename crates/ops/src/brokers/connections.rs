@@ -184,9 +184,9 @@ mod tests {
         });
         let connected = ConnectionList { connections: vec![worker, silent], total: 9 };
         expect![[r#"
-            FROM           AS      SINCE                     WIRE    CLIENT        HOLDS  PUBLISHES TO  CONSUMES
-            10.0.0.7:4711  worker  2026-11-30T12:00:00.250Z  native  tonic/0.14\n  12     -             workers of /default/jobs and 2 more
-            10.0.0.8:1     -       1970-01-01T00:00:00.000Z  -       -             0      -             -"#]].assert_eq(&connected.text());
+            FROM           PRINCIPAL  SINCE                     PROTOCOL  CLIENT        IN FLIGHT  PUBLISHES TO  CONSUMES
+            10.0.0.7:4711  worker     2026-11-30T12:00:00.250Z  native    tonic/0.14\n  12         -             workers of /default/jobs and 2 more
+            10.0.0.8:1     -          1970-01-01T00:00:00.000Z  -         -             0          -             -"#]].assert_eq(&connected.text());
         expect!["2 of 9 connections are shown; --limit shows more"]
             .assert_eq(&connected.notes().join("\n"));
     }

@@ -201,11 +201,11 @@ mod tests {
         ]);
         let rates: Vec<f64> = history.0[0].points.iter().map(|point| point.value).collect();
         assert_eq!(rates, [0.0, 10.0, 2.5], "a decrease is a counter reset");
-        expect![[r"
-            METRIC  OF          NOW  LAST   MEAN   HIGHEST
+        expect![[r#"
+            METRIC  LABELS      NOW  LAST   MEAN   HIGHEST
             in      topic=/n/t  60   2.5/s  4.2/s  10/s
             lag     topic=/n/t  60   60     33.5   60
-            new     topic=/n/t  60   -      -      -"]]
+            new     topic=/n/t  60   -      -      -"#]]
         .assert_eq(&history.text());
     }
 }

@@ -26,7 +26,7 @@ pub struct ManifestArgs {
     /// Substitute environment variables written as ${NAME}
     #[arg(long)]
     env: bool,
-    /// Owner of the manifest [default: the owner named in the manifest, otherwise apply]
+    /// Owner of the manifest [default: the owner named in the manifest, else apply]
     #[arg(long, value_name = "NAME")]
     pub(super) owner: Option<String>,
 }

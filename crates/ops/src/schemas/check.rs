@@ -277,7 +277,7 @@ mod tests {
                 - long
                 + int
                 a long does not fit an int
-              (the top)  [type_changed]
+              (root)  [type_changed]
                 - (absent)
                 + int
                 a long does not fit an int

@@ -121,7 +121,7 @@ mod tests {
         expect![[r#"
             TOPIC          WRITES A DAY  MB A DAY
             /default/jobs  18000         432.0
-            All together: 43200 writes, 2880 reads and 648.0 MB a day, at the rate of the last 60 s"#]]
+            Total: 43200 writes, 2880 reads and 648.0 MB a day, at the rate of the last 60 s"#]]
         .assert_eq(&DailyStorageCost::new(response).text());
     }
 }

@@ -363,12 +363,10 @@ mod tests {
             OFFSET  TO             KEY  SUBSCRIPTION  REPLAY  REASON
             0       /default/jobs  -    -             1       broken
             1       cannot         -    -             1       no such topic
-            would replay 1 dead letters of /n/t-dlq; passed over: 3 replayed before, 4 not matching"#]]
+            would replay 1 dead letters of /n/t-dlq; skipped: 3 replayed before, 4 not matching"#]]
         .assert_eq(&replay(true, &[None, Some("no such topic")]).text());
-        expect![[
-            r#"replayed 2 dead letters of /n/t-dlq; passed over: 3 replayed before, 4 not matching"#
-        ]]
-        .assert_eq(&replay(false, &[None, None]).text());
+        expect!["replayed 2 dead letters of /n/t-dlq; skipped: 3 replayed before, 4 not matching"]
+            .assert_eq(&replay(false, &[None, None]).text());
     }
 
     #[test]

@@ -55,7 +55,10 @@ fn what_a_failed_sync_drops_is_no_damage_and_is_written_again() {
             Ok(batch) => assert_eq!(batch.records.len(), 1),
             Err(error @ ReadError::Io { .. }) => {
                 waited += 1;
-                assert!(error.to_string().contains("written again"), "{error}");
+                assert!(
+                    error.to_string().contains("being moved to another journal file"),
+                    "{error}"
+                );
             }
             Err(error) => panic!("seed {seed}: {error}"),
         }

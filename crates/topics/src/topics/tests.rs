@@ -53,6 +53,10 @@ async fn only_a_pinning_handle_keeps_a_topic_loaded() {
         (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
     let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
     let (unpinned, later) = (handle.unpinned(), danube_core::Tick(3_600_000));
+    // Wait for the actor's first turn, after which only pins keep the topic from being idle.
+    while !handle.vitals().is_quiescent(0) {
+        tokio::task::yield_now().await;
+    }
     assert!(!unpinned.is_idle(later));
     drop(handle);
     assert!(unpinned.is_idle(later), "neither the table's handle nor this one pins");

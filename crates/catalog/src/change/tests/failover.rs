@@ -99,7 +99,7 @@ fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
         format!("{}: {}\n", found.health, findings.join(" "))
     };
     expect![[r#"
-        healthy: Every topic goes on elsewhere when its broker is lost.
+        healthy: Every topic fails over when its broker is lost.
         degraded: Broker 7 cannot take over the topics of broker 8 or broker 9: cannot read folder 8.
         degraded: Broker 7 cannot use its own folder in the shared directory, so its topics cannot fail over: cannot read folder 7.
         healthy: Broker 7 has not confirmed its access to the shared directory.
@@ -128,16 +128,16 @@ fn it_is_told_what_a_cluster_survives_and_what_to_do() {
     all += &(told(&catalog, &[8, 9]) + &told(&catalog, &[9]));
     expect![[r#"
         healthy
-          3 of 3 voting brokers are there: the cluster survives the loss of 1 of them. None
-          Every topic goes on elsewhere when its broker is lost. None
+          3 of 3 voting brokers are reachable: the cluster survives the loss of 1 of them. None
+          Every topic fails over when its broker is lost. None
         degraded
-          Broker 7 has been away for 12 s. Its disk may have the last messages of 2 topics that went on without it. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
-          2 of 3 voting brokers are there: the cluster cannot lose another one. None
-          Shared storage is not promised for 1 topic: such a topic waits while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Broker 7 has been unreachable for 12 s. Its disk may have the last messages of 2 topics that failed over to other brokers. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
+          2 of 3 voting brokers are reachable: the cluster cannot lose another one. None
+          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
         no quorum
-          Broker 7 has been away for 12 s. Its disk may have the last messages of 2 topics that went on without it. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
-          Broker 8 does not answer. Its disk has the only copy of 1 topic. Some("start it again; if its disk is lost: danube ctl topics force-move --accept-loss --broker-id 8")
-          1 of 3 voting brokers are there: nothing fails over, and no topic or setting can change. None
-          Shared storage is not promised for 1 topic: such a topic waits while its broker is away. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
+          Broker 7 has been unreachable for 12 s. Its disk may have the last messages of 2 topics that failed over to other brokers. Some("start it again; if its disk is lost: danube ctl cluster remove-node --node-id 7")
+          Broker 8 does not respond. Its disk has the only copy of 1 topic. Some("start it again; if its disk is lost: danube ctl topics force-move --accept-loss --broker-id 8")
+          1 of 3 voting brokers are reachable: nothing fails over, and no topic or setting can change. None
+          Shared storage is not enabled for 1 topic: such a topic is unavailable while its broker is down. Some("danube ctl topics configure TOPIC --persistence wal_shipped")
     "#]].assert_eq(&all);
 }

@@ -125,9 +125,9 @@ bindings:
   - {id: c, principal: user:ann, roles: [admin]}
 ",
         expect![[r#"
-            m.yml:2: role `support`: `Look` is no permission; there are Lookup, Produce, Consume, Replicate, ReadPayload, ManageNamespace, ManageTopic, ManageSchema, ManageBroker, ManageCluster
-            m.yml:4: binding `a`: `principal`: `ann` does not say what it is; write `user:NAME` or `service_account:NAME`
-            m.yml:5: binding `b`: scope `topic` needs a resource: `/agents/tasks`, or `/agents/**` for all in a namespace
+            m.yml:2: role `support`: unknown permission `Look`; expected one of Lookup, Produce, Consume, Replicate, ReadPayload, ManageNamespace, ManageTopic, ManageSchema, ManageBroker, ManageCluster
+            m.yml:4: binding `a`: `principal`: principal `ann` has no kind; write `user:NAME` or `service_account:NAME`
+            m.yml:5: binding `b`: scope `topic` needs a resource: `/agents/tasks`, or `/agents/**` for all topics in a namespace
             m.yml:6: binding `c`: the entry has no `scope`"#]],
     );
 }

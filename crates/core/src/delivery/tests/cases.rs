@@ -263,7 +263,7 @@ fn waiting_in_the_send_queue_uses_no_attempt() {
             join a room=4          |
             publish m*4            | a<-0#1 a<-1#1 a<-2#1 a<-3#1
             +25s                   |
-            why                    | offset 0 is queued for consumer `1`, whose connection takes nothing
+            why                    | offset 0 is queued for consumer `1`, whose connection is not reading
             drain a 1              |
             +1s                    |
             ack 0                  | done:0
@@ -372,7 +372,7 @@ fn a_block_holds_its_key_only() {
                 ack 0                  |
                 ack 1                  | done:1 a<-2#1
                 ack 2                  | done:2
-                why                    | offset 3 is with consumer `1`, not acknowledged; it comes back in 5.0 s
+                why                    | offset 3 is in flight to consumer `1`; its ack timeout expires in 5.0 s
             "#]],
         ),
         (
@@ -554,7 +554,7 @@ fn a_purge_finishes_only_earlier_messages() {
             ack 4                  | done:4
             restart                |
             join a                 | a<-5#1 a<-6#1 a<-7#1 a<-8#1
-            why                    | offset 5 is with consumer `1`, not acknowledged; it comes back in 1.0 s
+            why                    | offset 5 is in flight to consumer `1`; its ack timeout expires in 1.0 s
         "#]],
     );
 }
@@ -615,7 +615,7 @@ fn a_block_survives_a_restart() {
             stats                  | backlog=2 blocked=1
             ack 0                  | done:0
             join a                 | a<-1#1
-            why                    | offset 1 is with consumer `1`, not acknowledged; it comes back in 30.0 s
+            why                    | offset 1 is in flight to consumer `1`; its ack timeout expires in 30.0 s
         "#]],
     );
 }

@@ -22,7 +22,7 @@ fn delayed_messages_do_not_count_against_the_window() {
             publish m*9            | a<-0#1 a<-1#1
             nack 0..8 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3 a<-5#1 failed:4#1 evict:4 a<-6#1 failed:5#1 evict:5 a<-7#1 failed:6#1 evict:6 a<-8#1 failed:7#1 evict:7
             ack 8                  | done:8
-            why                    | offset 0 waits for its re-delivery in 60.0 s
+            why                    | offset 0 will be redelivered in 60.0 s
             stats                  | backlog=8 waiting=8 consumers=1 attached=1
             publish m              | a<-9#1
             ack 9                  | done:9
@@ -46,7 +46,7 @@ fn one_message_at_a_time_keeps_the_order_over_retries() {
             join a                 |
             publish m*3            | a<-0#1
             nack 0 delay=5000      | failed:0#1
-            why                    | offset 0 waits for its re-delivery in 5.0 s
+            why                    | offset 0 will be redelivered in 5.0 s
             +5s                    | 5.000s:a<-0#2
             ack 0                  | done:0 a<-1#1
             ack 1                  | done:1 a<-2#1
@@ -70,9 +70,9 @@ fn beyond_their_limit_delayed_messages_fill_the_window() {
             join a                 |
             publish m*9            | a<-0#1 a<-1#1
             nack 0..4 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3
-            why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
+            why                    | more than 3 messages have failed and wait for redelivery: delivery resumes when some of them are due or acknowledged
             nack 4 delay=60000     | failed:4#1 evict:4
-            why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
+            why                    | more than 3 messages have failed and wait for redelivery: delivery resumes when some of them are due or acknowledged
             ack 0                  | done:0 a<-5#1
             +60s                   | 30.000s:failed:5#1(ack timeout) 30.000s:evict:5 31.000s:a<-6#1 31.000s:read:5..6 60.000s:a<-1#2
         "#]],
@@ -100,7 +100,7 @@ fn a_delayed_message_holds_its_key_and_no_other() {
             nack 1 delay=5000      | failed:1#1 evict:1 a<-2#1
             nack 2 delay=5000      | failed:2#1 evict:2 a<-6#1
             ack 6                  | done:6
-            why                    | offset 0 waits for its re-delivery in 5.0 s
+            why                    | offset 0 will be redelivered in 5.0 s
             +5s                    | 5.000s:a<-0#2
             ack 0                  | done:0 a<-3#1 read:1..3
             ack 3                  | done:3 a<-1#2

@@ -51,7 +51,7 @@ fn a_nack_counts_once_and_only_in_flight() {
             publish k              | a<-0#1
             nack 0                 | void:a<-0 failed:0#1
             nack 0                 |
-            why                    | offset 0 waits for its re-delivery in 1.0 s
+            why                    | offset 0 will be redelivered in 1.0 s
             drain a 1              |
             +1s                    | 1.000s:a<-0#2
             drain a 1              |

@@ -32,14 +32,14 @@ fn an_expired_lease_cannot_be_revived() {
             +1500ms                |
             claim a 0#1 extend=2000 | Extended { for_ms: 2000 }
             +1900ms                |
-            why                    | offset 0 is with consumer `1`, not acknowledged; it comes back in 0.1 s
+            why                    | offset 0 is in flight to consumer `1`; its ack timeout expires in 0.1 s
             join b                 |
             +300ms                 | 3.500s:failed:0#1(ack timeout) 3.600s:b<-0#2
             claim a 0#1 extend=2000 | Stale
             claim a 0#1 nack       | Stale
             claim a 0#1 ack        | Stale
             stats                  | backlog=1 in_flight=1 consumers=2 attached=2
-            claim b 0#2 ack        | done:0 Taken
+            claim b 0#2 ack        | done:0 Applied
             claim b 0#2 ack        | Stale
             why                    | drained: every message is finished
         "#]],
@@ -122,9 +122,9 @@ fn a_release_uses_no_attempt() {
             join a                 |
             join b                 |
             publish t              | a<-0#1
-            claim a 0#1 extend=0   | b<-0#1 Taken
+            claim a 0#1 extend=0   | b<-0#1 Applied
             claim a 0#1 ack        | Stale
-            claim b 0#1 ack        | done:0 Taken
+            claim b 0#1 ack        | done:0 Applied
         "#]],
     );
 }
@@ -146,13 +146,13 @@ fn a_seek_invalidates_earlier_attempt_ids() {
         expect![[r#"
             join a                 |
             publish m*2            | a<-0#1 a<-1#1
-            claim a 0#1 nack       | failed:0#1 Taken
+            claim a 0#1 nack       | failed:0#1 Applied
             seek 0                 | moved:0 a<-0#1 a<-1#1
             claim a 0#1 ack epoch=0 | Stale
             claim a 1#1 extend=5000 epoch=0 | Stale
             claim a 1#1 nack epoch=0 | Stale
-            claim a 0#1 ack        | done:0 Taken
-            claim a 1#1 ack        | done:1 Taken
+            claim a 0#1 ack        | done:0 Applied
+            claim a 1#1 ack        | done:1 Applied
         "#]],
     );
 }
@@ -175,9 +175,9 @@ fn a_response_may_arrive_before_the_drain() {
         expect![[r#"
             join a room=5          |
             publish m*3            | a<-0#1 a<-1#1 a<-2#1
-            claim a 0#1 ack        | void:a<-0 done:0 Taken
+            claim a 0#1 ack        | void:a<-0 done:0 Applied
             claim a 1#1 extend=3000 | Extended { for_ms: 3000 }
-            claim a 2#1 nack       | void:a<-2 failed:2#1 Taken
+            claim a 2#1 nack       | void:a<-2 failed:2#1 Applied
             claim b 1#1 ack        | Stale
             drain a 3              |
             stats                  | backlog=2 in_flight=1 waiting=1 consumers=1 attached=1

@@ -34,7 +34,7 @@ fn shared_skips_a_full_consumer_and_returns_to_it() {
             join a room=1          |
             join b                 |
             publish k*4            | a<-0#1 b<-1#1 b<-2#1 b<-3#1
-            why                    | offset 0 is queued for consumer `1`, whose connection takes nothing
+            why                    | offset 0 is queued for consumer `1`, whose connection is not reading
             drain a 1              |
             publish k*2            | a<-4#1 b<-5#1
         "#]],
@@ -54,7 +54,7 @@ fn the_window_limits_unacked_messages() {
         expect![[r#"
             join a                 |
             publish k*4            | a<-0#1 a<-1#1
-            why                    | window full: 2 messages are out unacknowledged
+            why                    | window full: 2 messages are unacknowledged
             ack 1                  | done:1 a<-2#1
             window 3               | a<-3#1
             ack 0 2 3              | done:0 done:2 done:3
@@ -161,7 +161,7 @@ fn without_consumers_nothing_is_read() {
             join a                 |
             why                    | reading the log
             answer                 | a<-0#1 a<-1#1
-            why                    | offset 0 is with consumer `1`, not acknowledged; it comes back in 30.0 s
+            why                    | offset 0 is in flight to consumer `1`; its ack timeout expires in 30.0 s
             kill a                 | failed:0#1(consumer gone) failed:1#1(consumer gone)
             why                    | no consumer has an open stream
         "#]],
@@ -230,7 +230,7 @@ fn a_key_waits_for_an_attached_consumer_without_a_stream() {
             attach b filters=b*    |
             publish a1 b1 b2       | a<-0#1
             ack 0                  | done:0
-            why                    | offset 1 has key `b1`, which only consumers without a stream want
+            why                    | offset 1 has key `b1`, which matches only disconnected consumers
             open b                 | b<-1#1 b<-2#1
             kill b                 | failed:1#1(consumer gone) failed:2#1(consumer gone)
             detach b               | unmatched:1 unmatched:2 done:1..3
@@ -256,7 +256,7 @@ fn a_full_owner_holds_its_keys_and_no_others() {
             join b filters=b*      |
             publish a1 a2 a3 b1 b2 | a<-0#1 b<-3#1 b<-4#1
             ack 3 4                | done:3 done:4
-            why                    | consumers have no room: they do not read fast enough
+            why                    | consumers have no capacity: they do not read fast enough
             drain a 1              | a<-1#1
             drain a 1              | a<-2#1
             ack 0..3               | done:0 done:1 void:a<-2 done:2

@@ -177,11 +177,11 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
     );
     ask(Some(good.clone()), &says).await.expect("that is a broker");
     for (identity, why) in [
-        (None, "no certificate"),
+        (None, "no TLS client certificate"),
         (Some(authority.issue("two", &[ClientAuth], 2200)), "must allow both"),
         (Some(authority.issue("two", BOTH, 2020)), "has expired or is not valid yet"),
         (Some(Authority::new().issue("two", BOTH, 2200)), "not issued by"),
-        (Some(authority.issue("printer", BOTH, 2200)), "other names"),
+        (Some(authority.issue("printer", BOTH, 2200)), "not valid for this host name"),
     ] {
         refused(ask(identity, &says).await, Code::Unauthenticated, why);
     }
@@ -197,7 +197,7 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         "secret",
     );
     let plain = connect(&raft, Credentials::default(), Some(&says)).await;
-    refused(call(plain, ASK).await, Code::Unauthenticated, "no certificate");
+    refused(call(plain, ASK).await, Code::Unauthenticated, "no TLS client certificate");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -235,7 +235,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
                 );
             }
             for path in [TAKE, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {
-                refused(call(client.clone(), path).await, Code::Unauthenticated, "no broker");
+                refused(call(client.clone(), path).await, Code::Unauthenticated, "not a broker");
             }
         }
         assert!(
@@ -292,7 +292,9 @@ fn attack_19_a_broker_with_another_secret_or_none_stays_out_and_says_why() {
         let mut lines =
             BufReader::new(stranger.stderr.take().expect("piped")).lines().map_while(Result::ok);
         let said = lines.find(|line| {
-            line.contains("do not trust") || line.contains("catalog yet") || line.contains("ready")
+            line.contains("do not trust")
+                || line.contains("replicate the catalog")
+                || line.contains("ready")
         });
         stranger.kill().and_then(|()| stranger.wait()).expect("our own child");
         assert!(

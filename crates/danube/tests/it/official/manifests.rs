@@ -142,7 +142,10 @@ fn a_store_is_declared_tried_and_used_by_topics_of_the_same_manifest() {
     );
     let nowhere = manifest.replace(&root.to_string(), "/there/is/none");
     let refused = ctl(&node, &["apply", "-f", "-"], &nowhere);
-    assert!(refused.code == 1 && refused.stderr.contains("cannot be opened"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("cannot open the object store"),
+        "{refused:?}"
+    );
     assert!(!ctl(&node, &["topics", "list"], "").stdout.contains("kept"), "nothing was changed");
     let applied = ctl(&node, &["apply", "-f", "-"], &manifest);
     assert_eq!(applied.code, 0, "{applied:?}");

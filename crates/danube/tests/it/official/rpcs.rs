@@ -377,12 +377,14 @@ async fn cluster(admin: &mut Admin) {
     admin.refuses(storage, &nowhere, Code::InvalidArgument, "is not a bucket").await;
     let gone = [t(1, "filesystem"), t(2, "/there/is/none")];
     let object_store = "ClusterAdmin/ConfigureObjectStore";
-    admin.refuses(object_store, &gone, Code::FailedPrecondition, "cannot be opened").await;
+    admin
+        .refuses(object_store, &gone, Code::FailedPrecondition, "cannot open the object store")
+        .await;
     admin.says("ClusterAdmin/GetObjectStoreConfig", &[], &[]).await;
     let buffer = "ClusterAdmin/ConfigureWriteBuffer";
     admin.says(buffer, &[n(1, 0)], &["1:1 "]).await;
     let nobody = [n(1, 1), t(2, "redis://127.0.0.1:1")];
-    admin.refuses(buffer, &nobody, Code::FailedPrecondition, "can be reached").await;
+    admin.refuses(buffer, &nobody, Code::FailedPrecondition, "write buffer is unreachable").await;
 
     let (plan, apply) = ("ClusterAdmin/PlanDesiredState", "ClusterAdmin/ApplyDesiredState");
     let one = || t(1, "topics:\n  - name: /default/declared\n    intent: task_queue\n");

@@ -222,7 +222,7 @@ fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_don
         (
             "create_topic",
             json!({"name": "/default/t", "intent": "chat"}),
-            "`intent` is `chat`; known are realtime,",
+            "`intent` is `chat`; valid values are realtime,",
         ),
         (
             "create_topic",
@@ -238,7 +238,7 @@ fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_don
         (
             "register_schema",
             json!({"subject": "s", "schema_type": "xml"}),
-            "`schema_type` is `xml`; known are avro",
+            "`schema_type` is `xml`; valid values are avro",
         ),
         (
             "register_schema",
@@ -250,7 +250,7 @@ fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_don
         (
             "set_schema_compatibility_mode",
             json!({"subject": "s", "mode": "some"}),
-            "known are none, backward",
+            "valid values are none, backward",
         ),
         ("apply_desired_state", json!({}), "`manifest` is missing"),
         (

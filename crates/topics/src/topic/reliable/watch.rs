@@ -86,7 +86,7 @@ mod tests {
         let owed = OverdueOperation::Read { from: Offset(7) };
         let alarm =
             StallAlarm { why: WaitReason::Overdue { operation: owed, for_ms: 12_000 }, for_ms: 0 };
-        expect!["the subscription does not move though a consumer is free: stalled: the read of the log from offset 7 is overdue for 12.0 s, which is a defect of the broker; please report it, and restart the broker to set it going"].assert_eq(&alarm.to_string());
+        expect!["the subscription is stalled although a consumer is free: stalled: the read of the log from offset 7 is overdue for 12.0 s, which is a defect of the broker; please report it, and restart the broker to resume delivery"].assert_eq(&alarm.to_string());
     }
 
     #[test]
