@@ -231,7 +231,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
                 refused(
                     subscribe(client.clone(), topic, "s").await,
                     Code::Unauthenticated,
-                    "no broker",
+                    "not a broker",
                 );
             }
             for path in [TAKE, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {

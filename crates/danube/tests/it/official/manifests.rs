@@ -150,7 +150,7 @@ fn a_store_is_declared_tried_and_used_by_topics_of_the_same_manifest() {
     let applied = ctl(&node, &["apply", "-f", "-"], &manifest);
     assert_eq!(applied.code, 0, "{applied:?}");
     let status = ctl(&node, &["cluster", "storage", "status"], "").stdout;
-    assert!(status.contains("shared_fs") && status.contains("Topics: 2,"), "{status}");
+    assert!(status.contains("shared_fs") && status.contains("Topics: 2 require"), "{status}");
     let again = ctl(&node, &["apply", "-f", "-"], &manifest);
     assert!(again.stdout.contains("0 created, 0 updated"), "{again:?}");
 }
