@@ -73,7 +73,7 @@ impl BrokerStatus {
         BrokerWideStats {
             node: self.catalog.node(),
             topics_owned: self.catalog.view().topics_owned(self.catalog.node()),
-            topics_loaded: self.topics.len() as u64,
+            topics_loaded: self.topics.loaded_count() as u64,
             store: self.store.stats(),
             meta: self.catalog.meta().stats(),
             process: ProcessUsage::read(),

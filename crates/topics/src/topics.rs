@@ -492,7 +492,7 @@ impl Topics {
     }
 
     /// Returns the number of topics that are loaded, loading or unloading.
-    pub fn len(&self) -> usize {
+    pub fn loaded_count(&self) -> usize {
         self.table.len()
     }
 
