@@ -1,7 +1,7 @@
-//! The way to the broker for what runs in its own process, such as the console: the calls are those of the
-//! network, with the same rights, and the network is not there.
+//! An in-memory gRPC transport for clients in the broker's own process, such as the console. It
+//! serves the same RPCs as the network listeners, with the same authorization.
 
-use crate::node::Addresses;
+use danube_broker_node::Addresses;
 use hyper_util::rt::TokioIo;
 use std::io::{self, ErrorKind};
 use tokio::io::DuplexStream;
@@ -11,37 +11,38 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// Connections that wait to be served. There is one at a time.
-const WAITING_MAX: usize = 4;
-/// Bytes on their way in one direction.
+/// Capacity of the accept queue for in-process connections. Only one is in use at a time.
+const ACCEPT_QUEUE_MAX: usize = 4;
+/// Buffer size in bytes for each direction of an in-process connection.
 const PIPE_LEN: usize = 64 << 10;
 
-/// What the pages at the HTTP address are made with.
+/// Access to the broker for additional HTTP routes in the same process, such as the console.
 #[derive(Debug)]
 pub struct Inside {
-    /// Where the broker listens.
+    /// The broker's listen addresses.
     pub addresses: Addresses,
-    /// Cancelled when it begins to stop: answers without an end must end then.
+    /// Cancelled when shutdown begins. Streaming responses must end at that point.
     pub stopping: CancellationToken,
-    /// All its calls.
+    /// An in-process gRPC channel to the broker's services.
     pub channel: Channel,
 }
 
-/// Who calls from inside.
-pub(crate) type Called = ReceiverStream<io::Result<DuplexStream>>;
+/// The stream of incoming in-process connections.
+pub(crate) type InProcessIncoming = ReceiverStream<io::Result<DuplexStream>>;
 
-/// Both ends: for who calls, and for who serves.
-pub(crate) fn pair() -> (Channel, Called) {
-    let (callers, called) = mpsc::channel(WAITING_MAX);
+/// Creates an in-process gRPC channel and the stream of connections that the server accepts from
+/// it.
+pub(crate) fn pair() -> (Channel, InProcessIncoming) {
+    let (callers, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
     let connect = service_fn(move |_: Uri| {
         let callers = callers.clone();
         async move {
-            let (ours, theirs) = tokio::io::duplex(PIPE_LEN);
-            let sent = callers.send(Ok(theirs)).await;
+            let (client_end, server_end) = tokio::io::duplex(PIPE_LEN);
+            let sent = callers.send(Ok(server_end)).await;
             sent.map_err(|_| io::Error::from(ErrorKind::ConnectionRefused))?;
-            io::Result::Ok(TokioIo::new(ours))
+            io::Result::Ok(TokioIo::new(client_end))
         }
     });
     let channel = Endpoint::from_static("http://inside").connect_with_connector_lazy(connect);
-    (channel, ReceiverStream::new(called))
+    (channel, ReceiverStream::new(incoming))
 }

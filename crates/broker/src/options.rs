@@ -1,14 +1,16 @@
-//! What a broker is started with.
+//! The configuration of a broker.
 //!
-//! Every field has a default that serves a laptop well; the binary layers file, environment and
-//! flags over them. Law: nothing here is read while the broker runs, so no two topics can see
-//! different settings.
+//! The defaults suit local development; the binary overrides them from the configuration file, the
+//! environment and flags. The options are fixed at startup, so all topics see the same settings.
 
-use crate::logs::Logs;
+use danube_broker_access::{BrowserGuard, SecurityOptions};
+use danube_broker_api::ConfigFiles;
+use danube_broker_cluster::ClusterOptions;
+use danube_broker_node::StorageOptions;
+use danube_broker_telemetry::logs::Logs;
+use danube_broker_telemetry::metrics::MetricsOptions;
 use danube_catalog::settings::{BrokerDefaults, Limit};
 use danube_core::Intent;
-use danube_core::name::PrincipalName;
-use danube_keys::{TlsServer, TokenKey};
 use danube_wire::limit::MESSAGE_LEN_MAX;
 use opentelemetry::global::BoxedTracer;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,183 +20,109 @@ use std::sync::Arc;
 /// All settings of one broker.
 #[derive(Debug, Clone)]
 pub struct BrokerOptions {
-    /// Where everything lives: the catalog in `raft/`, the journal in `wal/`.
+    /// The data directory, with the catalog in `raft/` and the log in `wal/`.
     pub data_dir: PathBuf,
-    /// Where the journal lives instead of `<data_dir>/wal`.
+    /// Directory of the log, if not `<data_dir>/wal`.
     pub wal_dir: Option<PathBuf>,
-    /// Where clients and administrators connect (gRPC). Port 0 takes a free one.
+    /// The gRPC listen address for clients and administrators. Port 0 picks a free port.
     pub broker_addr: SocketAddr,
-    /// Where administrators connect instead. Port 0 takes a free one.
+    /// A separate gRPC listen address for administration, used instead of `broker_addr`. Port 0
+    /// picks a free port.
     pub admin_addr: Option<SocketAddr>,
     /// A second address that serves everything `broker_addr` does, for administration tools that expect
     /// port 50051. It is skipped if it is taken, or if `admin_addr` is given.
     pub extra_admin_addr: Option<SocketAddr>,
-    /// Where people and Prometheus connect (HTTP). Port 0 takes a free one.
+    /// The HTTP listen address for the console and metrics. Port 0 picks a free port.
     pub http_addr: SocketAddr,
-    /// `host:port` under which clients reach `broker_addr` from where they are; the bound address
-    /// when not given.
+    /// The `host:port` at which clients reach `broker_addr`. Defaults to the bound address.
     pub advertised_addr: Option<String>,
-    /// Where clients connect instead, `host:port`: a proxy, or a port that is published. Other brokers do not go there.
+    /// The `host:port` of a proxy or published port that clients use instead of the advertised
+    /// address. Other brokers do not use it.
     pub connect_url: Option<String>,
-    /// How it is one of a cluster; `None` for a broker that is alone.
+    /// Cluster settings; `None` for a standalone broker.
     pub cluster: Option<ClusterOptions>,
-    /// Whether the first producer of an unknown topic creates it; templates do so in any case.
+    /// Whether a producer creates a missing topic on first use. Topics that match a template are
+    /// created regardless.
     pub auto_create_topics: bool,
-    /// What topics are for of which nobody says it; `None` leaves them without an intent.
+    /// The intent for topics that are created without one; `None` leaves them without an intent.
     pub default_intent: Option<Intent>,
-    /// Namespaces made at start besides `default` and `system`.
+    /// Namespaces to create at startup, in addition to `default` and `system`.
     pub bootstrap_namespaces: Vec<String>,
-    /// How subscriptions deliver.
+    /// Settings for message delivery to subscriptions.
     pub dispatch: DispatchOptions,
-    /// How the journal writes.
+    /// Settings for the local log.
     pub storage: StorageOptions,
-    /// Limits.
+    /// Default limits for topics and subscriptions.
     pub policies: Policies,
-    /// Who is let in.
+    /// TLS, authentication and authorization settings.
     pub security: SecurityOptions,
-    /// What `/metrics` shows.
+    /// Cardinality limits for `/metrics`.
     pub metrics: MetricsOptions,
-    /// Where spans are made of messages that belong to a recorded trace; `None` makes none.
+    /// The OpenTelemetry tracer for messages with a sampled trace context; `None` disables spans.
     pub tracer: Option<Arc<BoxedTracer>>,
-    /// The last lines of the log, which administrators may ask for.
+    /// The buffer of recent log lines that administrators can query.
     pub logs: Logs,
-    /// What it was started with, which they may ask for too.
+    /// The startup configuration that administrators can query.
     pub config_files: Option<ConfigFiles>,
 }
 
-/// The configuration of a broker as files that it can be started with, without secrets.
-#[derive(Debug, Clone)]
-pub struct ConfigFiles {
-    /// As YAML.
-    pub yaml: String,
-    /// As JSON.
-    pub json: String,
-}
-
-/// Who is let in.
-#[derive(Debug, Clone, Default)]
-pub struct SecurityOptions {
-    /// Reads the tokens that every call must bring. Without it, whoever reaches an address may do
-    /// anything there.
-    pub tokens: Option<TokenKey>,
-    /// Whom no binding has to allow anything.
-    pub super_admins: Vec<PrincipalName>,
-    /// Speaks TLS at every address. Without it, whoever is on the way reads along.
-    pub tls: Option<TlsServer>,
-    /// Where the certificate is that clients know this broker by, if it is none that they have anyway.
-    pub authority: Option<PathBuf>,
-    /// What each of those who have a token may use.
-    pub quota: Quota,
-    /// Whether `/metrics` is answered without one.
-    pub open_metrics: bool,
-}
-
-/// How a broker is one of a cluster.
-#[derive(Debug, Clone)]
-pub struct ClusterOptions {
-    /// Where other brokers connect. Port 0 takes a free one.
-    pub raft_addr: SocketAddr,
-    /// The addresses, as above, of the brokers that form the cluster, with its own.
-    pub seeds: Vec<String>,
-    /// Whether it waits until it is added to a cluster.
-    pub join: bool,
-    /// What a recovery file says.
-    pub recovery: Recovery,
-}
-
-/// What holds for one broker, whatever its cluster has agreed upon.
-#[derive(Debug, Clone, Default)]
-pub struct Recovery {
-    /// The seeds are all that is left of the cluster.
-    pub of_seeds: bool,
-    /// How the load is managed while this broker leads.
-    pub load_manager: Option<danube_catalog::LoadManager>,
-}
-
-/// What one principal may use of a broker, over all its connections; 0 means unlimited.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Quota {
-    /// Connections.
-    pub max_connections: u32,
-    /// Messages that it publishes, per second.
-    pub max_publish_rate: u32,
-}
-
-/// Window of a subscription unless somebody says otherwise, while no native consumer has opened it.
-const WINDOW: u32 = 64;
-/// The same once one has: a native client says itself how much it takes, so the window need not.
+/// Default limit of unacknowledged messages for a subscription that no native protocol consumer has
+/// opened.
+const DEFAULT_WINDOW: u32 = 64;
+/// Default limit of unacknowledged messages once a native protocol consumer has opened the
+/// subscription. It is larger because those clients do their own flow control with credit.
 const NATIVE_WINDOW: u32 = 2_048;
 
-/// How subscriptions deliver.
+/// Settings for message delivery to subscriptions.
 #[derive(Debug, Clone)]
 pub struct DispatchOptions {
-    /// Deliveries of one subscription that may be unacknowledged at a time, 1 to 10,000.
+    /// Maximum number of unacknowledged deliveries per subscription, from 1 to 10,000.
     pub max_unacked_messages: u32,
-}
-
-/// How the journal writes.
-#[derive(Debug, Clone)]
-pub struct StorageOptions {
-    /// Longest time that writes which are not alone wait for more to come with them, in
-    /// milliseconds. 0: what comes while a group is written is the next one, and none waits.
-    pub flush_interval_ms: u64,
-    /// Most bytes of one group commit.
-    pub flush_max_batch_bytes: u64,
-    /// Longest time that what was acknowledged before a sync stays without one, in milliseconds:
-    /// what a power loss may take of `async` and `os_cache_flush` topics. 0 leaves it to the
-    /// operating system.
-    pub sync_interval_ms: u64,
-    /// Size at which a journal file is closed and the next one begun, in bytes.
-    pub journal_file_bytes: u64,
-    /// Bytes of older messages that stay on this disk where a shared store has them too; 0: all.
-    pub local_bytes_max: u64,
-    /// Bytes of the others that are kept on this disk once somebody has read them.
-    pub history_cache_bytes: u64,
-    /// Memory for recent messages of all topics together, in bytes.
-    pub cache_bytes: u64,
-}
-
-/// What `/metrics` shows. The others are summed in one series.
-#[derive(Debug, Clone)]
-pub struct MetricsOptions {
-    /// Topics with series of their own.
-    pub topics_max: u32,
-    /// Subscriptions with series of their own.
-    pub subscriptions_max: u32,
 }
 
 /// Limits per topic; 0 means unlimited.
 #[derive(Debug, Clone)]
 pub struct Policies {
-    /// Largest message, in bytes. What official clients can receive (4 MiB less 64 KiB) caps it.
+    /// Maximum message size in bytes; must not be 0. It is capped at what the upstream client
+    /// libraries can receive (4 MiB minus 64 KiB).
     pub max_message_size: u64,
-    /// Producers of one topic.
+    /// Maximum number of producers per topic.
     pub max_producers_per_topic: u32,
-    /// Subscriptions of one topic.
+    /// Maximum number of subscriptions per topic.
     pub max_subscriptions_per_topic: u32,
-    /// Consumers of one topic, over all its subscriptions.
+    /// Maximum number of consumers per topic, across all its subscriptions.
     pub max_consumers_per_topic: u32,
-    /// Consumers of one subscription.
+    /// Maximum number of consumers per subscription.
     pub max_consumers_per_subscription: u32,
-    /// Messages that one topic partition takes, per second.
+    /// Maximum messages per second that one topic partition accepts.
     pub max_publish_rate: u32,
-    /// Messages that one subscription hands out, per second.
+    /// Maximum messages per second that one subscription delivers.
     pub max_subscription_dispatch_rate: u32,
 }
 
 impl BrokerOptions {
-    /// Where clients connect, with scheme, if that is not where the broker is.
+    /// Returns `connect_url` with its scheme, if clients connect through a proxy.
     pub(crate) fn proxy(&self) -> Option<String> {
         let scheme = if self.security.tls.is_some() { "https" } else { "http" };
         self.connect_url.as_ref().map(|at| format!("{scheme}://{at}"))
     }
 
-    /// Where the journal lives.
+    /// Returns the guard against cross-origin browser requests for a listener at `address`.
+    pub(crate) fn browser_guard(&self, address: SocketAddr) -> BrowserGuard {
+        BrowserGuard::new(address).allowing(&self.public_urls())
+    }
+
+    /// Returns the addresses under which clients know this broker, besides the bound ones.
+    pub(crate) fn public_urls(&self) -> Vec<String> {
+        self.advertised_addr.iter().chain(&self.connect_url).cloned().collect()
+    }
+
+    /// Returns the directory of the log.
     pub fn log_dir(&self) -> PathBuf {
         self.wal_dir.clone().unwrap_or_else(|| self.data_dir.join("wal"))
     }
 
-    /// What topics inherit where nobody sets anything.
+    /// Returns the broker-wide defaults that topics inherit unless they are overridden.
     pub(crate) fn defaults(&self) -> BrokerDefaults {
         let policies = &self.policies;
         let limits = [
@@ -216,7 +144,8 @@ impl BrokerOptions {
 }
 
 impl BrokerOptions {
-    /// A broker for nobody but this machine: its files in `data_dir`, at free ports of the loopback interface.
+    /// Returns options for a local broker that stores its files in `data_dir` and listens on free
+    /// loopback ports.
     pub fn local(data_dir: &Path) -> BrokerOptions {
         let free = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         BrokerOptions {
@@ -258,10 +187,11 @@ impl Default for BrokerOptions {
 }
 
 impl DispatchOptions {
-    /// The window of a subscription that has none of its own and a native consumer.
+    /// Returns the default limit of unacknowledged messages for a subscription with a native
+    /// protocol consumer.
     pub(crate) fn native_window(&self) -> u32 {
         match self.max_unacked_messages {
-            WINDOW => NATIVE_WINDOW,
+            DEFAULT_WINDOW => NATIVE_WINDOW,
             configured => configured,
         }
     }
@@ -269,27 +199,7 @@ impl DispatchOptions {
 
 impl Default for DispatchOptions {
     fn default() -> DispatchOptions {
-        DispatchOptions { max_unacked_messages: WINDOW }
-    }
-}
-
-impl Default for StorageOptions {
-    fn default() -> StorageOptions {
-        StorageOptions {
-            flush_interval_ms: 0,
-            flush_max_batch_bytes: 1 << 20,
-            sync_interval_ms: 1000,
-            journal_file_bytes: 64 << 20,
-            local_bytes_max: 0,
-            history_cache_bytes: 256 << 20,
-            cache_bytes: 32 << 20,
-        }
-    }
-}
-
-impl Default for MetricsOptions {
-    fn default() -> MetricsOptions {
-        MetricsOptions { topics_max: 100, subscriptions_max: 200 }
+        DispatchOptions { max_unacked_messages: DEFAULT_WINDOW }
     }
 }
 
@@ -304,5 +214,13 @@ impl Default for Policies {
             max_publish_rate: 0,
             max_subscription_dispatch_rate: 0,
         }
+    }
+}
+
+impl BrokerOptions {
+    /// Returns the host name of `advertised_addr`.
+    pub(crate) fn advertised_host(&self) -> Option<&str> {
+        let (host, _) = self.advertised_addr.as_deref()?.rsplit_once(':')?;
+        host.rsplit("://").next()
     }
 }

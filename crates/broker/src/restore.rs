@@ -1,60 +1,66 @@
-//! Going on with a log whose machine is gone, on one that has nothing.
+//! Rebuilds a lost broker's data directory from [remote storage](danube_tier).
 //!
-//! What a [shared store](danube_tier) has of a log and its catalog becomes a data directory, which starts as after any
-//! crash. What was promised and not shipped is passed over, and the broker serves only once the store
-//! knows how far: so no offset is given twice, however soon the next machine is lost.
+//! The restored broker starts as after a crash. It skips offsets that were reserved but not
+//! uploaded, and serves only once remote storage has recorded that, so no offset is reused even if
+//! this machine is lost too. For a cluster, only the catalog is restored, on one new broker; the
+//! old brokers appear unreachable and their topics fail over to it.
 //!
-//! Of a whole cluster only the catalog is restored, on one new broker. All others are away for that one, and their topics fail
-//! over to it as on any day.
-//!
-//! Law: a directory that has a log is left as it is, and one that was not finished never starts.
+//! Invariant: an existing log is never overwritten, and a broker never starts from an incomplete
+//! restore.
 
-use crate::clock::Clock;
-use crate::cluster;
-use crate::context::Context;
-use crate::data_dir;
 use crate::options::BrokerOptions;
-use crate::storage;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::data_dir;
+use danube_broker_node::storage;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_telemetry::Clock;
 use danube_catalog::change::{Command, ConfigureStorage, ConfigureWriteBuffer};
 use danube_catalog::{Catalog, Storage, StorageMode, WriteBuffer};
 use danube_core::{Fault, Incarnation, NodeId};
 use danube_meta::MetaError;
 use danube_store::OpenError;
 use danube_store::disk::OsDisk;
-use danube_store::started::Started;
-use danube_tier::{Backend, Owner, Place, PlaceError, RestoreError, Restored};
+use danube_store::started::StartMarker;
+use danube_tier::{
+    RemoteBackend, RestoreError, RestoreMode, RestoredLog, StorageLocation, StorageLocationError,
+};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What a directory says whose log is not whole yet: no catalog ever counts so many starts.
-const UNFINISHED: Started = Started { incarnation: Incarnation(u32::MAX), accepted: false };
+/// Start record that marks an incomplete restore. No catalog reaches this incarnation, so startup
+/// rejects it.
+const UNFINISHED: StartMarker = StartMarker { incarnation: Incarnation(u32::MAX), accepted: false };
 
-/// An empty file beside a log that was restored, until the store has the first state of it.
+/// Name of an empty marker file that stays in a restored log's directory until its first remote
+/// checkpoint is uploaded.
 const RESTORED_FILE: &str = "restored";
 
-/// Says instead of a write buffer that what it has is given up.
+/// Value given instead of a write buffer URL to discard the data in the write buffer.
 const NO_BUFFER: &str = "none";
 
-/// Why nothing was brought back.
+/// Why a restore from remote storage failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreFailed {
-    /// There is something else.
-    #[error("{} has files already, and no log that this broker has had open; a log is restored on an empty machine", .0.display())]
+    /// The target directory contains files but no log that a broker has opened.
+    #[error("{} has files already, but no log that this broker has opened; restore requires an empty \
+         directory", .0.display())]
     NotEmpty(PathBuf),
-    /// It is a cluster's, and this broker cannot go on with one.
+    /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
+    /// cluster.
     #[error(
-        "{0} has the logs of a cluster. One broker goes on with all of them: start it with --mode cluster, without \
-         --seed-nodes, --join and --restore-owner stays; others join it afterwards"
+        "{0} has the logs of a cluster. Restore all of them on one broker: start it with \
+         --mode cluster, without --seed-nodes, --join and --restore-owner stays; other \
+         brokers join it afterwards"
     )]
     Cluster(String),
-    /// The store cannot be opened.
+    /// Remote storage cannot be opened.
     #[error(transparent)]
-    Place(#[from] PlaceError),
-    /// What was shipped cannot be taken.
+    Place(#[from] StorageLocationError),
+    /// The uploaded log cannot be restored.
     #[error(transparent)]
     Log(#[from] RestoreError),
-    /// The catalog that was shipped cannot be read.
-    #[error("the catalog that was shipped cannot be taken: {0}")]
+    /// The uploaded catalog snapshot cannot be decoded or updated.
+    #[error("cannot restore the uploaded catalog snapshot: {0}")]
     Catalog(#[from] Fault),
     /// The catalog cannot be written.
     #[error(transparent)]
@@ -62,31 +68,35 @@ pub enum RestoreFailed {
     /// The log's directory cannot be written.
     #[error(transparent)]
     Started(#[from] OpenError),
-    /// This machine's disk refuses.
+    /// A local file operation failed.
     #[error("cannot use {}: {error}", path.display())]
     Disk {
-        /// Where.
+        /// Path of the affected file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
-/// Makes the data directory of a broker that will start with `options` of what is at `place`; how many bytes were read,
-/// or `None` if there is a log already. What the store lacks is read from the write buffer that the catalog names, from
-/// `buffer` if that is given, or lost if that is `none`. `progress` hears of the bytes so far.
+/// Restores the data directory named in `options` from the remote storage at `place`. Returns the
+/// number of bytes read, or `None` if a log already exists.
+///
+/// Writes missing from remote storage are read from the write buffer named in the catalog. `buffer`
+/// overrides its URL; the value `none` discards those writes. `progress` receives the number of
+/// bytes read so far.
 ///
 /// # Errors
-/// See [`RestoreFailed`]; the broker does not start on what was written by then, and it can be tried again.
+/// See [`RestoreFailed`]. The broker does not start from a partial restore, and the restore can be
+/// retried.
 pub async fn restore(
     options: &BrokerOptions,
-    place: &Place,
-    owner: Owner,
+    place: &StorageLocation,
+    owner: RestoreMode,
     buffer: Option<&str>,
     progress: impl FnMut(u64),
 ) -> Result<Option<u64>, RestoreFailed> {
     let (raft, log) = (options.data_dir.join("raft"), options.log_dir());
-    match Started::read(&OsDisk, &log)? {
+    match StartMarker::read(&OsDisk, &log)? {
         Some(UNFINISHED) => {
             for dir in [&raft, &log] {
                 clear(dir).map_err(|error| RestoreFailed::Disk { path: dir.clone(), error })?;
@@ -99,10 +109,11 @@ pub async fn restore(
             }
         }
     }
-    let store = place.open_patiently()?;
+    let store = place.open_with_unlimited_retries()?;
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
-    let is_first = options.cluster.as_ref().is_some_and(|it| it.seeds.is_empty() && !it.join);
-    if !brokers.is_empty() && (!is_first || owner == Owner::Stays) {
+    let is_first =
+        options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
+    if !brokers.is_empty() && (!is_first || owner == RestoreMode::Copy) {
         return Err(RestoreFailed::Cluster(place.to_string()));
     }
     data_dir::prepare(&options.data_dir)
@@ -110,85 +121,101 @@ pub async fn restore(
     data_dir::create_private(&log)
         .map_err(|error| RestoreFailed::Disk { path: log.clone(), error })?;
     UNFINISHED.write(&OsDisk, &log)?;
-    let buffered = |beside: &[u8]| {
-        let catalog = Catalog::decode(beside).ok()?;
-        let known = catalog.write_buffer().filter(|_| buffer != Some(NO_BUFFER))?;
-        Some(storage::buffer(&at(known, buffer)))
+    let buffered = |snapshot: &[u8]| {
+        let catalog = Catalog::decode(snapshot).ok()?;
+        let configured = catalog.write_buffer().filter(|_| buffer != Some(NO_BUFFER))?;
+        Some(storage::buffer(&with_endpoint_override(configured, buffer)))
     };
     let url = place.to_string();
     let (node, found) = match brokers.is_empty() {
         true => {
             let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress);
-            (NodeId::ALONE, found.await?)
+            (NodeId::STANDALONE, found.await?)
         }
-        false => (cluster::new_node(), catalog_of_cluster(place, brokers, owner).await?),
+        false => {
+            (danube_broker_cluster::new_node_id(), catalog_of_cluster(place, brokers, owner).await?)
+        }
     };
-    let mut catalog = Catalog::decode(&found.beside)?;
-    let known = catalog.write_buffer().map(|known| at(known, buffer));
+    let mut catalog = Catalog::decode(&found.catalog_snapshot)?;
+    let configured =
+        catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
         let change = ConfigureStorage { storage, force: true };
         catalog.apply(&Command::new(change.into(), Clock::wall()))
     };
     configure(Some(storage_at(place)))?;
-    if owner == Owner::Stays {
-        // Its own store is still to be chosen, and no topic can promise anything of that.
+    if owner == RestoreMode::Copy {
+        // The copy has no remote storage of its own yet, so no topic can rely on remote durability.
         configure(None)?;
-    } else if let Some(known) = known {
-        let change = ConfigureWriteBuffer { buffer: Some(known) };
+    } else if let Some(configured) = configured {
+        let change = ConfigureWriteBuffer { buffer: Some(configured) };
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
     danube_meta::restore(&raft, &catalog, node)?;
-    if owner != Owner::Stays {
-        // It is synced with its directory, by what follows.
+    if owner != RestoreMode::Copy {
+        // Writing the start record below syncs the directory, which makes this marker durable.
         let path = log.join(RESTORED_FILE);
         std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
     }
-    // The start that follows passes over what was promised and not shipped; in a cluster each failover does.
-    Started { incarnation: found.last_start, accepted: node.is_alone() }.write(&OsDisk, &log)?;
+    // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
+    // does so.
+    StartMarker { incarnation: found.last_start, accepted: node.is_alone() }
+        .write(&OsDisk, &log)?;
     Ok(Some(found.bytes))
 }
 
-/// The newest catalog that any of `brokers` has stored below `root`, or one that was alone before.
+/// Returns the newest catalog snapshot uploaded under `root` by any of `brokers` or by an earlier
+/// standalone broker.
 async fn catalog_of_cluster(
-    root: &Place,
+    root: &StorageLocation,
     brokers: Vec<NodeId>,
-    owner: Owner,
-) -> Result<Restored, RestoreFailed> {
+    owner: RestoreMode,
+) -> Result<RestoredLog, RestoreFailed> {
     let mut logs = Vec::new();
-    for node in brokers.into_iter().chain([NodeId::ALONE]) {
-        let place = storage::place(&storage_at(root), node)?;
-        logs.push((place.open_patiently()?, place.to_string()));
+    for node in brokers.into_iter().chain([NodeId::STANDALONE]) {
+        let place = storage::log_location(&storage_at(root), node)?;
+        logs.push((place.open_with_unlimited_retries()?, place.to_string()));
     }
-    let beside = danube_tier::newest_beside(&logs, owner).await?;
-    let beside = beside.ok_or_else(|| RestoreError::Nothing(root.to_string()))?;
-    Ok(Restored { bytes: beside.len() as u64, beside, last_start: Incarnation(0) })
+    let snapshot = danube_tier::newest_catalog_snapshot(&logs, owner).await?;
+    let snapshot = snapshot.ok_or_else(|| RestoreError::NoLog(root.to_string()))?;
+    Ok(RestoredLog {
+        bytes: snapshot.len() as u64,
+        catalog_snapshot: snapshot,
+        last_start: Incarnation(0),
+    })
 }
 
-/// Waits until the store has a log that was restored, if this is one. Until then another restore would begin with the same
-/// catalog as this one did, and give the same offsets.
-pub(crate) async fn settle(context: &Context, mut progress: impl FnMut(String)) {
-    let path = context.options.log_dir().join(RESTORED_FILE);
-    if path.exists() && context.meta.view().storage().is_some() {
+/// Waits, after a restore, until the restored log has been uploaded to remote storage. Before that,
+/// a second restore would start from the same catalog and assign the same offsets again.
+pub(crate) async fn wait_for_first_upload(
+    log_dir: &Path,
+    catalog: &CatalogClient,
+    storage: &RemoteStorage,
+    mut progress: impl FnMut(String),
+) {
+    let path = log_dir.join(RESTORED_FILE);
+    if path.exists() && catalog.view().storage().is_some() {
         progress("the restored log waits for the shared store to know of it".to_owned());
-        if context.topics.storage.filled().await {
-            // If it stays, the next start waits as well.
+        if storage.wait_for_initial_upload().await {
+            // If the removal fails, the next start merely waits again.
             let _ = std::fs::remove_file(path);
         }
     }
 }
 
-/// The same buffer, where it is now.
-fn at(known: &WriteBuffer, buffer: Option<&str>) -> WriteBuffer {
+/// Returns the write buffer configuration, with its endpoints replaced by the URL in `buffer` if
+/// one is given.
+fn with_endpoint_override(configured: &WriteBuffer, buffer: Option<&str>) -> WriteBuffer {
     let url = buffer.filter(|url| *url != NO_BUFFER);
-    let endpoints = url.map_or_else(|| known.endpoints.clone(), |url| vec![url.to_owned()]);
-    WriteBuffer { endpoints, ..known.clone() }
+    let endpoints = url.map_or_else(|| configured.endpoints.clone(), |url| vec![url.to_owned()]);
+    WriteBuffer { endpoints, ..configured.clone() }
 }
 
-fn storage_at(place: &Place) -> Storage {
+fn storage_at(place: &StorageLocation) -> Storage {
     let backend = place.backend();
     Storage {
         mode: match backend {
-            Backend::Filesystem => StorageMode::SharedFs,
+            RemoteBackend::Filesystem => StorageMode::SharedFs,
             _ => StorageMode::ObjectStore,
         },
         backend: backend.as_str().to_owned(),
@@ -197,13 +224,13 @@ fn storage_at(place: &Place) -> Storage {
     }
 }
 
-/// Whether there is anything but what a new file system has by itself.
+/// Returns whether `dir` contains anything other than `lost+found`.
 fn has_files(dir: &Path) -> bool {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.file_name() != "lost+found")
 }
 
-/// Takes away what was written of a log that never was one.
+/// Deletes the files that an incomplete restore left in `dir`.
 fn clear(dir: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

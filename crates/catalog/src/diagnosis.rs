@@ -1,77 +1,76 @@
-//! How a cluster does, in words: whether it is healthy, what it survives now, and what to do next.
-//!
-//! What this leaves to others: who has a vote, and who answers.
-//!
-//! Law: a cluster is healthy only where every broker answers; what is wrong comes first, with what helps.
+//! Produces a human-readable health report for the cluster: its status, which failures it can
+//! survive, and what the operator should do next. The caller supplies Raft membership and liveness.
+//! A cluster is healthy only if every broker responds, and problems are listed first.
 
 use crate::{BrokerState, Catalog};
 use danube_core::ids::{NodeId, WallMs};
 use std::collections::BTreeMap;
 
-/// A member of the consensus.
+/// The voting status and liveness of one Raft member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Presence {
-    /// The broker.
+pub struct RaftMemberStatus {
     pub node: NodeId,
-    /// Whether it has a vote.
-    pub votes: bool,
-    /// Whether it answers.
+    /// Whether the member is a voter rather than a learner.
+    pub is_voter: bool,
+    /// Whether the member is responding.
     pub is_alive: bool,
 }
 
-/// The folders in a shared directory that one broker cannot use: the cause, by the folder's owner.
+/// The folders in shared file system storage that one broker cannot access, keyed by the broker
+/// that owns the folder, with the error for each.
 type UnusableFolders = BTreeMap<NodeId, String>;
 
-/// How a cluster does.
+/// A health report for the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diagnosis {
     /// `healthy`, `degraded` or `no quorum`.
     pub health: &'static str,
-    /// What there is to know.
+    /// The problems found, followed by informational findings.
     pub findings: Vec<Finding>,
 }
 
-/// One thing to know of a cluster.
+/// One item of a cluster health report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// A sentence.
-    pub what: String,
-    /// What to do about it, if anything.
-    pub next: Option<String>,
+    /// A sentence that describes the finding.
+    pub description: String,
+    /// The suggested remedy, if there is one.
+    pub remedy: Option<String>,
 }
 
 fn finding(what: impl Into<String>, next: impl Into<String>) -> Finding {
-    Finding { what: what.into(), next: Some(next.into()).filter(|next| !next.is_empty()) }
+    Finding { description: what.into(), remedy: Some(next.into()).filter(|next| !next.is_empty()) }
 }
 
-fn topics(count: usize) -> String {
+fn format_topic_count(count: usize) -> String {
     format!("{count} {}", if count == 1 { "topic" } else { "topics" })
 }
 
 impl Catalog {
-    /// How the cluster of these members does.
-    pub fn diagnose(&self, members: &[Presence], now: WallMs) -> Diagnosis {
+    /// Returns a health report for the cluster with the given Raft members.
+    pub fn diagnose(&self, members: &[RaftMemberStatus], now: WallMs) -> Diagnosis {
         self.diagnose_with_folders(members, &BTreeMap::new(), now)
     }
 
-    /// Diagnoses a cluster whose brokers have checked their access to a shared directory. In
-    /// `checks`, a broker that did not report has `None`.
+    /// Returns a health report that includes each broker's check of its access to the shared
+    /// storage directory. In `checks`, a broker that did not report has `None`.
     pub fn diagnose_with_folders(
         &self,
-        members: &[Presence],
+        members: &[RaftMemberStatus],
         checks: &BTreeMap<NodeId, Option<UnusableFolders>>,
         now: WallMs,
     ) -> Diagnosis {
         if self.brokers.is_empty() {
-            let what = "This broker is alone: while it is away, nothing is served.";
+            let what = "This broker is standalone: while it is down, nothing is served.";
             let next = "for a cluster, start it with --mode cluster, and others with --join";
             return Diagnosis { health: "healthy", findings: vec![finding(what, next)] };
         }
-        let mut findings: Vec<_> = members.iter().filter_map(|it| self.trouble(it, now)).collect();
+        let mut findings: Vec<_> =
+            members.iter().filter_map(|member| self.broker_finding(member, now)).collect();
         findings.extend(
             checks.iter().filter_map(|(node, check)| folder_finding(*node, check.as_ref()?)),
         );
-        let (has_quorum, votes) = votes(members);
+        let (has_quorum, votes) = quorum_finding(members);
         let health = match (has_quorum, findings.is_empty()) {
             (false, _) => "no quorum",
             (true, false) => "degraded",
@@ -86,13 +85,13 @@ impl Catalog {
             )
         }));
         let is_usable = checks.values().all(|check| check.as_ref().is_some_and(BTreeMap::is_empty));
-        findings.extend(self.durability(is_usable));
-        let idle = self
-            .brokers()
-            .filter(|(_, it)| it.state != BrokerState::Active && it.away_since.is_none());
+        findings.extend(self.durability_finding(is_usable));
+        let idle = self.brokers().filter(|(_, broker)| {
+            broker.state != BrokerState::Active && broker.unreachable_since.is_none()
+        });
         findings.extend(idle.map(|(node, _)| {
             let next = format!("danube ctl brokers activate --broker-id {node}");
-            finding(format!("Broker {node} takes no topics."), next)
+            finding(format!("Broker {node} accepts no new topics."), next)
         }));
         if self.brokers().any(|(_, broker)| broker.level > self.level) {
             findings.push(finding("An upgrade is under way.", "danube ctl cluster upgrade-status"));
@@ -100,56 +99,59 @@ impl Catalog {
         Diagnosis { health, findings }
     }
 
-    /// What is wrong with a broker.
-    fn trouble(&self, member: &Presence, now: WallMs) -> Option<Finding> {
+    /// Returns a finding if the broker is unreachable or is still recovering messages after a
+    /// failover.
+    fn broker_finding(&self, member: &RaftMemberStatus, now: WallMs) -> Option<Finding> {
         let (node, broker) = (member.node, self.broker(member.node));
-        let tails = broker.into_iter().flat_map(|it| it.tails.values());
-        let tails = tails.filter(|tail| tail.unshipped_from.is_some()).count();
-        let mut what = match broker.and_then(|it| it.away_since) {
+        let suffixes = broker.into_iter().flat_map(|broker| broker.unreplicated_suffixes.values());
+        let suffixes = suffixes.filter(|suffix| suffix.unshipped_from.is_some()).count();
+        let mut what = match broker.and_then(|broker| broker.unreachable_since) {
             Some(since) => {
                 format!(
-                    "Broker {node} has been away for {} s.",
+                    "Broker {node} has been unreachable for {} s.",
                     now.0.saturating_sub(since.0) / 1000
                 )
             }
-            None if !member.is_alive => format!("Broker {node} does not answer."),
-            None if tails == 0 => return None,
+            None if !member.is_alive => format!("Broker {node} does not respond."),
+            None if suffixes == 0 => return None,
             None => {
                 let what = format!(
-                    "Broker {node} publishes again what only its disk has of {}.",
-                    topics(tails)
+                    "Broker {node} is republishing messages of {} that exist only on its disk.",
+                    format_topic_count(suffixes)
                 );
                 return Some(finding(what, ""));
             }
         };
-        if tails > 0 {
+        if suffixes > 0 {
             what += &format!(
-                " Its disk may have the last messages of {} that went on without it.",
-                topics(tails)
+                " Its disk may have the last messages of {} that failed over to other brokers.",
+                format_topic_count(suffixes)
             );
         }
         let mut command = format!("cluster remove-node --node-id {node}");
-        if let pinned @ 1.. = self.pinned(node).count() {
-            what += &format!(" Its disk has the only copy of {}.", topics(pinned));
+        if let pinned @ 1.. = self.pinned_topics(node).count() {
+            what += &format!(" Its disk has the only copy of {}.", format_topic_count(pinned));
             command = format!("topics force-move --accept-loss --broker-id {node}");
         }
         Some(finding(what, format!("start it again; if its disk is lost: danube ctl {command}")))
     }
 
-    /// What topics survive.
-    fn durability(&self, is_storage_usable: bool) -> Option<Finding> {
-        let pinned: usize = self.brokers().map(|(node, _)| self.pinned(node).count()).sum();
+    /// Returns a finding on whether topics can fail over when their broker is lost.
+    fn durability_finding(&self, is_storage_usable: bool) -> Option<Finding> {
+        let pinned: usize = self.brokers().map(|(node, _)| self.pinned_topics(node).count()).sum();
         Some(match (pinned, self.storage()) {
             (_, None) => finding(
-                "There is no shared storage: topics that keep messages wait for their broker while it is away.",
+                "There is no shared storage: topics that store messages are unavailable \
+                 while their broker is down.",
                 "danube ctl cluster storage object-store, or shared-fs",
             ),
             (0, Some(_)) if !is_storage_usable => return None,
-            (0, Some(_)) => finding("Every topic goes on elsewhere when its broker is lost.", ""),
+            (0, Some(_)) => finding("Every topic fails over when its broker is lost.", ""),
             (_, Some(_)) => finding(
                 format!(
-                    "Shared storage is not promised for {}: such a topic waits while its broker is away.",
-                    topics(pinned)
+                    "Shared storage is not enabled for {}: such a topic is unavailable while \
+                     its broker is down.",
+                    format_topic_count(pinned)
                 ),
                 "danube ctl topics configure TOPIC --persistence wal_shipped",
             ),
@@ -157,7 +159,8 @@ impl Catalog {
     }
 }
 
-/// Describes the folders that one broker cannot use, with the cause for the first.
+/// Returns a finding for the shared storage folders that one broker cannot access, quoting the
+/// error for the first.
 fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
     let what = match unusable.get(&node) {
         Some(cause) => format!(
@@ -178,20 +181,23 @@ fn folder_finding(node: NodeId, unusable: &UnusableFolders) -> Option<Finding> {
     Some(finding(what, next))
 }
 
-/// Whether there is a quorum, and how many more votes may be lost.
-fn votes(members: &[Presence]) -> (bool, Finding) {
-    let voters = members.iter().filter(|it| it.votes).count();
-    let alive = members.iter().filter(|it| it.votes && it.is_alive).count();
+/// Returns whether the cluster has a quorum, and a finding that says how many more voters it can
+/// lose.
+fn quorum_finding(members: &[RaftMemberStatus]) -> (bool, Finding) {
+    let voters = members.iter().filter(|member| member.is_voter).count();
+    let alive = members.iter().filter(|member| member.is_voter && member.is_alive).count();
     let spare = alive.checked_sub(voters / 2 + 1);
-    let learner = members.iter().find(|it| !it.votes && it.is_alive);
-    let (means, next) = match spare {
+    let learner = members.iter().find(|member| !member.is_voter && member.is_alive);
+    let (consequence, next) = match spare {
         None => {
             ("nothing fails over, and no topic or setting can change".to_owned(), String::new())
         }
         Some(0) => {
             let next = match learner {
                 _ if alive < voters => String::new(),
-                Some(it) => format!("danube ctl cluster promote-node --node-id {}", it.node),
+                Some(member) => {
+                    format!("danube ctl cluster promote-node --node-id {}", member.node)
+                }
                 None => {
                     "start another broker with --join; three survive the loss of one".to_owned()
                 }
@@ -202,6 +208,6 @@ fn votes(members: &[Presence]) -> (bool, Finding) {
     };
     (
         spare.is_some(),
-        finding(format!("{alive} of {voters} voting brokers are there: {means}."), next),
+        finding(format!("{alive} of {voters} voting brokers are reachable: {consequence}."), next),
     )
 }

@@ -1,13 +1,11 @@
-//! The catalog as documents under keys, for people and tools.
+//! A read-only view of the catalog as JSON documents under path-like keys, for operators and tools.
+//! Documents are rendered on request and never stored; `docs/formats/catalog.md` lists the keys.
 //!
-//! The keys are those of the product's seed; `docs/formats/catalog.md` lists them. Nothing is
-//! stored in this form: a document is rendered from the catalog when somebody asks.
-//!
-//! Law: a prefix ends at a slash. `/topics/default/foo` has under it what belongs to `foo`, and
-//! nothing of `foobar`, `foo-dlq` or `foo-part-0`.
+//! A prefix matches whole path segments: `/topics/default/foo` covers the documents of `foo`, but
+//! not those of `foobar`, `foo-dlq` or `foo-part-0`.
 
-use super::{Catalog, Promise, Storage, Subject, Subscription, Topic, TopicSchema};
-use crate::settings::LIMITS;
+use super::{Catalog, CompatibilitySettings, Storage, Subject, Subscription, Topic, TopicSchema};
+use crate::limits::LIMITS;
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use danube_core::schema::SubjectName;
@@ -16,21 +14,22 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 impl Catalog {
-    /// The document at `key`; `None` when there is none. A membership document is `null`, which is
-    /// not the same as none.
+    /// Returns the catalog document at `key`, or `None` if there is none. The document that lists a
+    /// topic under its namespace is JSON `null`, which is distinct from `None`.
     pub fn document(&self, key: &str) -> Option<Value> {
         let (found, value) = self.documents(key).into_iter().next()?;
         (found == key).then_some(value)
     }
 
-    /// The documents at `prefix` and below it, by key. `/` or an empty prefix asks for all.
+    /// Returns the catalog documents at or below `prefix`, sorted by key. `/` or an empty prefix
+    /// returns all documents.
     pub fn documents(&self, prefix: &str) -> Vec<(String, Value)> {
         let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
         let parts: Vec<&str> = prefix.split('/').collect();
         let mut found = Vec::new();
         match parts[..] {
             ["", "topics", namespace, topic, ..] => {
-                // Most questions are about one topic; no need to render all the others.
+                // Most requests are for one topic, so avoid rendering the others.
                 if let Ok(name) = TopicName::parse(&format!("/{namespace}/{}", unescape(topic))) {
                     self.topic_documents(&name, &mut found);
                 }
@@ -74,7 +73,8 @@ impl Catalog {
 
     fn template_documents(&self, found: &mut Vec<(String, Value)>) {
         let keyed = |pattern: &TopicPattern| format!("/templates/{}", escape(pattern.as_str()));
-        found.extend(self.templates().map(|(pattern, known)| (keyed(pattern), render(known))));
+        found
+            .extend(self.templates().map(|(pattern, template)| (keyed(pattern), render(template))));
     }
 
     fn security_documents(&self, found: &mut Vec<(String, Value)>) {
@@ -83,19 +83,19 @@ impl Catalog {
         }
         for binding in self.bindings() {
             let (scope, id) = (&binding.scope, &binding.id);
-            let place = match scope.resource() {
+            let scope_key = match scope.resource() {
                 "" => scope.kind().to_owned(),
                 resource => format!("{}/{}", scope.kind(), escape(resource)),
             };
-            found.push((format!("/auth/bindings/{place}/{id}"), render(binding)));
+            found.push((format!("/auth/bindings/{scope_key}/{id}"), render(binding)));
         }
         let revoked = self.revoked();
-        found.extend(revoked.map(|(who, at)| (format!("/auth/revoked/{who}"), json!(at))));
+        found.extend(revoked.map(|(subject, at)| (format!("/auth/revoked/{subject}"), json!(at))));
     }
 
     fn cluster_documents(&self, found: &mut Vec<(String, Value)>) {
         found.extend(self.storage().map(|storage| {
-            let shown = Storage { options: storage.shown_options(), ..storage.clone() };
+            let shown = Storage { options: storage.redacted_options(), ..storage.clone() };
             ("/cluster/config/storage".to_owned(), render(&shown))
         }));
         let buffer = self.write_buffer().map(|buffer| render(&buffer.redacted()));
@@ -163,7 +163,7 @@ fn documents_of(name: &TopicName, topic: &Topic, found: &mut Vec<(String, Value)
         }
         found.push((root, subscription_document(subscription.as_str(), record)));
     }
-    for (subscription, policy) in topic.policies_ahead.iter() {
+    for (subscription, policy) in topic.pending_policies.iter() {
         let key = format!("{root}/subscriptions/{subscription}/failure_policy");
         found.push((key, render(policy)));
     }
@@ -181,8 +181,9 @@ fn subject_documents(name: &SubjectName, record: &Subject, found: &mut Vec<(Stri
             "tags": version.tags,
         });
         found.push((format!("{root}/metadata"), metadata));
-        let promise = Promise { mode: record.compatibility, levels: record.levels };
-        found.push((format!("{root}/compatibility"), render(&promise)));
+        let compatibility =
+            CompatibilitySettings { mode: record.compatibility, levels: record.levels };
+        found.push((format!("{root}/compatibility"), render(&compatibility)));
     }
     for (number, version) in record.versions.iter() {
         found.push((format!("{root}/versions/{number}"), render(version)));
@@ -209,7 +210,8 @@ fn topic_key(name: &TopicName) -> String {
     format!("/topics/{}/{}", name.namespace(), escape(name.topic()))
 }
 
-/// A name as one part of a key: what is below `/a/b` is not the topic `/a/b/delivery`.
+/// Escapes a name for use as one key segment, so that the topic `/a/b/delivery` is not confused
+/// with the `delivery` document of topic `/a/b`.
 fn escape(name: &str) -> String {
     name.replace('%', "%25").replace('/', "%2F")
 }

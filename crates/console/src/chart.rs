@@ -1,18 +1,18 @@
-//! Charts of what was, drawn on the server as SVG, with axes that say how much and when.
-//!
-//! Law: the line is the samples and nothing between them that was not measured.
+//! Time-series charts with labelled axes, rendered on the server as SVG. Gaps in the samples are
+//! left blank instead of being interpolated.
 
-use crate::words::{bytes, number, rate};
+use crate::display::{bytes, number, rate};
 use maud::{Markup, html};
 use std::fmt::Write as _;
 
-/// Size of the drawing, in its own units; the page stretches it.
+/// Size of a chart in SVG user units. The page scales it to fit.
 const WIDTH: f64 = 600.0;
 const HEIGHT: f64 = 100.0;
-/// A longer time without a sample is a gap, as a multiple of the usual pause.
-const GAP: u64 = 3;
+/// The line of a chart is broken where two samples are more than this many sampling intervals
+/// apart.
+const GAP_INTERVALS: u64 = 3;
 
-/// What a chart's values are.
+/// The unit of a chart's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     PerSecond,
@@ -21,53 +21,54 @@ pub(crate) enum Unit {
 }
 
 impl Unit {
-    /// A value with its unit.
-    pub(crate) fn told(self, value: f64) -> String {
+    /// Formats `value` with this unit.
+    pub(crate) fn format(self, value: f64) -> String {
         match self {
             Unit::PerSecond => rate(value),
-            // Neither is beyond what a u64 holds.
+            // Counts and byte sizes fit in a `u64`.
             Unit::Count => number(value.round() as u64),
             Unit::Bytes => bytes(value.round() as u64),
         }
     }
 }
 
-/// What a chart is of.
+/// The time range and sampling interval of a chart.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Frame {
-    /// The right end, in milliseconds since 1970.
+pub(crate) struct TimeAxis {
+    /// Time at the right edge of the chart, in milliseconds since the Unix epoch.
     pub(crate) now: u64,
-    /// How far back it goes, in milliseconds.
+    /// Length of the time range shown, in milliseconds.
     pub(crate) span_ms: u64,
-    /// The usual time between two samples.
-    pub(crate) pause_ms: u64,
+    /// Expected time between two samples, in milliseconds.
+    pub(crate) interval_ms: u64,
 }
 
-/// A chart with its name and its value now; times and values, the oldest first.
+/// Renders a chart captioned with `name` and the current `value`. `points` are (time, value) pairs,
+/// oldest first.
 pub(crate) fn chart(
     name: &str,
     unit: Unit,
     value: f64,
-    frame: Frame,
+    frame: TimeAxis,
     points: &[(u64, f64)],
 ) -> Markup {
     let highest = points.iter().map(|(_, value)| *value).fold(value, f64::max);
     let top = match unit {
         Unit::Bytes => (highest.max(1.0).log2().ceil()).exp2(),
         Unit::PerSecond => round_up(1.0, highest),
-        // Half of it is a whole number too.
+        // Start at 2 so that the label at half height is also an integer.
         Unit::Count => round_up(2.0, highest),
     };
-    let label = format!("{name}, at most {} in the time shown", unit.told(highest));
+    let label = format!("{name}, peak {} in the period shown", unit.format(highest));
     html! {
         figure.chart {
-            figcaption { (name) " " strong { (unit.told(value)) } }
+            figcaption { (name) " " strong { (unit.format(value)) } }
             div.plot {
-                div.scale aria-hidden="true" { span { (unit.told(top)) } span { (unit.told(top / 2.0)) } span { "0" } }
+                div.scale aria-hidden="true" { span { (unit.format(top)) } span { (unit.format(top / 2.0)) } span { "0" } }
                 svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label=(label) {
                     path.grid d={ "M0 0H" (WIDTH) "M0 " (HEIGHT / 2.0) "H" (WIDTH) "M0 " (HEIGHT) "H" (WIDTH) } {}
-                    path.area d=(line(frame, top, points, true)) {}
-                    path.line d=(line(frame, top, points, false)) {}
+                    path.area d=(svg_path(frame, top, points, true)) {}
+                    path.line d=(svg_path(frame, top, points, false)) {}
                 }
                 div.times aria-hidden="true" { span { (ago(frame.span_ms)) } span { (ago(frame.span_ms / 2)) } span { "now" } }
             }
@@ -83,7 +84,7 @@ fn ago(ms: u64) -> String {
     }
 }
 
-/// The next of `least` times 1, 2, 5, 10, 20, 50, …
+/// Rounds `value` up to `least` times 1, 2, 5, 10, 20, 50, and so on.
 fn round_up(least: f64, value: f64) -> f64 {
     let mut top = least;
     for factor in [2.0, 2.5, 2.0].into_iter().cycle() {
@@ -95,21 +96,23 @@ fn round_up(least: f64, value: f64) -> f64 {
     top
 }
 
-/// The samples as a path, or the area below them.
-fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
+/// Returns SVG path data for the line through `points`, or for the area below it.
+fn svg_path(frame: TimeAxis, top: f64, points: &[(u64, f64)], is_area: bool) -> String {
     let x = |at: u64| {
         let ago = frame.now.saturating_sub(at).min(frame.span_ms);
         WIDTH - WIDTH * ago as f64 / frame.span_ms as f64
     };
     let y = |value: f64| HEIGHT - HEIGHT * value / top;
     let mut path = String::new();
-    let joins = |a: &(u64, f64), b: &(u64, f64)| b.0.saturating_sub(a.0) <= GAP * frame.pause_ms;
-    // Writing to a string does not fail.
+    let joins = |a: &(u64, f64), b: &(u64, f64)| {
+        b.0.saturating_sub(a.0) <= GAP_INTERVALS * frame.interval_ms
+    };
+    // Writing to a `String` cannot fail.
     for part in points.chunk_by(joins) {
         let (Some(first), Some(last)) = (part.first(), part.last()) else { continue };
         let _ = match is_area {
             true => write!(path, "M{:.1} {HEIGHT}", x(first.0)),
-            // A step of no length is a dot, where nothing joins.
+            // The zero-length segment makes an isolated sample visible as a dot.
             false => write!(path, "M{:.1} {:.1}h0", x(first.0), y(first.1)),
         };
         for (at, value) in part {
@@ -126,26 +129,26 @@ fn line(frame: Frame, top: f64, points: &[(u64, f64)], is_area: bool) -> String 
 mod tests {
     use super::*;
 
-    const FRAME: Frame = Frame { now: 300_000, span_ms: 300_000, pause_ms: 2_000 };
+    const AXIS: TimeAxis = TimeAxis { now: 300_000, span_ms: 300_000, interval_ms: 2_000 };
 
     #[test]
-    fn a_gap_is_not_drawn_over_and_nothing_is_a_chart_too() {
+    fn gaps_are_not_interpolated_and_empty_series_render() {
         let points = [(100_000, 1.0), (102_000, 2.0), (200_000, 1.0)];
         assert_eq!(
-            line(FRAME, 2.0, &points, false),
+            svg_path(AXIS, 2.0, &points, false),
             "M200.0 50.0h0L200 50.0L204 0.0M400.0 50.0h0L400 50.0"
         );
-        assert_eq!(line(FRAME, 2.0, &points[..1], true), "M200.0 100L200 50.0L200.0 100Z");
-        let empty = chart("Backlog", Unit::Count, 0.0, FRAME, &[]).into_string();
+        assert_eq!(svg_path(AXIS, 2.0, &points[..1], true), "M200.0 100L200 50.0L200.0 100Z");
+        let empty = chart("Backlog", Unit::Count, 0.0, AXIS, &[]).into_string();
         assert!(empty.contains("<svg") && !empty.contains("NaN"), "{empty}");
     }
 
     #[test]
-    fn axes_say_how_much_and_when() {
+    fn axes_have_value_and_time_labels() {
         let tops = |least| [0.0, 1.1, 4.0, 7.0, 201.0].map(|value| round_up(least, value));
         assert_eq!(tops(1.0), [1.0, 2.0, 5.0, 10.0, 500.0]);
         assert_eq!(tops(2.0), [2.0, 2.0, 4.0, 10.0, 400.0]);
-        let drawn = chart("Published", Unit::PerSecond, 7.0, FRAME, &[]).into_string();
+        let drawn = chart("Published", Unit::PerSecond, 7.0, AXIS, &[]).into_string();
         for wanted in ["<span>10/s</span>", "<span>5/s</span>", "<span>5 min ago</span>"] {
             assert!(drawn.contains(wanted), "{wanted}: {drawn}");
         }

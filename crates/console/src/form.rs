@@ -1,71 +1,81 @@
-//! Forms: every operation as one, made from its arguments; and the hidden half of them all.
-//!
-//! Law: a form's fields are the operation's own arguments under their own names.
+//! Renders an HTML form for any operation from its argument schema, and parses submitted forms back
+//! into arguments. The field of an argument is named `arg.<name>`; `one.<name>` carries a single
+//! list element verbatim.
 
 use crate::access::Access;
-use crate::act::verb;
 use crate::admin::OpPath;
-use crate::held::HELD;
-use crate::layout::capital;
-use crate::problem::Problem;
+use crate::display::capitalize;
+use crate::held_secrets::HELD_SECRETS_FIELD;
+use crate::problem::ConsoleError;
 use crate::request::Pairs;
-use crate::server::Shared;
+use crate::state::ConsoleState;
 use danube_ops::{Effect, Op};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-/// Arguments whose text has lines.
-const LONG: &[&str] = &["manifest", "schema", "message", "payload", "description"];
+/// Arguments that take multi-line text and are rendered as text areas.
+const MULTILINE_ARGUMENTS: &[&str] = &["manifest", "schema", "message", "payload", "description"];
 
-/// What a form says that somebody filled in, rather than pressed.
-pub(crate) const WHOLE: &str = "whole";
+/// Hidden field that marks a form with user input, as opposed to a single button. Such a form is
+/// shown again if its operation fails.
+pub(crate) const FULL_FORM_FIELD: &str = "whole";
 
-/// Operations that are asked about once more, and yet take nothing away.
-const MOVES: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
+/// Operations that need confirmation but delete no data, so their buttons are not red.
+const NON_DELETING_OPS: &[OpPath] = &[("topics", "replay-dlq"), ("topics", "seek")];
 
-/// How the button of an operation looks: red where it takes something away.
+/// Returns the CSS class of an operation's button, which is red if the operation deletes data.
 pub(crate) fn class(op: &Op) -> &'static str {
     match op.spec.effect {
-        Effect::Destructive if !MOVES.contains(&op.spec.path) => "action danger",
+        Effect::Destructive if !NON_DELETING_OPS.contains(&op.spec.path) => "action danger",
         _ => "action",
     }
 }
 
-/// Whether an argument's text has lines.
-pub(crate) fn is_long(name: &str) -> bool {
-    LONG.contains(&name)
+/// Checks whether the argument `name` takes multi-line text.
+pub(crate) fn is_multiline(name: &str) -> bool {
+    MULTILINE_ARGUMENTS.contains(&name)
 }
 
-/// The path of an operation's form.
+/// Returns the URL path of an operation's form.
 pub(crate) fn path(op: &Op) -> String {
     let (noun, verb) = op.spec.path;
     let parts: Vec<&str> = [noun, verb].into_iter().filter(|part| !part.is_empty()).collect();
     format!("/operations{}", crate::request::path(&parts))
 }
 
-/// That the form is ours.
-pub(crate) fn token(shared: &Shared) -> Markup {
-    html! { input type="hidden" name="token" value=(shared.token.as_str()); }
+/// Returns an operation's verb for display, such as "replay dead letters".
+pub(crate) fn verb(op: &Op) -> String {
+    op.spec.path.1.replace('-', " ").replace("dlq", "dead letters")
 }
 
-/// A form of nothing but a button: an operation whose arguments are known. `then` is where to go
-/// after it.
+/// Returns the page heading for an operation, such as "Topics: create".
+pub(crate) fn name(op: &Op) -> String {
+    let (noun, verb) = (op.spec.path.0, verb(op));
+    if noun.is_empty() { capitalize(&verb) } else { format!("{}: {verb}", capitalize(noun)) }
+}
+
+/// Renders the hidden field that carries the CSRF token.
+pub(crate) fn csrf_field(shared: &ConsoleState) -> Markup {
+    html! { input type="hidden" name="token" value=(shared.csrf_token.as_str()); }
+}
+
+/// Renders a button that runs `op` with fixed arguments and then redirects to the path `then`.
 pub(crate) fn button(
-    shared: &Shared,
+    shared: &ConsoleState,
     op: &'static Op,
     fields: &[(&str, &str)],
     then: &str,
     label: &str,
 ) -> Markup {
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
-    // A name of its own says that it is one value of a list.
+    // A name with a dot already has its prefix, as in `one.filter`.
     let name_of = |name: &str| match name.contains('.') {
         true => name.to_owned(),
         false => format!("arg.{name}"),
     };
     html! {
         form.inline method="post" action=(path(op)) {
-            (token(shared))
+            (csrf_field(shared))
             input type="hidden" name="then" value=(then);
             @for (name, value) in fields {
                 input type="hidden" name=(name_of(name)) value=(value);
@@ -76,18 +86,18 @@ pub(crate) fn button(
     }
 }
 
-/// A link to an operation's form with some of it filled in.
+/// Renders a link to an operation's form, prefilled with `fields`.
 pub(crate) fn link(op: &'static Op, fields: &[(&str, &str)], then: &str, label: &str) -> Markup {
     let mut pairs = fields.to_vec();
     pairs.push(("then", then));
     html! { a.action href=(crate::request::with_query(&path(op), &pairs)) { (label) } }
 }
 
-/// The form of an operation, with what `given` has filled in.
-pub(crate) fn of(
+/// Renders the full form of an operation, prefilled with the values that `given` returns.
+pub(crate) fn render(
     op: &'static Op,
     given: &dyn Fn(&str) -> Option<String>,
-    shared: &Shared,
+    shared: &ConsoleState,
     then: &str,
 ) -> Markup {
     let schema = op.input_schema();
@@ -99,24 +109,24 @@ pub(crate) fn of(
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    // In the order of the command line, which begins with what matters.
+    // Use the order of the command line, which puts the main arguments first.
     let command = op.command();
     let ids = command.get_arguments().map(|argument| argument.get_id().as_str().to_owned());
     let own = ids.filter(|id| id != "namespace" || !has(properties, "topic"));
     let own = own.filter_map(|id| Some((id.clone(), properties?.get(&id)?)));
-    let manifest =
-        properties.and_then(|known| Some(("manifest".to_owned(), known.get("manifest")?)));
+    let manifest = properties
+        .and_then(|properties| Some(("manifest".to_owned(), properties.get("manifest")?)));
     let fields: Vec<(String, &Value)> = manifest.into_iter().chain(own).collect();
     let is_allowed = shared.access == Access::On || op.spec.effect == Effect::Read;
-    let verb = match (op.spec.effect, capital(&verb(op))) {
+    let verb = match (op.spec.effect, capitalize(&verb(op))) {
         (Effect::Read, _) => "Show".to_owned(),
         (Effect::Write, verb) => verb,
         (Effect::Destructive, verb) => format!("{verb} …"),
     };
     html! {
         form.fields method="post" action=(path(op)) {
-            (token(shared))
-            input type="hidden" name=(WHOLE) value="yes";
+            (csrf_field(shared))
+            input type="hidden" name=(FULL_FORM_FIELD) value="yes";
             input type="hidden" name="then" value=(then);
             @for (name, property) in fields {
                 @let given = given(&name);
@@ -125,7 +135,7 @@ pub(crate) fn of(
                 (field(&name, property, required.contains(&name.as_str()), shown))
             }
             @if is_allowed { button class=(class(op)) type="submit" { (verb) } }
-            @else { p.notice { "The console is read-only here, so this can only be done in a shell." } }
+            @else { p.notice { "The console is read-only. Run this operation in a shell." } }
         }
     }
 }
@@ -146,7 +156,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
         .filter_map(Value::as_str)
         .collect();
     let field = format!("arg.{name}");
-    let label = capital(&name.replace('_', " "));
+    let label = capitalize(&name.replace('_', " "));
     let hint = format!("{id}-help");
     if kind == "boolean" {
         return html! {
@@ -159,7 +169,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
     }
     html! {
         div.field {
-            label for=(id) { (label) @if is_required { span.quiet { " (needed)" } } }
+            label for=(id) { (label) @if is_required { span.quiet { " (required)" } } }
             @if !words.is_empty() {
                 select id=(id) name=(field) aria-describedby=(hint) {
                     @if !is_required { option value="" { "—" } }
@@ -167,7 +177,7 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
                         option value=(word) selected[given.as_deref() == Some(word)] { (word) }
                     }
                 }
-            } @else if kind == "array" || LONG.contains(&name) {
+            } @else if kind == "array" || MULTILINE_ARGUMENTS.contains(&name) {
                 textarea id=(id) name=(field) rows=(if kind == "array" { 2 } else { 8 })
                     required[is_required] spellcheck="false" aria-describedby=(hint) { (given.unwrap_or_default()) }
             } @else {
@@ -175,16 +185,16 @@ fn field(name: &str, property: &Value, is_required: bool, given: Option<String>)
                     value=(given.unwrap_or_default()) required[is_required]
                     min=[(kind == "integer").then_some("0")] autocomplete="off" spellcheck="false" aria-describedby=(hint);
             }
-            p.hint id=(hint) { (help) @if kind == "array" { "; one a line" } }
+            p.hint id=(hint) { (help) @if kind == "array" { "; one per line" } }
         }
     }
 }
 
-/// The document of arguments that a sent form means.
+/// Converts the fields of a submitted form to the JSON arguments of `op`.
 ///
 /// # Errors
-/// A number that is none.
-pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Problem> {
+/// An integer field does not hold a non-negative integer.
+pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, ConsoleError> {
     let schema = op.input_schema();
     let properties = schema.get("properties").and_then(Value::as_object);
     let mut arguments = Map::new();
@@ -192,23 +202,23 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
         let field = format!("arg.{name}");
         let given = form.iter().filter(|(key, value)| *key == field && !value.is_empty());
         let given: Vec<&str> = given.map(|(_, value)| value.as_str()).collect();
-        // One value of a list, whatever is in it.
+        // Each `one.` field is one list element and is not split at line breaks.
         let one = format!("one.{name}");
-        let whole: Vec<&str> =
+        let elements: Vec<&str> =
             form.iter().filter(|(key, _)| *key == one).map(|(_, value)| value.as_str()).collect();
-        if !whole.is_empty() {
-            arguments.insert(name.clone(), whole.into_iter().map(Value::from).collect());
+        if !elements.is_empty() {
+            arguments.insert(name.clone(), elements.into_iter().map(Value::from).collect());
             continue;
         }
         let Some(first) = given.first() else { continue };
         let value = match property.get("type").and_then(Value::as_str) {
             Some("boolean") => Value::Bool(*first == "true"),
             Some("integer") => Value::from(first.trim().parse::<u64>().map_err(|_| {
-                Problem::invalid(format!(
-                    "`{name}` is `{}`, not a whole number",
+                ConsoleError::invalid(format!(
+                    "`{name}` must be an integer, but is `{}`",
                     first.escape_debug()
                 ))
-                .next("go back and give a whole number of 0 or more")
+                .with_remedy("go back and enter an integer of 0 or more")
             })?),
             Some("array") => given
                 .iter()
@@ -224,24 +234,30 @@ pub(crate) fn arguments(op: &Op, form: &Pairs) -> Result<Map<String, Value>, Pro
     Ok(arguments)
 }
 
-/// Carries `arguments` to the next step of a form. Those that hold a secret stay on the server.
-pub(crate) fn carried(shared: &Shared, op: &Op, arguments: &Map<String, Value>) -> Markup {
+/// Renders `arguments` as hidden fields for the next step of a form. Arguments that contain a
+/// secret stay on the server and are referred to by id.
+pub(crate) fn hidden_arguments(
+    shared: &ConsoleState,
+    op: &Op,
+    arguments: &Map<String, Value>,
+) -> Markup {
     let (secrets, public): (Map<_, _>, Map<_, _>) =
         arguments.clone().into_iter().partition(|(name, value)| op.holds_secret(name, value));
     html! {
-        (hidden(&public))
+        (hidden_fields(&public))
         @if !secrets.is_empty() {
-            input type="hidden" name=(HELD) value=(shared.held.hold(op, secrets).as_str());
+            input type="hidden" name=(HELD_SECRETS_FIELD) value=(shared.held.hold(op, secrets).as_str());
         }
     }
 }
 
-/// Says that a form was filled in again without its secrets.
+/// Renders the notice that secrets were removed from a form that is shown again.
 pub(crate) fn secrets_omitted() -> Markup {
-    html! { p.notice { "Values that may hold credentials are not shown again. Enter them again to send this form." } }
+    html! { p.notice { "Values that may contain credentials are not shown again. Re-enter them before submitting." } }
 }
 
-/// Returns `given` without the secrets in it; of a list, the other lines remain.
+/// Returns the field value `given` with secrets removed. In a list, only the lines that contain a
+/// secret are removed.
 fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String {
     if property["type"] != "array" {
         let is_secret = op.holds_secret(name, &Value::from(given));
@@ -254,7 +270,7 @@ fn without_secrets(op: &Op, name: &str, property: &Value, given: &str) -> String
     public.map(|(line, _)| line).collect::<Vec<_>>().join("\n")
 }
 
-fn hidden(arguments: &Map<String, Value>) -> Markup {
+fn hidden_fields(arguments: &Map<String, Value>) -> Markup {
     let text = |value: &Value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),
@@ -276,7 +292,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_form_is_the_operations_document() {
+    fn form_fields_parse_into_operation_arguments() {
         let op = crate::admin::find("topics", "replay-dlq").expect("listed");
         let form = |pairs: &[(&str, &str)]| -> Pairs {
             pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
@@ -295,7 +311,7 @@ mod tests {
         let document = arguments(op, &one).expect("well formed");
         assert_eq!(document["filter"], json!(["why=two\nlines"]));
         assert!(
-            hidden(&document)
+            hidden_fields(&document)
                 .into_string()
                 .contains("name=\"one.filter\" value=\"why=two\nlines\"")
         );

@@ -1,17 +1,18 @@
-//! What every page has around what it shows: the way to the others, the theme, the lines that ask
-//! the same in a shell.
+//! The HTML frame around every page: navigation, breadcrumbs, tabs, notices, theme selector and
+//! equivalent shell commands.
 //!
-//! Law: a page works without a script; the script only keeps it up to date.
+//! Every page works without JavaScript, which only adds live updates.
 
 use crate::access::Access;
-use crate::outcome::{OUTCOME, Outcome};
-use crate::problem::Problem;
-use crate::request::Request;
-use crate::server::Shared;
-use crate::words::{Level, chip};
+use crate::display::{StatusLevel, chip, sentence};
+use crate::outcome::{FormOutcome, OUTCOME_PARAM};
+use crate::problem::ConsoleError;
+use crate::request::PageRequest;
+use crate::state::ConsoleState;
+use danube_ops::Reply;
 use maud::{DOCTYPE, Markup, html};
 
-/// The pages that every page leads to: path, name.
+/// The entries of the main navigation, as (path, label).
 const SECTIONS: &[(&str, &str)] = &[
     ("/", "Overview"),
     ("/topics", "Topics"),
@@ -25,84 +26,83 @@ const SECTIONS: &[(&str, &str)] = &[
     ("/operations", "Operations"),
 ];
 
-/// Seconds after which a page without a script looks again.
+/// Seconds between reloads of a live page when JavaScript is disabled.
 const REFRESH_S: u32 = 10;
 
-/// Lines of what was done that stand there at once; more are folded.
+/// Maximum number of output lines shown directly in a success notice. Longer output is collapsed.
 const DONE_LINES_MAX: usize = 4;
 
-/// A page.
+/// The content of one console page, without the common layout.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub(crate) struct ConsolePage {
     pub(crate) title: String,
-    /// The section it belongs to, by its path.
+    /// Path of the main navigation entry to highlight.
     pub(crate) section: &'static str,
-    /// What it is a part of: names and paths, outermost first.
-    pub(crate) trail: Vec<(String, String)>,
-    /// The pages about the same thing, this one among them.
+    /// Breadcrumbs as (label, path), outermost first.
+    pub(crate) breadcrumbs: Vec<(String, String)>,
+    /// Tabs for related pages, including the current one.
     pub(crate) tabs: Vec<Tab>,
-    /// What stands before all else.
+    /// Static content shown above the live section.
     pub(crate) top: Markup,
-    /// What changes while one looks. Where there is some, the page keeps itself up to date.
+    /// The section that is updated through server-sent events, if the page has one.
     pub(crate) live: Option<Markup>,
-    /// What stays.
+    /// Static content shown below the live section.
     pub(crate) body: Markup,
-    /// Lines for a shell that ask the same.
-    pub(crate) lines: Vec<String>,
+    /// The `danube ctl` commands that are equivalent to this page.
+    pub(crate) commands: Vec<String>,
 }
 
-/// One of several pages about the same thing.
+/// A link in a page's tab bar.
 #[derive(Debug)]
 pub(crate) struct Tab {
     pub(crate) name: &'static str,
     pub(crate) path: String,
-    pub(crate) is_here: bool,
+    pub(crate) is_current: bool,
 }
 
-/// The themes that can be chosen; `auto` is as the system has it.
+/// The selectable colour themes. `auto` follows the system setting.
 pub(crate) const THEMES: [&str; 3] = ["auto", "light", "dark"];
 
-/// The page of a problem.
-pub(crate) fn problem(problem: &Problem) -> Page {
-    let next = problem.next.clone().unwrap_or_else(|| "go back, or to the overview".to_owned());
-    Page {
+/// Builds the error page for `problem`.
+pub(crate) fn problem(problem: &ConsoleError) -> ConsolePage {
+    let next = problem.remedy.clone().unwrap_or_else(|| "go back, or open the overview".to_owned());
+    ConsolePage {
         title: problem.title().to_owned(),
         body: html! {
-            (refusal(&Problem { next: Some(next), ..problem.clone() }))
+            (error_notice(&ConsoleError { remedy: Some(next), ..problem.clone() }))
             p { a href="/" { "Overview" } " · " a href="/topics" { "All topics" } }
         },
-        ..Page::default()
+        ..ConsolePage::default()
     }
 }
 
-/// What went wrong, and what to do next.
-pub(crate) fn refusal(problem: &Problem) -> Markup {
+/// Renders an error message and its suggested remedy.
+pub(crate) fn error_notice(problem: &ConsoleError) -> Markup {
     html! {
         div.notice.bad role="alert" {
             p { strong { (sentence(&problem.message)) } }
-            @if let Some(next) = &problem.next { p { (sentence(next)) } }
+            @if let Some(next) = &problem.remedy { p { (sentence(next)) } }
         }
     }
 }
 
-/// With a capital letter and a full stop, as a sentence on a page has them.
-pub(crate) fn sentence(text: &str) -> String {
-    let end = if text.ends_with(['.', '!', '?', '…', ':']) { "" } else { "." };
-    format!("{}{end}", capital(text))
+/// Renders the output of an operation with its errors and notes.
+pub(crate) fn render_reply(reply: &Reply) -> Markup {
+    html! {
+        @for why in reply.refused.iter().chain(&reply.partial) {
+            div.notice.bad role="alert" { p { strong { (sentence(why)) } } }
+        }
+        @if reply.text.is_empty() { p { "No output." } }
+        @else { pre.payload tabindex="0" { (reply.text) } }
+        @for note in &reply.notes { p.quiet { (sentence(note)) } }
+    }
 }
 
-/// With a capital letter.
-pub(crate) fn capital(text: &str) -> String {
-    let mut letters = text.chars();
-    let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
-    format!("{first}{}", letters.as_str())
-}
-
-/// The whole document.
-pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Markup {
+/// Renders `page` as a complete HTML document.
+pub(crate) fn document(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
     let theme = request.cookie("theme").filter(|theme| THEMES.contains(theme)).unwrap_or("auto");
     let live = page.live.is_some().then(|| format!("/live{}", request.target));
-    let here = page.tabs.iter().find(|tab| tab.is_here).map(|tab| tab.name);
+    let here = page.tabs.iter().find(|tab| tab.is_current).map(|tab| tab.name);
     html! {
         (DOCTYPE)
         html lang="en" data-theme=(theme) {
@@ -122,9 +122,9 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
                 a.skip href="#content" { "Skip to content" }
                 (header(page, shared, request))
                 main #content tabindex="-1" {
-                    @if !page.trail.is_empty() {
+                    @if !page.breadcrumbs.is_empty() {
                         nav.trail aria-label="Breadcrumb" {
-                            ol { @for (name, path) in &page.trail { li { a href=(path) { (name) } } } }
+                            ol { @for (name, path) in &page.breadcrumbs { li { a href=(path) { (name) } } } }
                         }
                     }
                     div.head {
@@ -134,17 +134,17 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
                     @if !page.tabs.is_empty() {
                         nav.tabs aria-label={ "Pages of " (page.title) } {
                             ul { @for tab in &page.tabs { li {
-                                a href=(tab.path) aria-current=[tab.is_here.then_some("page")] { (tab.name) }
+                                a href=(tab.path) aria-current=[tab.is_current.then_some("page")] { (tab.name) }
                             } } }
                         }
                     }
-                    @if let Some(done) = done(shared, request) { (done) }
+                    @if let Some(done) = success_notice(shared, request) { (done) }
                     (page.top)
                     @if let (Some(markup), Some(path)) = (&page.live, &live) {
                         div #live data-live=(path) { (markup) }
                     }
                     (page.body)
-                    @if !page.lines.is_empty() { (lines(&page.lines)) }
+                    @if !page.commands.is_empty() { (command_section(&page.commands)) }
                 }
                 footer {
                     p { "Danube " (env!("CARGO_PKG_VERSION")) " · times are UTC · "
@@ -156,23 +156,23 @@ pub(crate) fn document(page: &Page, shared: &Shared, request: &Request) -> Marku
     }
 }
 
-/// What became of the form that led here.
-fn done(shared: &Shared, request: &Request) -> Option<Markup> {
-    let number = request.query(OUTCOME)?.parse().ok()?;
-    let Outcome { line, reply, .. } = shared.outcomes.find(number)?;
+/// Renders the success notice for the form that redirected to this page, if there was one.
+fn success_notice(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+    let number = request.query(OUTCOME_PARAM)?.parse().ok()?;
+    let FormOutcome { command: line, reply, .. } = shared.outcomes.find(number)?;
     let is_long = reply.text.lines().count() > DONE_LINES_MAX;
     let lines = reply.text.lines().filter(|_| !is_long);
     let lines = lines.chain(reply.notes.iter().map(String::as_str));
     Some(html! {
         div.notice.good role="status" {
-            p { (chip(Level::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
-            @if is_long { details { summary { "What was done" } pre.payload tabindex="0" { (reply.text) } } }
+            p { (chip(StatusLevel::Good, "Done")) " " @for line in lines { span.line { (sentence(line)) " " } } }
+            @if is_long { details { summary { "Details" } pre.payload tabindex="0" { (reply.text) } } }
             p.quiet { code { (line) } }
         }
     })
 }
 
-fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
+fn header(page: &ConsolePage, shared: &ConsoleState, request: &PageRequest) -> Markup {
     html! {
         header.top {
             a.brand href="/" aria-label="Danube" { span { "Danube" } }
@@ -186,15 +186,27 @@ fn header(page: &Page, shared: &Shared, request: &Request) -> Markup {
                 }
             }
             @if shared.access == Access::ReadOnly { span.chip.calm { "Read-only" } }
-            @if let Some(badge) = crate::sign_in::badge(shared, request) { (badge) }
+            @if let Some(badge) = user_badge(shared, request) { (badge) }
         }
     }
 }
 
-fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {
+/// Renders the name of the signed-in user and the sign-out button.
+fn user_badge(shared: &ConsoleState, request: &PageRequest) -> Option<Markup> {
+    let name = crate::session::name(request).filter(|_| shared.requires_sign_in)?;
+    Some(html! {
+        form.theme method="post" action="/sign-out" {
+            (crate::form::csrf_field(shared))
+            span.quiet { (name) }
+            button type="submit" { "Sign out" }
+        }
+    })
+}
+
+fn themes(shared: &ConsoleState, request: &PageRequest, theme: &str) -> Markup {
     html! {
         form.theme method="post" action="/theme" {
-            (crate::form::token(shared))
+            (crate::form::csrf_field(shared))
             input type="hidden" name="then" value=(request.target);
             label for="theme" { "Theme" }
             select #theme name="theme" {
@@ -207,11 +219,11 @@ fn themes(shared: &Shared, request: &Request, theme: &str) -> Markup {
     }
 }
 
-/// Lines for a shell.
-pub(crate) fn lines(lines: &[String]) -> Markup {
+/// Renders the section that lists a page's equivalent shell commands.
+pub(crate) fn command_section(lines: &[String]) -> Markup {
     html! {
         section.lines aria-labelledby="in-a-shell" {
-            h2 #in-a-shell { "The same in a shell" }
+            h2 #in-a-shell { "Equivalent commands" }
             @for line in lines { pre tabindex="0" { code { (line) } } }
         }
     }

@@ -1,74 +1,74 @@
-//! What went wrong, as a page: one clear sentence, and what to do next.
+//! The console's error type: an HTTP status, a message and a suggested remedy.
 
 use axum::http::StatusCode;
 use danube_ops::{ErrorKind, OpError};
 
-/// Why a page cannot be shown or a form was not done.
+/// An error that prevents a page from being rendered or a form from being processed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct ConsoleError {
     pub(crate) status: StatusCode,
-    /// What failed, on what, and why.
+    /// The error message: the event, the object and the cause.
     pub(crate) message: String,
-    /// What to do next.
-    pub(crate) next: Option<String>,
+    /// A suggested remedy, shown below the error message.
+    pub(crate) remedy: Option<String>,
 }
 
-impl Problem {
-    fn new(status: StatusCode, message: impl Into<String>) -> Problem {
-        Problem { status, message: message.into(), next: None }
+impl ConsoleError {
+    fn new(status: StatusCode, message: impl Into<String>) -> ConsoleError {
+        ConsoleError { status, message: message.into(), remedy: None }
     }
 
-    pub(crate) fn not_found(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::NOT_FOUND, message)
+    pub(crate) fn not_found(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::NOT_FOUND, message)
     }
 
-    pub(crate) fn forbidden(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::FORBIDDEN, message)
+    pub(crate) fn forbidden(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::FORBIDDEN, message)
     }
 
-    pub(crate) fn invalid(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::BAD_REQUEST, message)
+    pub(crate) fn invalid(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::BAD_REQUEST, message)
     }
 
-    pub(crate) fn busy(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    pub(crate) fn busy(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
-    /// A defect of ours.
-    pub(crate) fn internal(message: impl Into<String>) -> Problem {
-        Problem::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+    /// Creates an error with HTTP status 500, for a bug in the console.
+    pub(crate) fn internal(message: impl Into<String>) -> ConsoleError {
+        ConsoleError::new(StatusCode::INTERNAL_SERVER_ERROR, message)
     }
 
-    /// Adds what to do next.
-    pub(crate) fn next(self, next: impl Into<String>) -> Problem {
-        Problem { next: Some(next.into()), ..self }
+    /// Adds a suggested remedy to the error.
+    pub(crate) fn with_remedy(self, next: impl Into<String>) -> ConsoleError {
+        ConsoleError { remedy: Some(next.into()), ..self }
     }
 
-    /// The heading of its page.
+    /// Returns the heading of the error page.
     pub(crate) fn title(&self) -> &'static str {
         match self.status {
             StatusCode::NOT_FOUND => "Not found",
-            StatusCode::FORBIDDEN => "Refused",
+            StatusCode::FORBIDDEN => "Forbidden",
             StatusCode::UNAUTHORIZED => "Sign in",
-            StatusCode::BAD_REQUEST => "That cannot be",
-            StatusCode::SERVICE_UNAVAILABLE => "Not now",
-            StatusCode::CONFLICT => "The broker said no",
+            StatusCode::BAD_REQUEST => "Invalid request",
+            StatusCode::SERVICE_UNAVAILABLE => "Unavailable",
+            StatusCode::CONFLICT => "Rejected by the broker",
             _ => "Something went wrong",
         }
     }
 }
 
-impl From<OpError> for Problem {
-    fn from(error: OpError) -> Problem {
+impl From<OpError> for ConsoleError {
+    fn from(error: OpError) -> ConsoleError {
         let status = match error.kind {
             _ if error.not_found => StatusCode::NOT_FOUND,
-            _ if error.is_unknown_caller => StatusCode::UNAUTHORIZED,
+            _ if error.is_unauthenticated => StatusCode::UNAUTHORIZED,
             ErrorKind::Refused => StatusCode::CONFLICT,
             ErrorKind::Usage => StatusCode::BAD_REQUEST,
             ErrorKind::Unreachable => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let look = || "look for it among all topics; it may have been deleted meanwhile".to_owned();
-        let next = error.help.or_else(|| error.not_found.then(look));
-        Problem { status, message: error.message, next }
+        let default_remedy = || "check the topic list; it may have been deleted".to_owned();
+        let next = error.help.or_else(|| error.not_found.then(default_remedy));
+        ConsoleError { status, message: error.message, remedy: next }
     }
 }

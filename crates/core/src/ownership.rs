@@ -1,145 +1,142 @@
-//! The life of a topic on one broker: a table of states and events.
+//! The state machine for the lifecycle of a topic on one broker.
 //!
 //! | event | transition |
 //! |---|---|
-//! | a call needs it | `Absent` to `Loading` |
-//! | it is loaded; it cannot be | `Loading` to `Serving`; to `Absent` |
-//! | somebody drains it | `Loading`, `Serving` to `Draining` |
-//! | its actor has ended | `Draining` to `Absent` or `Elsewhere` |
-//! | the catalog names another broker | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
-//! | the catalog names this broker | `Elsewhere` to `Absent` |
-//! | nobody may use it for a moment; that is over | `Absent` to `Held`; to `Absent` |
+//! | a request needs the topic | `Absent` to `Loading` |
+//! | loading succeeds; fails | `Loading` to `Serving`; to `Absent` |
+//! | a drain is requested | `Loading`, `Serving` to `Draining` |
+//! | the topic's actor exits | `Draining` to `Absent` or `Elsewhere` |
+//! | the catalog assigns another broker | `Absent` to `Elsewhere`; `Loading`, `Serving` to `Draining` |
+//! | the catalog assigns this broker | `Elsewhere` to `Absent` |
+//! | a hold begins; ends | `Absent` to `Held`; to `Absent` |
 //!
-//! What this leaves to others: which broker a topic belongs to is the catalog's word, and loading and
-//! ending actors is the broker's work.
-//!
-//! Law: from `Loading` to the end of `Draining` there is at most one actor, because only `Absent`
-//! begins to load, and only the end of the actor leads back there.
+//! Invariant: a topic has at most one actor. Loading starts only from `Absent`, and the state
+//! returns to `Absent` only once no actor is running.
 
 use crate::ids::NodeId;
 
-/// How a topic stands on one broker.
+/// The lifecycle state of a topic on one broker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    /// It is served here, and nobody has needed it yet.
+pub enum LifecycleState {
+    /// The topic is assigned to this broker but not loaded.
     Absent,
-    /// Nobody serves it until somebody has decided whether it stays; calls wait.
+    /// The topic is kept unloaded while the broker decides whether to delete it. Requests wait.
     Held,
-    /// Its actor is being made.
+    /// The topic's actor is being created.
     Loading,
-    /// Its actor works.
+    /// The topic's actor is running and handles requests.
     Serving,
-    /// Its actor ends; it does so once the log has answered everything that it wrote.
-    Draining(Drain),
-    /// Another broker serves it.
+    /// The topic's actor is stopping. It exits once all its pending log writes have completed.
+    Draining(DrainReason),
+    /// The topic is assigned to another broker.
     Elsewhere(NodeId),
 }
 
-/// Why a topic is drained. Of two reasons the later one in this list counts.
+/// The reason for draining a topic. If two reasons apply, the one declared later takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Drain {
-    /// Nobody needs it at the moment; the next call loads it again.
+pub enum DrainReason {
+    /// The topic is idle. The next request loads it again.
     Idle,
-    /// An administrator unloads it; the next call loads it again.
+    /// An operator unloaded the topic. The next request loads it again.
     Unload,
-    /// Another broker serves it from now on.
+    /// The topic was reassigned to another broker.
     Move(NodeId),
-    /// It was deleted.
+    /// The topic was deleted.
     Delete,
-    /// The broker stops.
+    /// The broker is shutting down.
     Shutdown,
 }
 
-/// What happens to a topic.
+/// An input to the topic lifecycle state machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
-    /// A call needs it.
+pub enum LifecycleEvent {
+    /// A request needs the topic to be loaded.
     Needed,
-    /// Nobody shall use it for a moment, if nobody does.
+    /// Prevents the topic from loading until `Release`. Ignored unless the topic is unloaded.
     Hold,
-    /// That moment is over.
+    /// Ends a hold, so that the topic can be loaded again.
     Release,
-    /// Its actor is made.
+    /// The topic's actor was created.
     Loaded,
-    /// Its actor cannot be made.
+    /// Creating the topic's actor failed.
     LoadFailed,
-    /// Its actor shall end.
-    Drain(Drain),
-    /// Its actor has ended, and the log has answered everything that it wrote.
+    /// The topic's actor must stop.
+    Drain(DrainReason),
+    /// The topic's actor has exited, and all its log writes have completed.
     Ended,
-    /// The catalog says which broker serves it: this one or another.
+    /// The catalog assigned the topic to another broker (`Some`) or to this one (`None`).
     Assigned(Option<NodeId>),
 }
 
-/// What the broker does about an event.
+/// The action that the broker must take after a topic lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Effect {
-    /// Nothing.
+pub enum LifecycleEffect {
     Nothing,
-    /// Make the actor; then comes [`Event::Loaded`] or [`Event::LoadFailed`].
+    /// Create the topic's actor, then report [`LifecycleEvent::Loaded`] or
+    /// [`LifecycleEvent::LoadFailed`].
     Load,
-    /// Start the actor that was made.
+    /// Start the topic actor that was just created.
     Start,
-    /// Hand the call to the actor.
+    /// Pass the request to the topic's actor.
     Serve,
-    /// Let the call wait for the next state.
+    /// Make the request wait until the topic's state changes.
     Wait,
-    /// Refuse the call; the state says why.
+    /// Reject the request. The topic's state gives the reason.
     Refuse,
-    /// Tell the actor to end; then comes [`Event::Ended`].
+    /// Stop the topic's actor, then report [`LifecycleEvent::Ended`].
     Stop,
 }
 
-/// The next state of a topic, and what is to be done.
-pub fn step(state: State, event: Event) -> (State, Effect) {
-    use Effect::{Load, Nothing, Refuse, Serve, Start, Stop, Wait};
-    use State::{Absent, Draining, Elsewhere, Held, Loading, Serving};
+/// Returns the next lifecycle state of a topic and the action that the broker must take.
+pub fn step(state: LifecycleState, event: LifecycleEvent) -> (LifecycleState, LifecycleEffect) {
+    use LifecycleEffect::{Load, Nothing, Refuse, Serve, Start, Stop, Wait};
+    use LifecycleState::{Absent, Draining, Elsewhere, Held, Loading, Serving};
     match (state, event) {
-        (Absent, Event::Needed) => (Loading, Load),
-        (Absent | Held, Event::Assigned(Some(node))) => (Elsewhere(node), Nothing),
+        (Absent, LifecycleEvent::Needed) => (Loading, Load),
+        (Absent | Held, LifecycleEvent::Assigned(Some(node))) => (Elsewhere(node), Nothing),
 
-        (Absent, Event::Hold) => (Held, Nothing),
-        (Held, Event::Needed) => (Held, Wait),
-        // Where it was deleted, or the broker stops, nothing is left to decide.
-        (Held, Event::Release | Event::Drain(Drain::Delete | Drain::Shutdown)) => (Absent, Nothing),
+        (Absent, LifecycleEvent::Hold) => (Held, Nothing),
+        (Held, LifecycleEvent::Needed) => (Held, Wait),
+        // Deletion or shutdown makes the hold unnecessary.
+        (Held, LifecycleEvent::Release | LifecycleEvent::Drain(DrainReason::Delete | DrainReason::Shutdown)) => (Absent, Nothing),
 
-        (Loading, Event::Needed) => (Loading, Wait),
-        (Loading, Event::Loaded) => (Serving, Start),
-        (Loading, Event::LoadFailed) => (Absent, Nothing),
-        // There is no actor yet that could be told; the one that is being made never starts.
-        (Loading, Event::Drain(why)) => (Draining(why), Nothing),
-        (Loading, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Nothing),
+        (Loading, LifecycleEvent::Needed) => (Loading, Wait),
+        (Loading, LifecycleEvent::Loaded) => (Serving, Start),
+        (Loading, LifecycleEvent::LoadFailed) => (Absent, Nothing),
+        // There is no actor to stop yet. The one being created will never be started.
+        (Loading, LifecycleEvent::Drain(reason)) => (Draining(reason), Nothing),
+        (Loading, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Nothing),
 
-        (Serving, Event::Needed) => (Serving, Serve),
-        (Serving, Event::Drain(why)) => (Draining(why), Stop),
-        (Serving, Event::Assigned(Some(node))) => (Draining(Drain::Move(node)), Stop),
-        // It failed. The next call makes another.
-        (Serving, Event::Ended) => (Absent, Nothing),
+        (Serving, LifecycleEvent::Needed) => (Serving, Serve),
+        (Serving, LifecycleEvent::Drain(reason)) => (Draining(reason), Stop),
+        (Serving, LifecycleEvent::Assigned(Some(node))) => (Draining(DrainReason::Move(node)), Stop),
+        // The actor failed. The next request creates a new one.
+        (Serving, LifecycleEvent::Ended) => (Absent, Nothing),
 
-        (Draining(Drain::Idle | Drain::Unload), Event::Needed) => (state, Wait),
-        (Draining(_), Event::Needed) => (state, Refuse),
-        (Draining(why), Event::Drain(other)) => (Draining(why.max(other)), Nothing),
-        (Draining(Drain::Idle | Drain::Unload | Drain::Move(_)), Event::Assigned(node)) => {
-            (Draining(node.map_or(Drain::Unload, Drain::Move)), Nothing)
+        (Draining(DrainReason::Idle | DrainReason::Unload), LifecycleEvent::Needed) => (state, Wait),
+        (Draining(_), LifecycleEvent::Needed) => (state, Refuse),
+        (Draining(reason), LifecycleEvent::Drain(other)) => (Draining(reason.max(other)), Nothing),
+        (Draining(DrainReason::Idle | DrainReason::Unload | DrainReason::Move(_)), LifecycleEvent::Assigned(node)) => {
+            (Draining(node.map_or(DrainReason::Unload, DrainReason::Move)), Nothing)
         }
-        (Draining(Drain::Move(node)), Event::Loaded | Event::LoadFailed | Event::Ended) => {
+        (Draining(DrainReason::Move(node)), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => {
             (Elsewhere(node), Nothing)
         }
-        (Draining(_), Event::Loaded | Event::LoadFailed | Event::Ended) => (Absent, Nothing),
+        (Draining(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Ended) => (Absent, Nothing),
 
-        (Elsewhere(_), Event::Needed) => (state, Refuse),
-        (Elsewhere(_), Event::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
+        (Elsewhere(_), LifecycleEvent::Needed) => (state, Refuse),
+        (Elsewhere(_), LifecycleEvent::Assigned(node)) => (node.map_or(Absent, Elsewhere), Nothing),
 
-        // News that come late, or of what is so already.
-        (Absent, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Loading, Event::Ended)
-        | (Serving, Event::Loaded | Event::LoadFailed)
-        | (Draining(Drain::Delete | Drain::Shutdown), Event::Assigned(_))
-        | (Elsewhere(_), Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Held, Event::Loaded | Event::LoadFailed | Event::Drain(_) | Event::Ended)
-        | (Absent | Held | Loading | Serving, Event::Assigned(None))
-        // It is in use, or somebody else's.
-        | (_, Event::Hold | Event::Release) => (state, Nothing),
+        // Ignore stale and redundant events.
+        (Absent, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Loading, LifecycleEvent::Ended)
+        | (Serving, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed)
+        | (Draining(DrainReason::Delete | DrainReason::Shutdown), LifecycleEvent::Assigned(_))
+        | (Elsewhere(_), LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Held, LifecycleEvent::Loaded | LifecycleEvent::LoadFailed | LifecycleEvent::Drain(_) | LifecycleEvent::Ended)
+        | (Absent | Held | Loading | Serving, LifecycleEvent::Assigned(None))
+        // A hold does not apply to a topic that is in use or assigned to another broker.
+        | (_, LifecycleEvent::Hold | LifecycleEvent::Release) => (state, Nothing),
     }
 }
 
@@ -150,64 +147,65 @@ mod tests {
     const TWO: NodeId = NodeId(2);
     const THREE: NodeId = NodeId(3);
 
-    const STATES: [State; 10] = [
-        State::Absent,
-        State::Held,
-        State::Loading,
-        State::Serving,
-        State::Draining(Drain::Idle),
-        State::Draining(Drain::Unload),
-        State::Draining(Drain::Move(TWO)),
-        State::Draining(Drain::Delete),
-        State::Draining(Drain::Shutdown),
-        State::Elsewhere(TWO),
+    const STATES: [LifecycleState; 10] = [
+        LifecycleState::Absent,
+        LifecycleState::Held,
+        LifecycleState::Loading,
+        LifecycleState::Serving,
+        LifecycleState::Draining(DrainReason::Idle),
+        LifecycleState::Draining(DrainReason::Unload),
+        LifecycleState::Draining(DrainReason::Move(TWO)),
+        LifecycleState::Draining(DrainReason::Delete),
+        LifecycleState::Draining(DrainReason::Shutdown),
+        LifecycleState::Elsewhere(TWO),
     ];
 
-    const EVENTS: [Event; 12] = [
-        Event::Needed,
-        Event::Hold,
-        Event::Release,
-        Event::Loaded,
-        Event::LoadFailed,
-        Event::Drain(Drain::Idle),
-        Event::Drain(Drain::Unload),
-        Event::Drain(Drain::Delete),
-        Event::Drain(Drain::Shutdown),
-        Event::Ended,
-        Event::Assigned(None),
-        Event::Assigned(Some(THREE)),
+    const EVENTS: [LifecycleEvent; 12] = [
+        LifecycleEvent::Needed,
+        LifecycleEvent::Hold,
+        LifecycleEvent::Release,
+        LifecycleEvent::Loaded,
+        LifecycleEvent::LoadFailed,
+        LifecycleEvent::Drain(DrainReason::Idle),
+        LifecycleEvent::Drain(DrainReason::Unload),
+        LifecycleEvent::Drain(DrainReason::Delete),
+        LifecycleEvent::Drain(DrainReason::Shutdown),
+        LifecycleEvent::Ended,
+        LifecycleEvent::Assigned(None),
+        LifecycleEvent::Assigned(Some(THREE)),
     ];
 
-    /// A state in a few letters.
-    fn short(state: State) -> &'static str {
+    /// Abbreviates a state for the transition table.
+    fn short(state: LifecycleState) -> &'static str {
         match state {
-            State::Absent => "absent",
-            State::Held => "held",
-            State::Loading => "loading",
-            State::Serving => "serving",
-            State::Draining(Drain::Idle) => "d:idle",
-            State::Draining(Drain::Unload) => "d:unload",
-            State::Draining(Drain::Move(THREE)) => "d:to 3",
-            State::Draining(Drain::Move(_)) => "d:to 2",
-            State::Draining(Drain::Delete) => "d:delete",
-            State::Draining(Drain::Shutdown) => "d:stop",
-            State::Elsewhere(THREE) => "at 3",
-            State::Elsewhere(_) => "at 2",
+            LifecycleState::Absent => "absent",
+            LifecycleState::Held => "held",
+            LifecycleState::Loading => "loading",
+            LifecycleState::Serving => "serving",
+            LifecycleState::Draining(DrainReason::Idle) => "d:idle",
+            LifecycleState::Draining(DrainReason::Unload) => "d:unload",
+            LifecycleState::Draining(DrainReason::Move(THREE)) => "d:to 3",
+            LifecycleState::Draining(DrainReason::Move(_)) => "d:to 2",
+            LifecycleState::Draining(DrainReason::Delete) => "d:delete",
+            LifecycleState::Draining(DrainReason::Shutdown) => "d:stop",
+            LifecycleState::Elsewhere(THREE) => "at 3",
+            LifecycleState::Elsewhere(_) => "at 2",
         }
     }
 
-    /// Every cell: the next state where it is another one, and the effect where there is one.
+    /// Checks the full transition table. A cell shows the next state (`-` if unchanged) and the
+    /// effect, if any.
     #[test]
     fn every_state_takes_every_event() {
-        let cell = |state: State, event: Event| {
+        let cell = |state: LifecycleState, event: LifecycleEvent| {
             let (next, effect) = step(state, event);
             let next = if next == state { "-" } else { short(next) };
             match effect {
-                Effect::Nothing => next.to_owned(),
+                LifecycleEffect::Nothing => next.to_owned(),
                 effect => format!("{next} {effect:?}"),
             }
         };
-        let row = |state: State| EVENTS.map(|event| cell(state, event)).join(", ");
+        let row = |state: LifecycleState| EVENTS.map(|event| cell(state, event)).join(", ");
         let rows: Vec<String> =
             STATES.iter().map(|state| format!("{}: {}", short(*state), row(*state))).collect();
         // Needed, Hold, Release, Loaded, LoadFailed, Drain(Idle, Unload, Delete, Shutdown), Ended,
@@ -227,19 +225,22 @@ mod tests {
         assert_eq!(rows, expected);
     }
 
-    /// Whatever happens in whatever order, an actor is made only where there is none.
+    /// Checks that no sequence of events starts a second actor for a topic.
     #[test]
     fn there_is_one_actor_at_most() {
-        // States that can be reached, each with how many actors there are.
-        let mut reached = vec![(State::Absent, 0_u32)];
+        // The reachable states, each with its number of running actors.
+        let mut reached = vec![(LifecycleState::Absent, 0_u32)];
         let mut at = 0;
         while let Some(&(state, actors)) = reached.get(at) {
             at += 1;
             for event in EVENTS {
                 let possible = match event {
-                    // An actor is made while nobody works, and ends while one does.
-                    Event::Loaded | Event::LoadFailed => actors == 0 && is_making(state),
-                    Event::Ended => actors == 1,
+                    // Loading completes only while no actor runs, and only a running actor can
+                    // exit.
+                    LifecycleEvent::Loaded | LifecycleEvent::LoadFailed => {
+                        actors == 0 && may_be_loading(state)
+                    }
+                    LifecycleEvent::Ended => actors == 1,
                     _ => true,
                 };
                 if !possible {
@@ -247,14 +248,20 @@ mod tests {
                 }
                 let (next, effect) = step(state, event);
                 let actors = match (event, effect) {
-                    (_, Effect::Start) => actors + 1,
-                    (Event::Ended, _) => actors - 1,
+                    (_, LifecycleEffect::Start) => actors + 1,
+                    (LifecycleEvent::Ended, _) => actors - 1,
                     _ => actors,
                 };
                 assert!(actors <= 1, "{state:?} and {event:?} start a second actor");
-                assert!(effect != Effect::Load || actors == 0, "{state:?} loads beside an actor");
-                let rests = matches!(next, State::Absent | State::Held | State::Elsewhere(_));
-                assert!(!rests || actors == 0, "{state:?} and {event:?} forget an actor");
+                assert!(
+                    effect != LifecycleEffect::Load || actors == 0,
+                    "{state:?} loads beside an actor"
+                );
+                let is_unloaded = matches!(
+                    next,
+                    LifecycleState::Absent | LifecycleState::Held | LifecycleState::Elsewhere(_)
+                );
+                assert!(!is_unloaded || actors == 0, "{state:?} and {event:?} forget an actor");
                 if !reached.contains(&(next, actors)) {
                     reached.push((next, actors));
                 }
@@ -263,7 +270,7 @@ mod tests {
         assert!(reached.len() > STATES.len(), "all states are reached, some with an actor");
     }
 
-    fn is_making(state: State) -> bool {
-        matches!(state, State::Loading | State::Draining(_))
+    fn may_be_loading(state: LifecycleState) -> bool {
+        matches!(state, LifecycleState::Loading | LifecycleState::Draining(_))
     }
 }

@@ -1,17 +1,15 @@
-//! Patterns: one text that names many topics.
+//! Wildcard patterns for topic names, used by every feature that selects several topics.
 //!
-//! `*` stands for one part, `**` at the end for any number of them, also for none: `/agents/*/inbox`,
-//! `/agents/emea/**` (which is also `/agents/emea` itself), `/**` for every topic. The namespace is a
-//! part like the others. Whatever names topics in bulk speaks this language and no other.
+//! `*` matches one part of a name, and a final `**` matches zero or more parts. Examples:
+//! `/agents/*/inbox`, `/agents/emea/**` (which also matches `/agents/emea`), and `/**` for all
+//! topics. The namespace is matched like any other part. A pattern that could match no topic is
+//! rejected.
 //!
-//! Patterns are ordered: of several that match a topic, the least is the most specific. Read from the
-//! left, the first part in which two differ decides: a name goes before `*`, and `*` before `**`.
-//!
-//! Law: a pattern is well formed and can match some topic; which of two comes first depends on their
-//! texts alone.
+//! Patterns sort from most to least specific. The leftmost differing part decides: a literal name
+//! sorts before `*`, and `*` before `**`.
 
 use crate::fault::Fault;
-use crate::name::{NamespaceName, TopicName, check_part, check_whole, impl_text};
+use crate::name::{NamespaceName, TopicName, check_part, check_total_len, impl_text};
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::fmt;
@@ -22,19 +20,19 @@ use std::sync::Arc;
 #[serde(try_from = "String", into = "String")]
 pub struct TopicPattern(Arc<str>);
 
-/// One part of a pattern, the more specific first.
+/// One slash-separated part of a pattern. Variants are ordered from most to least specific.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Part<'a> {
+enum PatternPart<'a> {
     Name(&'a str),
     One,
     Rest,
 }
 
 impl TopicPattern {
-    /// Parses `/agents/*/inbox`, `/agents/**` or the name of one topic.
+    /// Parses a pattern such as `/agents/*/inbox` or `/agents/**`, or a literal topic name.
     ///
     /// # Errors
-    /// [`Invalid`](crate::FaultKind::Invalid), saying what is wrong and what to write instead.
+    /// Returns [`Invalid`](crate::FaultKind::Invalid), stating the problem and the correct form.
     ///
     /// ```
     /// # use danube_core::{TopicName, TopicPattern};
@@ -44,16 +42,17 @@ impl TopicPattern {
     /// # Ok::<(), danube_core::Fault>(())
     /// ```
     pub fn parse(text: &str) -> Result<TopicPattern, Fault> {
-        check_whole("pattern", text)?;
-        let invalid =
-            |why: &str| Err(Fault::invalid(format!("pattern `{}` {why}", text.escape_debug())));
+        check_total_len("pattern", text)?;
+        let invalid = |reason: &str| {
+            Err(Fault::invalid(format!("pattern `{}` {reason}", text.escape_debug())))
+        };
         let Some(parts) = text.strip_prefix('/') else {
             return invalid("does not begin with a slash; write it as `/namespace/**`");
         };
         if !parts.contains('/') && parts != "**" {
             return invalid(
-                "matches no topic, as each has a namespace and a name; write `/namespace/**` for all \
-                 topics of a namespace, `/**` for all there are",
+                "matches no topic, because a topic has a namespace and a name; write \
+                 `/namespace/**` for all topics of a namespace, or `/**` for all topics",
             );
         }
         let mut parts = parts.split('/').peekable();
@@ -64,8 +63,8 @@ impl TopicPattern {
                 "**" => return invalid("has `**` before its end; write `*` for each part there"),
                 part if part.contains('*') => {
                     return invalid(
-                        "has a `*` beside other characters; it stands for a whole part: write `*` \
-                         alone between two slashes",
+                        "mixes `*` with other characters; `*` stands for a whole part, so \
+                         write it alone between two slashes",
                     );
                 }
                 part => check_part("pattern", text, part)?,
@@ -74,43 +73,41 @@ impl TopicPattern {
         Ok(TopicPattern(text.into()))
     }
 
-    /// The pattern as it is written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The namespace, if it is the same for all topics that this can match.
+    /// Returns the pattern's namespace, or `None` if its first part is a wildcard.
     pub fn namespace(&self) -> Option<NamespaceName> {
         match self.parts().next() {
-            Some(Part::Name(name)) => NamespaceName::parse(name).ok(),
+            Some(PatternPart::Name(name)) => NamespaceName::parse(name).ok(),
             _ => None,
         }
     }
 
-    fn parts(&self) -> impl Iterator<Item = Part<'_>> {
+    fn parts(&self) -> impl Iterator<Item = PatternPart<'_>> {
         self.0[1..].split('/').map(|part| match part {
-            "*" => Part::One,
-            "**" => Part::Rest,
-            name => Part::Name(name),
+            "*" => PatternPart::One,
+            "**" => PatternPart::Rest,
+            name => PatternPart::Name(name),
         })
     }
 
-    /// Whether `topic` is one of those that this names.
     pub fn matches(&self, topic: &TopicName) -> bool {
         let mut names = topic.parts();
         for part in self.parts() {
             match (part, names.next()) {
-                (Part::Rest, _) => return true,
-                (Part::One, Some(_)) => {}
-                (Part::Name(wanted), Some(name)) if wanted == name => {}
+                (PatternPart::Rest, _) => return true,
+                (PatternPart::One, Some(_)) => {}
+                (PatternPart::Name(literal), Some(name)) if literal == name => {}
                 _ => return false,
             }
         }
         names.next().is_none()
     }
 
-    /// The topic, if this can match no other.
-    pub fn only(&self) -> Option<TopicName> {
+    /// Returns the one topic that this pattern matches, or `None` if it has a wildcard.
+    pub fn as_literal(&self) -> Option<TopicName> {
         TopicName::parse(&self.0).ok()
     }
 }
@@ -145,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_patterns_are_refused_with_a_way_out() {
+    fn malformed_patterns_are_rejected_with_a_remedy() {
         for (text, reason) in [
             ("", "begin with a slash"),
             ("agents/**", "begin with a slash"),
@@ -196,7 +193,8 @@ mod tests {
         assert_eq!(patterns.each_ref().map(TopicPattern::as_str), sorted);
     }
 
-    /// The same by trying every length that `**` could have.
+    /// Matches a pattern by trying every length that `**` could have, as a reference
+    /// implementation.
     fn naive(pattern: &str, topic: &str) -> bool {
         let topic: Vec<&str> = topic.split('/').collect();
         let is_like = |pattern: String| {
@@ -221,7 +219,7 @@ mod tests {
             if let Ok(pattern) = TopicPattern::parse(&text) {
                 let name = TopicName::parse(&topic).expect("well formed");
                 prop_assert_eq!(pattern.matches(&name), naive(&text, &topic));
-                prop_assert_eq!(pattern.only().is_some(), !text.contains('*'));
+                prop_assert_eq!(pattern.as_literal().is_some(), !text.contains('*'));
             }
         }
 
@@ -232,7 +230,7 @@ mod tests {
         ) {
             let name = TopicName::parse(&topic).expect("well formed");
             let itself = pattern(&topic);
-            prop_assert_eq!(itself.only(), Some(name.clone()));
+            prop_assert_eq!(itself.as_literal(), Some(name.clone()));
             if let Ok(pattern) = TopicPattern::parse(&text) && pattern.matches(&name) {
                 prop_assert!(itself <= pattern);
             }

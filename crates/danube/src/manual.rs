@@ -1,5 +1,4 @@
-//! `danube completions` and `danube man`: what shells and `man` read, made from the command line
-//! itself.
+//! `danube completions` and `danube man`, both generated from the clap definitions.
 
 #[cfg(test)]
 mod unlisted;
@@ -21,15 +20,12 @@ pub struct Completions {
 /// Flags of `danube man`.
 #[derive(Debug, clap::Args)]
 pub struct Manual {
-    /// The directory that the pages are written to; made if missing
+    /// Output directory, created if missing
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
-/// Prints the script.
-///
-/// # Errors
-/// When stdout cannot be written.
+/// Prints the shell completion script.
 pub fn completions(arguments: &Completions) -> Result<(), Failure> {
     let shell = arguments.shell.to_string();
     let script = complete::script(&shell)
@@ -37,18 +33,15 @@ pub fn completions(arguments: &Completions) -> Result<(), Failure> {
     output::line(script.trim_end())
 }
 
-/// Writes one page for each command and verb.
-///
-/// # Errors
-/// When the directory cannot be written.
+/// Writes one man page for each command and subcommand.
 pub fn pages(arguments: &Manual, mut command: Command) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    std::fs::create_dir_all(dir).map_err(|error| cannot(dir, &error))?;
+    std::fs::create_dir_all(dir).map_err(|error| write_failure(dir, &error))?;
     command.build();
     write(dir, &command, "danube")
 }
 
-fn cannot(path: &Path, error: &std::io::Error) -> Failure {
+fn write_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::refused(format!("`{}` cannot be written: {error}", path.display()))
 }
 
@@ -56,7 +49,9 @@ fn write(dir: &Path, command: &Command, name: &str) -> Result<(), Failure> {
     let path = dir.join(format!("{name}.1"));
     let mut page = Vec::new();
     let rendered = clap_mangen::Man::new(command.clone()).title(name).render(&mut page);
-    rendered.and_then(|()| std::fs::write(&path, page)).map_err(|error| cannot(&path, &error))?;
+    rendered
+        .and_then(|()| std::fs::write(&path, page))
+        .map_err(|error| write_failure(&path, &error))?;
     for inner in
         command.get_subcommands().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
     {

@@ -1,7 +1,7 @@
-//! YAML of the user's files into typed values, and results as YAML.
+//! Deserializes YAML files and prints results as YAML.
 //!
-//! Text becomes a tree whose every node knows its line (`danube_catalog::manifest`, as for manifests);
-//! this hands the tree to serde. Law: an error names the key and the line.
+//! The catalog's manifest parser builds a tree with line numbers, so every error names its key and
+//! line.
 
 use danube_catalog::manifest::{self, Node, NodeValue};
 use serde::de::value::{MapDeserializer, SeqDeserializer};
@@ -10,10 +10,7 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use serde_json::Value;
 use std::fmt;
 
-/// Reads a file with one document; `None` where it has nothing.
-///
-/// # Errors
-/// What is wrong, with key and line.
+/// Parses a single YAML document. Returns `None` for an empty file; errors name the key and line.
 pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
     let documents = manifest::read_settings(text).map_err(|problem| {
         let line = problem.at.map_or_else(String::new, |at| format!(" at line {}", at.line));
@@ -21,9 +18,8 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
     })?;
     match documents.as_slice() {
         [] => Ok(None),
-        [document] => {
-            Option::<T>::deserialize(At(document, None)).map_err(|error| error.to_string())
-        }
+        [document] => Option::<T>::deserialize(NodeDeserializer(document, None))
+            .map_err(|error| error.to_string()),
         [_, second, ..] => {
             Err(format!("there is a second document at line {}; one is read", second.at.line))
         }
@@ -40,11 +36,11 @@ fn whole_number(word: &str) -> Result<u64, std::num::ParseIntError> {
     }
 }
 
-/// A node, and its key if it has one.
+/// Serde deserializer over a YAML node and its mapping key, if any.
 #[derive(Clone, Copy)]
-struct At<'a>(&'a Node, Option<&'a Node>);
+struct NodeDeserializer<'a>(&'a Node, Option<&'a Node>);
 
-/// What serde says, and where.
+/// A deserialization error with its key path and line number.
 #[derive(Debug)]
 struct Error {
     keys: String,
@@ -53,7 +49,7 @@ struct Error {
 }
 
 impl Error {
-    fn within(mut self, At(node, key): At<'_>) -> Error {
+    fn within(mut self, NodeDeserializer(node, key): NodeDeserializer<'_>) -> Error {
         if let Some(NodeValue::Plain(key) | NodeValue::Text(key)) = key.map(|key| &key.value) {
             let dot = if self.keys.is_empty() { "" } else { "." };
             self.keys = format!("{}{dot}{}", key.escape_debug(), self.keys);
@@ -81,7 +77,7 @@ impl serde::de::Error for Error {
     }
 }
 
-impl<'de> IntoDeserializer<'de, Error> for At<'de> {
+impl<'de> IntoDeserializer<'de, Error> for NodeDeserializer<'de> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -89,7 +85,7 @@ impl<'de> IntoDeserializer<'de, Error> for At<'de> {
     }
 }
 
-impl<'de> Deserializer<'de> for At<'de> {
+impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -102,24 +98,26 @@ impl<'de> Deserializer<'de> for At<'de> {
                     ("false" | "False" | "FALSE", ..) => visitor.visit_bool(false),
                     (_, Ok(whole), ..) => visitor.visit_u64(whole),
                     (_, _, Ok(negative), _) => visitor.visit_i64(negative),
-                    // Not what is `inf` or `nan`.
+                    // Require a digit, so that `inf` and `nan` stay strings.
                     (word, _, _, Ok(broken)) if word.contains(|c: char| c.is_ascii_digit()) => {
                         visitor.visit_f64(broken)
                     }
                     _ => visitor.visit_borrowed_str(word),
                 }
             }
-            NodeValue::List(nodes) => {
-                visitor.visit_seq(SeqDeserializer::new(nodes.iter().map(|node| At(node, None))))
-            }
-            NodeValue::Map(pairs) => visitor.visit_map(MapDeserializer::new(
-                pairs.iter().map(|(key, value)| (At(key, None), At(value, Some(key)))),
+            NodeValue::List(nodes) => visitor.visit_seq(SeqDeserializer::new(
+                nodes.iter().map(|node| NodeDeserializer(node, None)),
             )),
+            NodeValue::Map(pairs) => {
+                visitor.visit_map(MapDeserializer::new(pairs.iter().map(|(key, value)| {
+                    (NodeDeserializer(key, None), NodeDeserializer(value, Some(key)))
+                })))
+            }
         };
         visited.map_err(|error| error.within(self))
     }
 
-    /// A word is text where text is wanted, whatever it looks like.
+    /// Treats any unquoted scalar as a string, even one that looks like a number.
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match &self.0.value {
             NodeValue::Plain(word) => {
@@ -153,7 +151,7 @@ impl<'de> Deserializer<'de> for At<'de> {
     ) -> Result<V::Value, Error> {
         match self.0.value {
             NodeValue::Null => {
-                let nothing = std::iter::empty::<(At<'de>, At<'de>)>();
+                let nothing = std::iter::empty::<(NodeDeserializer<'de>, NodeDeserializer<'de>)>();
                 visitor.visit_map(MapDeserializer::new(nothing))
             }
             _ => self.deserialize_any(visitor),
@@ -166,17 +164,17 @@ impl<'de> Deserializer<'de> for At<'de> {
     }
 }
 
-/// A document as YAML, with a line end.
+/// Renders `document` as YAML with a trailing newline.
 pub fn write(document: &Value) -> String {
     let mut text = String::new();
-    put(document, 0, &mut text);
+    write_value(document, 0, &mut text);
     text
 }
 
-/// Writes `value` behind what stands before it on its line.
-fn put(value: &Value, depth: usize, text: &mut String) {
+/// Appends `value` to `text`, continuing the current line.
+fn write_value(value: &Value, depth: usize, text: &mut String) {
     let begin = |text: &mut String, at: usize| {
-        // The first entry of a list's entry stands behind its dash.
+        // The first entry inside a list item goes on the line of the dash.
         if at > 0 || !text.ends_with("- ") {
             if !text.is_empty() && !text.ends_with('\n') {
                 text.push('\n');
@@ -192,14 +190,14 @@ fn put(value: &Value, depth: usize, text: &mut String) {
                 let nested = matches!(value, Value::Object(fields) if !fields.is_empty())
                     || matches!(value, Value::Array(entries) if !entries.is_empty());
                 text.push_str(if nested { ":" } else { ": " });
-                put(value, depth + 1, text);
+                write_value(value, depth + 1, text);
             }
         }
         Value::Array(entries) if !entries.is_empty() => {
             for (at, entry) in entries.iter().enumerate() {
                 begin(text, at);
                 text.push_str("- ");
-                put(entry, depth + 1, text);
+                write_value(entry, depth + 1, text);
             }
         }
         other => {
@@ -209,7 +207,7 @@ fn put(value: &Value, depth: usize, text: &mut String) {
     }
 }
 
-/// As it is where nobody can take it for anything else, else in quotes as JSON has them.
+/// Renders a scalar, with JSON quoting unless it is unambiguous as plain YAML.
 fn scalar(value: &Value) -> String {
     const WORDS: [&str; 9] = ["true", "false", "null", "yes", "no", "on", "off", "y", "n"];
     let is_plain = |text: &str| {

@@ -1,12 +1,11 @@
-//! The one secret that the brokers of a cluster share, and what follows from it.
+//! The secret shared by a cluster's brokers, and the keys derived from it.
 //!
-//! The key of the certificate authority and the secret of tokens are derived (HKDF-SHA256, RFC 5869), so
-//! every broker that knows the secret has the same of both before it has spoken to anybody, and no file
-//! travels.
+//! The CA key and the token secret are derived with HKDF-SHA256 (RFC 5869), so every broker
+//! computes the same keys without exchanging any.
 //!
-//! Law: the same secret gives the same keys in every version; a test has them written down.
+//! Invariant: the same secret yields the same keys in every version. A test pins them.
 
-use crate::certificate::Authority;
+use crate::certificate::ClusterCa;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use p256::SecretKey;
@@ -16,20 +15,21 @@ use ring::rand::{SecureRandom, SystemRandom};
 use std::fmt;
 use zeroize::Zeroizing;
 
-/// Shortest secret, in characters: 32 of base64 are 192 bits.
+/// Minimum length of a cluster secret in characters. 32 base64 characters hold 192 bits.
 pub const CLUSTER_SECRET_LEN_MIN: usize = 32;
-/// Bytes of everything that is derived.
+/// Length in bytes of each derived key and of a generated secret.
 const DERIVED_LEN: usize = 32;
 
-/// Why a secret is not taken.
+/// The cluster secret is too short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("has {len} characters and needs {CLUSTER_SECRET_LEN_MIN}")]
+#[error("has {len} characters and needs at least {CLUSTER_SECRET_LEN_MIN}")]
 pub struct ClusterSecretError {
-    /// Its length.
+    /// Length of the rejected secret in characters.
     pub len: usize,
 }
 
-/// The secret.
+/// The secret shared by all brokers of a cluster, from which the CA key and token secret are
+/// derived.
 #[derive(Clone)]
 pub struct ClusterSecret(Zeroizing<String>);
 
@@ -40,10 +40,10 @@ impl fmt::Debug for ClusterSecret {
 }
 
 impl ClusterSecret {
-    /// The secret that `text` is; white space around it is none of it.
+    /// Parses a cluster secret, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// [`ClusterSecretError`] for one that could be guessed.
+    /// Fails if it is shorter than [`CLUSTER_SECRET_LEN_MIN`].
     pub fn new(text: &str) -> Result<ClusterSecret, ClusterSecretError> {
         let text = text.trim();
         match text.chars().count() {
@@ -52,38 +52,39 @@ impl ClusterSecret {
         }
     }
 
-    /// One that nobody knows yet.
+    /// Generates a random cluster secret.
     pub fn generate() -> ClusterSecret {
         let mut bytes = Zeroizing::new([0; DERIVED_LEN]);
         SystemRandom::new().fill(&mut *bytes).expect("the system has random numbers");
         ClusterSecret(Zeroizing::new(BASE64.encode(bytes.as_slice())))
     }
 
-    /// Its text, for the file that keeps it.
+    /// Returns the secret in plain text, for writing it to its file.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// What signs the certificates of all brokers.
-    pub fn authority(&self) -> Authority {
-        // One in 2^32 is no number that can be a key.
+    /// Derives the certificate authority that signs the certificates of all brokers.
+    pub fn authority(&self) -> ClusterCa {
+        // About 1 in 2^32 values is not a valid P-256 scalar, so retry with a counter.
         let key = (0u8..).find_map(|attempt| {
             let bytes = self.derive(&[b"certificate authority", &[attempt]]);
             SecretKey::from_slice(&*bytes).ok()
         });
-        let key = key.expect("one of 256 is a key").to_pkcs8_der();
-        Authority::new(key.expect("a key can be written down").as_bytes())
+        let key = key.expect("one of 256 attempts yields a valid key").to_pkcs8_der();
+        ClusterCa::new(key.expect("a P-256 key encodes as PKCS #8").as_bytes())
     }
 
-    /// What signs the tokens of the cluster, as text that can be handed to tools.
+    /// Derives the secret that signs the cluster's tokens, as base64 text that external tools can
+    /// use.
     pub fn token_secret(&self) -> Zeroizing<String> {
         Zeroizing::new(BASE64.encode(self.derive(&[b"tokens"]).as_slice()))
     }
 
-    fn derive(&self, what: &[&[u8]]) -> Zeroizing<[u8; DERIVED_LEN]> {
+    fn derive(&self, info: &[&[u8]]) -> Zeroizing<[u8; DERIVED_LEN]> {
         let root: Prk = Salt::new(HKDF_SHA256, b"danube cluster").extract(self.0.as_bytes());
         let mut derived = Zeroizing::new([0; DERIVED_LEN]);
-        let filled = root.expand(what, HKDF_SHA256).and_then(|key| key.fill(&mut *derived));
+        let filled = root.expand(info, HKDF_SHA256).and_then(|key| key.fill(&mut *derived));
         filled.expect("as long as the digest");
         derived
     }
@@ -96,7 +97,7 @@ mod tests {
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
     #[test]
-    fn a_secret_gives_the_same_keys_for_ever() {
+    fn derived_keys_are_pinned() {
         let secret = ClusterSecret::new(SECRET).expect("long enough");
         assert_eq!(*secret.token_secret(), "uShl7Qsdp-NpZscs9Wzl4ZG2eYEsfBd2qSEVJRjDSlM");
         assert_eq!(
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_secret_is_refused_and_a_made_one_is_not_shown() {
+    fn short_secret_is_rejected_and_debug_hides_the_secret() {
         assert_eq!(ClusterSecret::new(&SECRET[1..]).unwrap_err(), ClusterSecretError { len: 31 });
         let made = ClusterSecret::generate();
         assert!(ClusterSecret::new(made.expose()).is_ok());

@@ -1,10 +1,11 @@
-//! Secrets, tokens and certificates.
+//! Secrets, authentication tokens, TLS certificates and the audit log's hash chain.
 //!
-//! A [`TokenKey`] makes and reads the tokens that say who calls; a [`ClusterSecret`] is what all keys of a
-//! cluster follow from; a [`TlsServer`] shows a broker's [`Certificate`]. What a caller may do is decided by the
-//! catalog; where secrets come from, by the binary. Cryptography is that of libraries.
+//! A [`TokenKey`] issues and verifies tokens, a [`ClusterSecret`] derives a cluster's keys, and a
+//! [`TlsServer`] presents a broker's [`Certificate`]. Authorization is decided by the catalog. All
+//! cryptographic primitives come from libraries.
 //!
-//! Law: no secret is printed, and what is read from a client ends in a principal or an error.
+//! Invariant: secrets are never printed, and any client input yields a principal or an error, never
+//! a panic.
 
 mod audit;
 mod certificate;
@@ -13,12 +14,13 @@ mod cluster;
 pub mod fuzzing;
 mod token;
 
-pub use audit::{AuditEntry, AuditLine, Chain, ChainError};
+pub use audit::{AuditChain, AuditChainError, AuditEntry, AuditLine};
 pub use certificate::{
-    Authority, BrokerTrust, Certificate, CertificateError, NoBroker, Pem, TlsServer, expiry,
+    BrokerTrust, Certificate, CertificateError, ClusterCa, PeerAuthError, PemKeyPair, TlsServer,
+    expiry,
 };
 pub use cluster::{CLUSTER_SECRET_LEN_MIN, ClusterSecret, ClusterSecretError};
 pub use rustls::pki_types::{CertificateDer, ServerName};
 pub use token::{
-    Issued, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenError, TokenKey, TokenKeyError, TokenOf,
+    IssuedToken, SECRET_LEN_MIN, TOKEN_LEN_MAX, TokenClaims, TokenError, TokenKey, TokenKeyError,
 };

@@ -1,8 +1,9 @@
-//! What the consensus thread shows to everybody else.
+//! The catalog view and change notifications that the Raft thread publishes to the rest of the
+//! broker.
 //!
-//! Law: who is told of a revision finds it in the view.
+//! Invariant: the view is updated before watchers are notified of a revision.
 
-use crate::types::EngineMetrics;
+use crate::types::RaftMetrics;
 use danube_catalog::Catalog;
 use danube_core::{Fault, NodeId, TopicId};
 use std::sync::atomic::AtomicU64;
@@ -10,65 +11,65 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use tokio::sync::watch;
 
-/// The applied catalog, its revision, and the reason why applying stopped, if it did.
+/// State that the Raft thread shares with readers: the applied catalog, change notifications, and
+/// any fatal error.
 #[derive(Debug)]
-pub(crate) struct Published {
+pub(crate) struct PublishedState {
     view: RwLock<Arc<Catalog>>,
-    /// The last revision that brokers have to act upon.
+    /// Log index of the last catalog change that brokers must act on.
     revision: watch::Sender<u64>,
-    /// The number that the next topic gets.
+    /// The id that the next created topic will get.
     next_topic: watch::Sender<TopicId>,
-    /// How often it changed who may do what.
+    /// Count of changes to the authorization settings.
     security: watch::Sender<u64>,
     is_closing: watch::Sender<bool>,
     stopped: OnceLock<Fault>,
-    engine: OnceLock<Engine>,
+    raft: OnceLock<RaftStatsSource>,
     snapshot_bytes: AtomicU64,
 }
 
-/// What the consensus engine tells of itself.
+/// Source of the Raft statistics in [`MetaStats`].
 #[derive(Debug)]
-struct Engine {
-    metrics: watch::Receiver<EngineMetrics>,
-    /// The term before this start.
+struct RaftStatsSource {
+    metrics: watch::Receiver<RaftMetrics>,
+    /// The Raft term when this process started.
     term_before: u64,
 }
 
-/// How the consensus stands.
+/// Raft statistics of this broker's catalog replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct MetaStats {
-    /// The current term; it grows with each election.
+    /// The current Raft term.
     pub term: u64,
-    /// Elections since this process started.
+    /// Number of Raft terms begun since this process started.
     pub elections: u64,
-    /// Index of the last entry of the log here.
+    /// Index of the last entry in the local Raft log.
     pub last_log_index: u64,
-    /// Index of the last entry that the catalog here has.
+    /// Index of the last Raft log entry applied to the local catalog.
     pub applied_index: u64,
-    /// Bytes of the latest snapshot; 0 while there is none.
+    /// Size of the latest catalog snapshot in bytes, or 0 if there is none.
     pub snapshot_bytes: u64,
-    /// Whether this node leads.
-    pub leads: bool,
-    /// Who does, if anybody is known to.
+    pub is_leader: bool,
+    /// The current Raft leader, if known.
     pub leader: Option<NodeId>,
 }
 
-impl Published {
-    pub(crate) fn new() -> Published {
-        Published {
+impl PublishedState {
+    pub(crate) fn new() -> PublishedState {
+        PublishedState {
             view: RwLock::new(Arc::new(Catalog::default())),
             revision: watch::Sender::new(0),
             next_topic: watch::Sender::new(TopicId(0)),
             security: watch::Sender::new(0),
             is_closing: watch::Sender::new(false),
             stopped: OnceLock::new(),
-            engine: OnceLock::new(),
+            raft: OnceLock::new(),
             snapshot_bytes: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn view(&self) -> Arc<Catalog> {
-        // Nothing can go wrong halfway while it is held, so a poisoned lock has a whole value.
+        // No update can panic halfway, so a poisoned lock still holds a valid value.
         Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -84,21 +85,22 @@ impl Published {
         self.security.subscribe()
     }
 
-    /// Shows `catalog`, which is that of log index `revision`; tells of it where brokers have to act
-    /// upon it.
-    pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, is_followed: bool) {
-        let shown = Arc::new(catalog.clone());
-        *self.view.write().unwrap_or_else(PoisonError::into_inner) = shown;
+    /// Publishes `catalog`, applied up to log index `revision`, as the current view. Revision
+    /// watchers are notified only if `needs_action` is set.
+    pub(crate) fn publish(&self, catalog: &Catalog, revision: u64, needs_action: bool) {
+        let view = Arc::new(catalog.clone());
+        *self.view.write().unwrap_or_else(PoisonError::into_inner) = view;
         let next = catalog.next_topic();
-        self.next_topic.send_if_modified(|known| std::mem::replace(known, next) != next);
+        self.next_topic.send_if_modified(|current| std::mem::replace(current, next) != next);
         let changes = catalog.security_changes();
-        self.security.send_if_modified(|known| std::mem::replace(known, changes) != changes);
-        if is_followed {
+        self.security.send_if_modified(|current| std::mem::replace(current, changes) != changes);
+        if needs_action {
             self.revision.send_replace(revision);
         }
     }
 
-    /// Keeps the first reason why applying stopped; what follows are its consequences.
+    /// Records and logs the fatal error that stopped the catalog. Only the first is kept, since
+    /// later ones are its consequences.
     pub(crate) fn stop(&self, reason: Fault) {
         self.stopped.get_or_init(|| {
             tracing::error!("{}", reason.message);
@@ -106,40 +108,44 @@ impl Published {
         });
     }
 
-    /// Says that the catalog is about to be closed.
+    /// Signals that the catalog is closing.
     pub(crate) fn close(&self) {
         self.is_closing.send_replace(true);
     }
 
-    /// Waits until it is.
+    /// Waits until the catalog starts closing.
     pub(crate) async fn closing(&self) {
         let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
     }
 
-    /// Where the engine's own figures come from, from now on.
-    pub(crate) fn follow(&self, metrics: watch::Receiver<EngineMetrics>, term_before: u64) {
-        let _ = self.engine.set(Engine { metrics, term_before });
+    /// Sets the Raft metrics from which [`MetaStats`] are computed.
+    pub(crate) fn set_metrics_source(
+        &self,
+        metrics: watch::Receiver<RaftMetrics>,
+        term_before: u64,
+    ) {
+        let _ = self.raft.set(RaftStatsSource { metrics, term_before });
     }
 
-    /// Notes how long the latest snapshot is.
-    pub(crate) fn snapshot_len(&self, bytes: usize) {
+    /// Records the size of the latest snapshot for statistics.
+    pub(crate) fn set_snapshot_bytes(&self, bytes: usize) {
         self.snapshot_bytes.store(bytes as u64, Relaxed);
     }
 
     pub(crate) fn stats(&self) -> MetaStats {
         let snapshot_bytes = self.snapshot_bytes.load(Relaxed);
-        let Some(engine) = self.engine.get() else {
+        let Some(raft) = self.raft.get() else {
             return MetaStats { snapshot_bytes, ..MetaStats::default() };
         };
-        let shown = engine.metrics.borrow();
+        let metrics = raft.metrics.borrow();
         MetaStats {
-            term: shown.current_term,
-            elections: shown.current_term.saturating_sub(engine.term_before),
-            last_log_index: shown.last_log_index.unwrap_or(0),
-            applied_index: shown.last_applied.map_or(0, |applied| applied.index),
+            term: metrics.current_term,
+            elections: metrics.current_term.saturating_sub(raft.term_before),
+            last_log_index: metrics.last_log_index.unwrap_or(0),
+            applied_index: metrics.last_applied.map_or(0, |applied| applied.index),
             snapshot_bytes,
-            leads: shown.current_leader == Some(shown.id),
-            leader: shown.current_leader.map(NodeId),
+            is_leader: metrics.current_leader == Some(metrics.id),
+            leader: metrics.current_leader.map(NodeId),
         }
     }
 

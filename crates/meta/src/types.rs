@@ -1,4 +1,4 @@
-//! The consensus library's types, filled in.
+//! openraft type configuration and aliases.
 
 use danube_catalog::change::Outcome;
 use danube_core::Fault;
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use std::io::Cursor;
 
 openraft::declare_raft_types!(
-    /// What the consensus library carries for us.
+    /// The request, response and node types that the catalog uses with openraft.
     pub(crate) Types:
-        D = Batch,
+        D = CommandBatch,
         R = Vec<Result<Outcome, Fault>>,
         NodeId = u64,
         Node = openraft::BasicNode,
@@ -16,14 +16,14 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>,
 );
 
-/// Commands that share one log entry, and so one write to the device.
+/// Catalog commands that share one Raft log entry and therefore one fsync.
 ///
-/// They stay in their stored form until they are applied: a broker may keep and pass on commands
-/// that it cannot read itself, and stops only where it would have to apply one.
+/// Commands stay encoded until they are applied, so a broker can store and replicate commands from
+/// a newer version and stops only when it must apply one.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Batch {
-    /// As [`Command::encode`](danube_catalog::change::Command::encode) made them.
+pub(crate) struct CommandBatch {
+    /// Commands encoded by [`Command::encode`](danube_catalog::change::Command::encode).
     pub commands: Vec<serde_json::Value>,
 }
 
@@ -34,5 +34,5 @@ pub(crate) type Membership = openraft::StoredMembership<u64, openraft::BasicNode
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<u64, openraft::BasicNode>;
 pub(crate) type Snapshot = openraft::Snapshot<Types>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
-pub(crate) type EngineMetrics = openraft::RaftMetrics<u64, openraft::BasicNode>;
+pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, openraft::BasicNode>;
 pub(crate) type Raft = openraft::Raft<Types>;

@@ -1,9 +1,10 @@
-//! Documents of arguments, as programs and forms send them, and the line that a person would type.
+//! Converts JSON arguments, as sent by MCP clients and console forms, into a call and into the
+//! equivalent `danube ctl` command.
 //!
-//! Law: a document is the line that it stands for, so a program may do what a person may, and the line
-//! that is shown is the call that was made.
+//! Invariant: JSON arguments go through the same parser as the command line, so both accept the
+//! same input and the displayed command is the call that was made.
 
-use crate::contract::is_for_the_command_line;
+use crate::contract::is_cli_only;
 use crate::error::OpError;
 use crate::operation::{Call, Op};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -12,22 +13,23 @@ use danube_core::text::{message, shell_flag, shell_word};
 use serde_json::{Map, Value};
 use std::error::Error;
 
-/// The text that a person has in a file.
+/// The argument that carries a manifest's text. On the command line it is a file instead.
 const MANIFEST: &str = "manifest";
 
 /// Longest value that a displayed command spells out, in bytes.
 const VALUE_LEN_MAX: usize = 4_096;
 
-/// Arguments that a program knows under other names: an operation's name, then the program's.
-pub(crate) type Renamed = &'static [(&'static str, &'static str)];
+/// Argument renames for an MCP tool, as pairs of the operation's name and the tool's name for the
+/// argument.
+pub(crate) type ArgumentRenames = &'static [(&'static str, &'static str)];
 
-/// One value of one argument: its flag, if it has one, and the value, if it takes one.
-type Word<'a> = (Option<&'a str>, Option<String>);
+/// One command-line argument: its long flag (none if positional) and its value (none for a switch).
+type CliArgument<'a> = (Option<&'a str>, Option<String>);
 
 impl Op {
-    /// `danube ctl topics seek /default/jobs -s workers --to offset:80`, for a document of
-    /// arguments as [`Op::read`] takes it. What is not set is left out. A manifest is a file.
-    /// Secrets are redacted, and a very long value is replaced by its length.
+    /// Returns the `danube ctl` command that is equivalent to the JSON `arguments`. Unset arguments
+    /// are omitted and a manifest is shown as a file. Secrets are redacted, and a very long value
+    /// is replaced by its length.
     pub fn command_line(&self, arguments: &Map<String, Value>) -> String {
         let (noun, verb) = self.spec.path;
         let mut line = String::from("danube ctl");
@@ -39,7 +41,7 @@ impl Op {
             _ => value,
         };
         let (mut operands, mut flags) = (Vec::new(), String::new());
-        for (flag, value) in words(&self.command(), &self.redact(arguments)) {
+        for (flag, value) in cli_arguments(&self.command(), &self.redact(arguments)) {
             match (flag, value.map(shown)) {
                 (Some(MANIFEST), _) => flags += " -f manifest.yaml",
                 (Some(flag), None) => flags += &format!(" --{flag}"),
@@ -55,10 +57,10 @@ impl Op {
         }
     }
 
-    /// A call from a document of arguments, as a program sends it.
+    /// Parses a JSON object of arguments into a call of this operation.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A usage error if the arguments are invalid.
     pub fn read(&'static self, arguments: Value) -> Result<Call, OpError> {
         match arguments {
             Value::Object(arguments) => self.read_as(&arguments, &[]),
@@ -66,16 +68,17 @@ impl Op {
         }
     }
 
-    /// The same for a program that has other names for some arguments; it is told of them by those.
+    /// Parses JSON arguments like [`Op::read`], but error messages use the argument names in
+    /// `renamed`.
     pub(crate) fn read_as(
         &'static self,
         arguments: &Map<String, Value>,
-        renamed: Renamed,
+        renamed: ArgumentRenames,
     ) -> Result<Call, OpError> {
         let mut command = self.command().no_binary_name(true);
         command.build();
         let (flagged, bare): (Vec<_>, Vec<_>) =
-            words(&command, arguments).into_iter().partition(|(flag, _)| flag.is_some());
+            cli_arguments(&command, arguments).into_iter().partition(|(flag, _)| flag.is_some());
         let flagged = flagged.into_iter().map(|(flag, value)| {
             let value = value.map(|value| format!("={value}")).unwrap_or_default();
             format!("--{}{value}", flag.unwrap_or_default())
@@ -85,25 +88,29 @@ impl Op {
         let parsed = command.clone().try_get_matches_from(line);
         parsed
             .and_then(|matches| self.parse(&matches))
-            .map_err(|error| OpError::usage(told(&command, &error, renamed)))
+            .map_err(|error| OpError::usage(describe_parse_error(&command, &error, renamed)))
     }
 }
 
-/// What a document says, in the order in which it is typed: what has no flag stands first.
-pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) -> Vec<Word<'a>> {
+/// Converts JSON arguments to command-line arguments, positional ones first. Default values are
+/// omitted.
+pub(crate) fn cli_arguments<'a>(
+    command: &'a Command,
+    arguments: &Map<String, Value>,
+) -> Vec<CliArgument<'a>> {
     let (bare, flagged): (Vec<_>, Vec<_>) =
         command.get_arguments().partition(|argument| argument.is_positional());
     let mut words = Vec::new();
     for argument in bare.into_iter().chain(flagged) {
         let id = argument.get_id().as_str();
-        let Some(value) = arguments.get(id).filter(|_| !is_for_the_command_line(id)) else {
+        let Some(value) = arguments.get(id).filter(|_| !is_cli_only(id)) else {
             continue;
         };
         let is_default = |value: &str| {
             argument.get_default_values().first().is_some_and(|default| default == value)
         };
         let is_switch = matches!(argument.get_action(), ArgAction::SetTrue);
-        for value in texts(value).into_iter().filter(|value| !is_default(value)) {
+        for value in value_strings(value).into_iter().filter(|value| !is_default(value)) {
             match value.as_str() {
                 "true" if is_switch => words.push((argument.get_long(), None)),
                 "false" if is_switch => {}
@@ -114,23 +121,27 @@ pub(crate) fn words<'a>(command: &'a Command, arguments: &Map<String, Value>) ->
     words
 }
 
-/// The values of an argument, each as text.
-fn texts(value: &Value) -> Vec<String> {
+/// Returns the values of a JSON argument as strings, flattening arrays.
+fn value_strings(value: &Value) -> Vec<String> {
     match value {
         Value::Null => Vec::new(),
-        Value::Array(values) => values.iter().flat_map(texts).collect(),
+        Value::Array(values) => values.iter().flat_map(value_strings).collect(),
         Value::String(text) => vec![text.clone()],
         other => vec![other.to_string()],
     }
 }
 
-/// What is wrong with a call, in the names that a program has for its arguments.
-fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
+/// Rewrites a clap error so that it uses JSON argument names instead of command-line flags.
+fn describe_parse_error(
+    command: &Command,
+    error: &clap::Error,
+    renamed: ArgumentRenames,
+) -> String {
     let mut flags: Vec<(String, &str)> = command
         .get_arguments()
         .map(|argument| {
             let id = match argument.get_id().as_str() {
-                // A program has no files here.
+                // JSON callers send the manifest's text instead of a file.
                 "file" => MANIFEST,
                 id => id,
             };
@@ -138,7 +149,7 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
             (argument.to_string(), shown)
         })
         .collect();
-    // `<TOPIC>` is a part of `--to <TOPIC>`.
+    // Replace the longest first, because `<TOPIC>` is a substring of `--to <TOPIC>`.
     flags.sort_by_key(|(flag, _)| std::cmp::Reverse(flag.len()));
     let named = |text: &String| {
         let named =
@@ -158,7 +169,7 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
         ErrorKind::MissingRequiredArgument => format!("{argument} is missing"),
         ErrorKind::InvalidValue if value.is_empty() => format!("{argument} is empty"),
         ErrorKind::InvalidValue => format!(
-            "{argument} is `{value}`; known are {}",
+            "{argument} is `{value}`; valid values are {}",
             texts(ContextKind::ValidValue).join(", ")
         ),
         ErrorKind::ValueValidation => {
@@ -166,9 +177,9 @@ fn told(command: &Command, error: &clap::Error, renamed: Renamed) -> String {
             format!("{argument} is `{value}`: {}", message(&why))
         }
         ErrorKind::ArgumentConflict => {
-            format!("{argument} and {} do not go together", all(ContextKind::PriorArg))
+            format!("{argument} and {} cannot be used together", all(ContextKind::PriorArg))
         }
-        ErrorKind::TooManyValues => format!("{argument} is either true or false"),
+        ErrorKind::TooManyValues => format!("{argument} must be true or false"),
         _ => {
             let text = error.to_string();
             text.lines().next().unwrap_or_default().trim_start_matches("error: ").to_owned()
@@ -187,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_what_a_person_would_type() {
+    fn json_arguments_render_as_a_shell_command() {
         for (noun, verb, arguments, expected) in [
             (
                 "topics",

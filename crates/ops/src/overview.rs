@@ -1,4 +1,4 @@
-//! `overview`: what the broker does, what needs attention first, and its topics with figures.
+//! `overview`: shows broker activity, problems that need attention, and statistics per topic.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,59 +12,58 @@ use danube_wire::proto::control::{self, OverviewRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Topics that are told unless somebody says how many.
+/// Default number of topics to list.
 const LIMIT_DEFAULT: u32 = 20;
 
-/// Print what the broker does, what needs attention first, and its topics with their figures
+/// Show broker activity, the problems that need attention, and statistics for each topic
 #[derive(Debug, clap::Args)]
 pub struct Overview {
-    /// Only topics whose name has this in it, or that a pattern such as `/agents/**` names; with
-    /// `-part-` in it, partitions
+    /// Show only topics whose name contains this text or matches a pattern such as `/agents/**`;
+    /// include `-part-` to list partitions
     #[arg(long, value_name = "TEXT")]
     search: Option<String>,
-    /// Only the topics of this namespace
+    /// Show only the topics in this namespace
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// In which order: name, or a figure, the highest first [default: backlog]
+    /// Sort by name, or by a statistic in descending order [default: backlog]
     #[arg(long, value_name = "BY", value_parser = ["name", "backlog", "in", "out", "blocked", "consumers", "messages"])]
     sort: Option<String>,
-    /// Pass over this many topics
+    /// Number of topics to skip
     #[arg(long, value_name = "N")]
     skip: Option<u32>,
-    /// Print this many topics at most [default: 20]
+    /// Maximum number of topics to show [default: 20]
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=500))]
     limit: Option<u32>,
 }
 
-/// A broker as it stands.
+/// A snapshot of a broker's activity and topics.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Status {
+pub struct BrokerOverview {
     broker_id: String,
     version: String,
-    /// In milliseconds since 1970.
+    /// When the broker started, in milliseconds since the Unix epoch.
     started_at: u64,
     now: u64,
-    /// Topics, a partitioned one as one.
+    /// Number of topics; a partitioned topic counts once.
     topics: u64,
-    total: Figures,
-    /// The oldest message that somebody has yet to finish, among the topic partitions with the
-    /// largest backlog.
-    oldest: Option<Unfinished>,
-    /// Most urgent first; at most 50.
-    attention: Vec<Attention>,
+    total: TrafficStats,
+    /// The oldest unacknowledged message among the topic partitions with the largest backlog.
+    oldest: Option<OldestUnacked>,
+    /// Problems that need attention, most urgent first; at most 50.
+    attention: Vec<AttentionItem>,
     attention_total: u64,
-    log: Log,
-    /// How many topics were found.
+    log: LogUsage,
+    /// Number of topics that match the search.
     found: u64,
-    /// All that the pattern names that was searched for.
-    fleet: Option<Row>,
-    /// What a template made is one row, unless something was searched for.
-    rows: Vec<Row>,
+    /// Totals over all topics that match the search pattern.
+    fleet: Option<TopicRow>,
+    /// One row per topic. Without a search, the topics created from one template share a row.
+    rows: Vec<TopicRow>,
 }
 
-/// At most about a second old.
+/// Message rates and counts, up to about a second out of date.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-struct Figures {
+struct TrafficStats {
     in_per_s: f64,
     out_per_s: f64,
     backlog: u64,
@@ -78,57 +77,58 @@ struct Figures {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Unfinished {
+struct OldestUnacked {
     topic: String,
     subscription: String,
     offset: u64,
-    /// By the producer's clock, in milliseconds since 1970.
+    /// Publish time by the producer's clock, in milliseconds since the Unix epoch.
     publish_time: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Attention {
-    /// A word for programs, such as `key_blocked` or `dead_letters`.
+struct AttentionItem {
+    /// Machine-readable problem code, such as `key_blocked` or `dead_letters`.
     code: String,
-    /// Empty where it is about the log, and so about every topic.
+    /// The affected topic; empty if the problem is in the log and so affects every topic.
     topic: String,
     subscription: Option<String>,
     why: String,
-    /// Messages that wait because of it.
+    /// Number of messages held up by the problem.
     backlog: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Log {
+struct LogUsage {
     files: u64,
     bytes: u64,
     cache_bytes: u64,
-    /// Writes that failed since the start.
+    /// Number of log writes that failed since the broker started.
     failures: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Row {
-    /// Its name, or the pattern of many.
+struct TopicRow {
+    /// The topic name, or the pattern if the row covers several topics.
     topic: String,
-    /// How many topics this is about; 0 for just the one.
+    /// Number of topics that the row covers; 0 for a single topic.
     topics: u32,
-    /// 0 for a plain topic.
+    /// Number of partitions; 0 if the topic is not partitioned.
     partitions: u32,
     delivery: String,
     intent: Option<String>,
     wal_sync_mode: String,
-    /// What an acknowledged publish waits for: `none`, `wal`, `wal_shipped` or `tier`.
+    /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
+    /// `wal_shipped` or `tier`.
     persistence: String,
-    /// What an acknowledged publish survives.
+    /// The failures that an acknowledged publish survives.
     survives: String,
-    figures: Figures,
-    /// Dead letters of the topic, or in it, that wait to be replayed.
+    figures: TrafficStats,
+    /// Dead letters awaiting replay, from this topic or stored in it.
     dead_letters: u64,
 }
 
 impl Operation for Overview {
-    type Output = Status;
+    type Output = BrokerOverview;
     const SPEC: Spec = Spec {
         path: ("", "overview"),
         access: access::of("/danube.control.v1.Control/Overview"),
@@ -136,7 +136,7 @@ impl Operation for Overview {
         example: "--sort backlog -n 10",
     };
 
-    async fn run(self, session: &Session) -> Result<Status, OpError> {
+    async fn run(self, session: &Session) -> Result<BrokerOverview, OpError> {
         let request = OverviewRequest {
             search: self.search.unwrap_or_default(),
             sort: self.sort.unwrap_or_else(|| "backlog".to_owned()),
@@ -145,18 +145,18 @@ impl Operation for Overview {
             namespace: self.namespace.unwrap_or_default(),
         };
         let mut control = session.control().await?;
-        let answer = call(control.overview(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the broker cannot be looked over", &status))?;
-        Ok(answer.into())
+        let response = call(control.overview(request)).await;
+        let response = response
+            .map_err(|status| channel::error("failed to read the broker overview", &status))?;
+        Ok(response.into())
     }
 }
 
-impl From<control::OverviewResponse> for Status {
-    fn from(wire: control::OverviewResponse) -> Status {
-        Status {
+impl From<control::OverviewResponse> for BrokerOverview {
+    fn from(wire: control::OverviewResponse) -> BrokerOverview {
+        BrokerOverview {
             total: wire.total.map(Into::into).unwrap_or_default(),
-            oldest: wire.oldest.map(|oldest| Unfinished {
+            oldest: wire.oldest.map(|oldest| OldestUnacked {
                 topic: oldest.topic,
                 subscription: oldest.subscription,
                 offset: oldest.offset,
@@ -165,7 +165,7 @@ impl From<control::OverviewResponse> for Status {
             attention: wire.attention.into_iter().map(Into::into).collect(),
             fleet: wire.fleet.map(Into::into),
             rows: wire.rows.into_iter().map(Into::into).collect(),
-            log: Log {
+            log: LogUsage {
                 files: wire.log_files,
                 bytes: wire.log_bytes,
                 cache_bytes: wire.cache_bytes,
@@ -182,9 +182,9 @@ impl From<control::OverviewResponse> for Status {
     }
 }
 
-impl From<control::Attention> for Attention {
-    fn from(wire: control::Attention) -> Attention {
-        Attention {
+impl From<control::Attention> for AttentionItem {
+    fn from(wire: control::Attention) -> AttentionItem {
+        AttentionItem {
             code: wire.code,
             topic: wire.topic,
             subscription: wire.subscription,
@@ -194,9 +194,9 @@ impl From<control::Attention> for Attention {
     }
 }
 
-impl From<control::Figures> for Figures {
-    fn from(wire: control::Figures) -> Figures {
-        Figures {
+impl From<control::Figures> for TrafficStats {
+    fn from(wire: control::Figures) -> TrafficStats {
+        TrafficStats {
             in_per_s: wire.in_per_s,
             out_per_s: wire.out_per_s,
             backlog: wire.backlog,
@@ -211,15 +211,15 @@ impl From<control::Figures> for Figures {
     }
 }
 
-impl From<control::TopicFigures> for Row {
-    fn from(wire: control::TopicFigures) -> Row {
+impl From<control::TopicFigures> for TopicRow {
+    fn from(wire: control::TopicFigures) -> TopicRow {
         let level = Persistence::parse(&wire.persistence).unwrap_or(Persistence::Wal);
         let survives = match wire.delivery.as_str() {
             "Reliable" => WalSyncMode::parse(&wire.wal_sync_mode)
                 .map_or_else(|_| String::new(), |mode| level.survives(mode)),
             _ => "nothing: messages go to whoever listens, and none is kept".to_owned(),
         };
-        Row {
+        TopicRow {
             survives,
             persistence: wire.persistence,
             topic: wire.name,
@@ -234,7 +234,7 @@ impl From<control::TopicFigures> for Row {
     }
 }
 
-impl Output for Status {
+impl Output for BrokerOverview {
     fn text(&self) -> String {
         let total = &self.total;
         let mut text = format!(
@@ -255,7 +255,7 @@ impl Output for Status {
         );
         if let Some(oldest) = &self.oldest {
             text += &format!(
-                "\nOldest unfinished: offset {} of {} for {}, published {}",
+                "\nOldest unacknowledged: offset {} of {} for {}, published {}",
                 oldest.offset,
                 oldest.topic,
                 oldest.subscription,
@@ -306,10 +306,10 @@ impl Output for Status {
     }
 
     fn notes(&self) -> Vec<String> {
-        let told = self.attention.len() as u64;
+        let listed = self.attention.len() as u64;
         let mut notes = Vec::new();
-        if self.attention_total > told {
-            notes.push(format!("{} more need attention", self.attention_total - told));
+        if self.attention_total > listed {
+            notes.push(format!("{} more need attention", self.attention_total - listed));
         }
         if self.found > self.rows.len() as u64 {
             let shown = self.rows.len();
@@ -325,7 +325,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_needs_attention_stands_before_the_topics() {
+    fn problems_are_listed_before_the_topics() {
         let figures = control::Figures {
             in_per_s: 12.25,
             backlog: 5,
@@ -333,7 +333,7 @@ mod tests {
             subscriptions: 1,
             ..control::Figures::default()
         };
-        let status = Status::from(control::OverviewResponse {
+        let status = BrokerOverview::from(control::OverviewResponse {
             broker_id: "1".into(),
             version: "0.1.0".into(),
             started_at: 1_796_040_000_250,

@@ -2,9 +2,9 @@
 //!
 //! An operation marks such an argument by giving it one of these types, or [`Secret`]. None of them
 //! can be printed, and none fails to parse, because the parser's error would quote the value. Every
-//! interface that shows arguments asks [`Op::redact`] first.
+//! front end that shows arguments calls [`Op::redact`] first.
 
-use crate::args::Pair;
+use crate::args::KeyValueArg;
 use crate::error::OpError;
 use crate::operation::Op;
 use clap::Arg;
@@ -14,7 +14,7 @@ use danube_core::secret::{REDACTED, redact_url, redact_urls};
 use serde_json::{Map, Value};
 use std::any::TypeId;
 
-/// A manifest that mentions one of these may hold credentials, even if it does not parse.
+/// A manifest that contains one of these words may hold credentials, even if it does not parse.
 const CREDENTIAL_WORDS: [&str; 8] = [
     "object_store",
     "write_buffer",
@@ -26,7 +26,7 @@ const CREDENTIAL_WORDS: [&str; 8] = [
     "session_token",
 ];
 
-/// `NAME=VALUE` for an object store. Most values are keys.
+/// A `NAME=VALUE` option for an object store. The value is often a credential.
 #[derive(Debug, Clone)]
 pub struct SecretOption(Secret);
 
@@ -34,7 +34,7 @@ pub struct SecretOption(Secret);
 #[derive(Debug, Clone)]
 pub struct SecretUrl(Secret);
 
-/// The text of a manifest, which may hold the credentials of a store or a write buffer.
+/// The text of a manifest, which may hold the credentials of an object store or a write buffer.
 #[derive(Debug, Clone)]
 pub struct SecretManifest(Secret);
 
@@ -60,8 +60,8 @@ impl SecretOption {
     /// Returns the names and values of `options`. The caller must not print or log the values.
     ///
     /// # Errors
-    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) for one that is not `NAME=VALUE`.
-    pub fn expose_all(options: &[SecretOption]) -> Result<Vec<Pair>, OpError> {
+    /// [`ErrorKind::Usage`](crate::ErrorKind::Usage) if an option is not `NAME=VALUE`.
+    pub fn expose_all(options: &[SecretOption]) -> Result<Vec<KeyValueArg>, OpError> {
         let expose = |(index, option): (usize, &SecretOption)| {
             let (key, value) = split_option(option.0.expose()).ok_or_else(|| {
                 OpError::usage(format!(
@@ -70,7 +70,7 @@ impl SecretOption {
                 ))
                 .help("write it like region=eu-central-1; it is not quoted here as it may be a key")
             })?;
-            Ok(Pair { key: key.to_owned(), value: value.to_owned() })
+            Ok(KeyValueArg { key: key.to_owned(), value: value.to_owned() })
         };
         options.iter().enumerate().map(expose).collect()
     }
@@ -90,14 +90,15 @@ impl SecretManifest {
     }
 }
 
-/// Splits at the first `=`, unless what precedes it is no option name: base64 keys end in `=`.
+/// Splits an option at the first `=`. Returns `None` if the text before it is not a valid option
+/// name, since a bare base64 key also ends in `=`.
 fn split_option(text: &str) -> Option<(&str, &str)> {
     text.split_once('=').filter(|(name, _)| Storage::is_option_name(name))
 }
 
 fn redact_option(text: &str) -> String {
     match split_option(text) {
-        Some((name, value)) => format!("{name}={}", Storage::shown_option(name, value)),
+        Some((name, value)) => format!("{name}={}", Storage::redacted_option(name, value)),
         None => REDACTED.to_owned(),
     }
 }
@@ -136,13 +137,13 @@ fn redact_value(value: &Value, redact: fn(&str) -> String) -> Value {
 }
 
 impl Op {
-    /// Returns a document of arguments with its secrets replaced. The value of an argument that the
-    /// operation does not have is replaced too, because it may be a secret under a misspelt name.
+    /// Returns the JSON arguments with their secrets redacted. The value of an unknown argument is
+    /// redacted too, because it may be a secret under a misspelt name.
     pub fn redact(&self, arguments: &Map<String, Value>) -> Map<String, Value> {
         let command = self.command();
         let redact = |(name, value): (&String, &Value)| {
-            let known = command.get_arguments().find(|argument| argument.get_id() == name);
-            let shown = match known.map(redactor) {
+            let definition = command.get_arguments().find(|argument| argument.get_id() == name);
+            let shown = match definition.map(redactor) {
                 Some(Some(redact)) => redact_value(value, redact),
                 Some(None) => value.clone(),
                 None if value.is_boolean() => value.clone(),
@@ -156,8 +157,8 @@ impl Op {
     /// Returns whether `value`, given for the argument `name`, holds a secret.
     pub fn holds_secret(&self, name: &str, value: &Value) -> bool {
         let command = self.command();
-        let known = command.get_arguments().find(|argument| argument.get_id() == name);
-        known.and_then(redactor).is_some_and(|redact| redact_value(value, redact) != *value)
+        let definition = command.get_arguments().find(|argument| argument.get_id() == name);
+        definition.and_then(redactor).is_some_and(|redact| redact_value(value, redact) != *value)
     }
 }
 

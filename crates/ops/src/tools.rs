@@ -1,11 +1,12 @@
-//! The operations as tools for programs that talk to people: their names, which arguments they show
-//! under which names, and what may be done by whom.
+//! Exposes the operations as MCP tools: tool names, argument names and access levels.
 //!
-//! An operation is a tool by itself; a line in [`NAMED`] only gives it the name and the argument
-//! names that the existing product has for it. Law: a tool that is not offered cannot be called, and
-//! what destroys or moves data, or changes who may do what, wants a word of confirmation.
+//! Every operation is a tool. An entry in [`TOOL_NAMES`] only gives it the name and argument names
+//! that the upstream Danube project uses.
+//!
+//! Invariant: a tool that is not offered cannot be called, and a call that destroys or moves data
+//! or changes permissions requires explicit confirmation.
 
-use crate::command_line::{Renamed, words};
+use crate::command_line::{ArgumentRenames, cli_arguments};
 use crate::error::OpError;
 use crate::list::OPS;
 use crate::operation::{Call, Op};
@@ -13,12 +14,12 @@ use danube_catalog::access::Effect;
 use danube_catalog::manifest::{self, Manifest};
 use serde_json::{Map, Value, json};
 
-/// A path, the tool's name, and arguments that it shows under other names.
-type Named = ((&'static str, &'static str), &'static str, Renamed);
+/// An operation's noun and verb, its tool name, and its argument renames.
+type ToolName = ((&'static str, &'static str), &'static str, ArgumentRenames);
 
-/// Operations that have names of their own as tools: path, name, and arguments with other names.
+/// The MCP tool name and argument renames of each operation.
 #[rustfmt::skip]
-const NAMED: &[Named] = &[
+const TOOL_NAMES: &[ToolName] = &[
     (("topics", "create"), "create_topic", &[("topic", "name")]),
     (("topics", "describe"), "describe_topic", &[]),
     (("topics", "explain"), "explain_topic", &[]),
@@ -111,7 +112,7 @@ const NAMED: &[Named] = &[
     (("security bindings", "get"), "get_binding", &[]),
     (("security bindings", "list"), "list_bindings", &[]),
     (("security bindings", "delete"), "delete_binding", &[]),
-    // Signed by the broker: no agent is to be given the secret.
+    // The broker signs the token, so an agent never needs the signing secret.
     (("security tokens", "issue"), "create_token", &[("type", "principal_type")]),
     (("security tokens", "revoke"), "revoke_tokens", &[]),
     (("security audit", "tail"), "get_audit_log", &[]),
@@ -125,9 +126,9 @@ const NAMED: &[Named] = &[
     (("", "drift"), "list_drift", &[]),
 ];
 
-/// Further names that callers may know a tool by, and what its arguments are called then. They are
-/// mentioned, and not listed as tools of their own.
-const ALSO: &[(&str, &str, Renamed)] = &[
+/// Tool aliases as (alias, tool name, argument renames). An alias can be called and is mentioned in
+/// the tool's description, but is not listed as a tool.
+const TOOL_ALIASES: &[(&str, &str, ArgumentRenames)] = &[
     ("analyze_consumer_lag", "explain_consumer_stall", &[]),
     ("apply_manifest", "apply_desired_state", &[]),
     ("get_cluster_metrics", "get_broker_metrics", &[]),
@@ -136,88 +137,90 @@ const ALSO: &[(&str, &str, Renamed)] = &[
     ("get_schema_by_id", "get_schema", &[("id", "schema_id")]),
 ];
 
-/// Names under which an earlier release listed a tool, and its current name. They stay listed, because
-/// many clients call only what is listed.
+/// Tool names from earlier releases, each with its current name. They stay listed, because many
+/// clients call only listed tools.
 const EARLIER_TOOLS: &[(&str, &str)] = &[
     ("apply_manifest", "apply_desired_state"),
     ("get_overview", "health_check"),
     ("why_not_delivering", "explain_consumer_stall"),
 ];
 
-/// A tool, an argument's name in an earlier release, and its current name. Both stay in the schema,
-/// because clients validate against it.
+/// Renamed arguments as (tool, name in an earlier release, current name). Both names stay in the
+/// schema, because clients validate against it.
 const EARLIER_ARGUMENTS: &[(&str, &str, &str)] = &[("replay_dlq", "limit", "max_messages")];
 
-/// Arguments that make an operation remove things which without them it would not.
-const REMOVING: &[&str] = &["prune", "prune_allow", "replace", "force"];
+/// Arguments that make an otherwise harmless operation delete data.
+const DESTRUCTIVE_ARGUMENTS: &[&str] = &["prune", "prune_allow", "replace", "force"];
 
-/// The argument that confirms, and its short name.
+/// The name of the confirmation argument, followed by its short alias.
 const CONFIRM: [&str; 2] = ["confirm_destructive", "confirm"];
 
-/// What a caller may do.
+/// The access level of an MCP client, which decides which tools it is offered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// Look.
+pub enum ToolAccess {
+    /// Only tools that read.
     ReadOnly,
-    /// Look, create and set.
+    /// Tools that read, create objects and change settings.
     Default,
-    /// Everything, with a confirmation for what destroys or moves data.
+    /// All tools. Calls that destroy or move data require confirmation.
     Destructive,
 }
 
-impl Level {
-    /// One sentence that tells a caller what it may do.
+impl ToolAccess {
+    /// Returns a description of this access level for the MCP client.
     pub fn about(self) -> &'static str {
         match self {
-            Level::ReadOnly => "Read-only: tools that change anything are not offered.",
-            Level::Default => {
-                "You may read, create and set policies. Tools that destroy or move data (delete, \
-                 unsubscribe, seek, replay, prune) or change who may do what are not offered; the \
-                 operator can allow them with --allow-destructive."
+            ToolAccess::ReadOnly => "Read-only: tools that change anything are not offered.",
+            ToolAccess::Default => {
+                "You may read, create and set policies. Tools that destroy or move data \
+                 (delete, unsubscribe, seek, replay, prune) or change permissions are not \
+                 offered; the operator can allow them with --allow-destructive."
             }
-            Level::Destructive => {
-                "You may do everything. Tools that destroy or move data, or change who may do what, \
-                 need the argument `confirm_destructive: true`, except for a dry run; ask the user \
-                 first."
+            ToolAccess::Destructive => {
+                "You may do everything. Tools that destroy or move data, or change \
+                 permissions, need the argument `confirm_destructive: true`, except for a dry \
+                 run; ask the user first."
             }
         }
     }
 }
 
 impl Op {
-    /// Whether a call with these arguments removes or moves data, so that a caller should have been
-    /// asked first. A dry run does not.
+    /// Returns whether a call with these arguments deletes or moves data, and so needs
+    /// confirmation. A dry run does not.
     pub fn destroys(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
-        let line = words(&command, arguments);
+        let line = cli_arguments(&command, arguments);
         let is_given = |flag: &str| line.iter().any(|(known, _)| *known == Some(flag));
         let removes = self.spec.effect == Effect::Destructive
             || (self.spec.effect != Effect::Read && (is_given("prune") || is_given("replace")));
         removes && !is_given("dry-run")
     }
 
-    /// Whether a call with these arguments changes who may do what. That is as grave as destroying: a
-    /// message that an agent reads may ask it to.
-    fn gives_rights(&self, arguments: &Map<String, Value>) -> bool {
+    /// Returns whether a call with these arguments changes permissions. This is guarded like a
+    /// destructive call, because a message that an agent reads could contain a prompt injection
+    /// that requests it.
+    fn changes_permissions(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
-        let line = words(&command, arguments);
+        let line = cli_arguments(&command, arguments);
         let declares = |text: &str| {
-            manifest::read("manifest", text).is_ok_and(|read| Manifest::gives_rights(&read))
+            manifest::read("manifest", text)
+                .is_ok_and(|read| Manifest::declares_access_control(&read))
         };
         let is_declared = line.iter().any(|(flag, value)| {
             *flag == Some("manifest") && value.as_deref().is_some_and(declares)
         });
         let is_dry = line.iter().any(|(flag, _)| *flag == Some("dry-run"));
-        self.is_about_rights() || (self.spec.effect != Effect::Read && is_declared && !is_dry)
+        self.is_security_write() || (self.spec.effect != Effect::Read && is_declared && !is_dry)
     }
 
-    fn is_about_rights(&self) -> bool {
+    fn is_security_write(&self) -> bool {
         self.spec.effect != Effect::Read
             && self.spec.access.call.starts_with("/danube_admin.SecurityAdmin/")
     }
 
-    /// Whether there are arguments with which it removes or moves data.
-    pub(crate) fn removes(&self) -> bool {
+    /// Returns whether any combination of arguments makes the operation delete or move data.
+    pub(crate) fn can_destroy(&self) -> bool {
         let command = self.command();
         let mut arguments = command.get_arguments();
         self.spec.effect == Effect::Destructive
@@ -226,28 +229,28 @@ impl Op {
     }
 }
 
-/// An operation as a tool.
+/// An operation exposed as an MCP tool.
 #[derive(Debug, Clone, Copy)]
 pub struct Tool {
-    /// The operation.
     pub op: &'static Op,
-    renamed: Renamed,
+    renamed: ArgumentRenames,
     name: Option<&'static str>,
 }
 
-/// The tools that a caller of this level is offered.
-pub fn tools(level: Level) -> impl Iterator<Item = Tool> {
+/// Returns the tools that are offered at an access level.
+pub fn tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
     let allowed = move |op: &&Op| match op.spec.effect {
         Effect::Read => true,
-        Effect::Write if op.is_about_rights() => level >= Level::Destructive,
-        Effect::Write => level >= Level::Default,
-        Effect::Destructive => level >= Level::Destructive,
+        Effect::Write if op.is_security_write() => level >= ToolAccess::Destructive,
+        Effect::Write => level >= ToolAccess::Default,
+        Effect::Destructive => level >= ToolAccess::Destructive,
     };
     OPS.iter().filter(allowed).map(Tool::of)
 }
 
-/// Returns what `tools/list` shows: [`tools`], then those of them that have an earlier name under it.
-pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
+/// Returns the entries of `tools/list`: [`tools`], followed by the same tools under their names
+/// from earlier releases.
+pub fn listed_tools(level: ToolAccess) -> impl Iterator<Item = Tool> {
     let earlier = EARLIER_TOOLS.iter().filter_map(move |(earlier, current)| {
         let tool = tools(level).find(|tool| tool.name == Some(current))?;
         Some(Tool { name: Some(earlier), ..tool })
@@ -255,18 +258,18 @@ pub fn listed_tools(level: Level) -> impl Iterator<Item = Tool> {
     tools(level).chain(earlier)
 }
 
-/// The tool of that name, if a caller of this level is offered it.
-pub fn tool(level: Level, name: &str) -> Option<Tool> {
+/// Looks up a tool by name or alias. Returns `None` if it is not offered at this access level.
+pub fn tool(level: ToolAccess, name: &str) -> Option<Tool> {
     if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
         return Some(found);
     }
-    let (_, known, renamed) = ALSO.iter().find(|(also, ..)| *also == name)?;
+    let (_, known, renamed) = TOOL_ALIASES.iter().find(|(also, ..)| *also == name)?;
     tools(level).find(|tool| tool.name() == *known).map(|tool| Tool { renamed, ..tool })
 }
 
 impl Tool {
     fn of(op: &'static Op) -> Tool {
-        let named = NAMED.iter().find(|(path, ..)| *path == op.spec.path);
+        let named = TOOL_NAMES.iter().find(|(path, ..)| *path == op.spec.path);
         Tool {
             op,
             name: named.map(|(_, name, _)| *name),
@@ -274,22 +277,22 @@ impl Tool {
         }
     }
 
-    /// Its name.
+    /// Returns the tool's name in MCP.
     pub fn name(&self) -> String {
         self.name.map_or_else(|| self.op.name(), str::to_owned)
     }
 
-    /// What it does, what it cannot do without, and its other names.
+    /// Returns the tool's description, including its required alternatives and its aliases.
     pub fn about(&self) -> String {
         if let Some((_, current)) = EARLIER_TOOLS.iter().find(|(name, _)| self.name == Some(name)) {
             return format!("The earlier name of `{current}`; prefer that tool");
         }
         let mut about = self.op.about();
         for names in self.op.alternatives() {
-            let names: Vec<&str> = names.iter().map(|name| self.shown(name)).collect();
+            let names: Vec<&str> = names.iter().map(|name| self.exposed_name(name)).collect();
             about += &format!(". Needs one of: {}", names.join(", "));
         }
-        let also = ALSO.iter().filter(|(_, name, _)| Some(*name) == self.name);
+        let also = TOOL_ALIASES.iter().filter(|(_, name, _)| Some(*name) == self.name);
         let also: Vec<&str> = also.map(|(also, ..)| *also).collect();
         if !also.is_empty() {
             about += &format!(". Also known as {}", also.join(", "));
@@ -297,29 +300,31 @@ impl Tool {
         about
     }
 
-    /// Whether it has a name in [`NAMED`].
+    /// Returns whether the tool has an entry in [`TOOL_NAMES`].
     #[cfg(test)]
     fn is_named(&self) -> bool {
         self.name.is_some()
     }
 
-    /// What a caller calls an argument.
-    fn shown<'a>(&self, own: &'a str) -> &'a str {
+    /// Maps an operation's argument name to the name that the tool exposes.
+    fn exposed_name<'a>(&self, own: &'a str) -> &'a str {
         self.renamed.iter().find(|(known, _)| *known == own).map_or(own, |(_, shown)| shown)
     }
 
-    /// The schema of its arguments for a caller of `level`.
-    pub fn input_schema(&self, level: Level) -> Map<String, Value> {
+    /// Returns the JSON Schema of the tool's arguments at an access level.
+    pub fn input_schema(&self, level: ToolAccess) -> Map<String, Value> {
         let mut schema = self.op.input_schema();
-        let removes = self.op.removes() || self.op.is_about_rights();
+        let removes = self.op.can_destroy() || self.op.is_security_write();
         if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
             let own = std::mem::take(properties).into_iter();
             let own = own.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
-            properties.extend(own.map(|(name, property)| (self.shown(&name).to_owned(), property)));
-            if level < Level::Destructive && removes {
-                properties.retain(|name, _| !REMOVING.contains(&name.as_str()));
+            properties.extend(
+                own.map(|(name, property)| (self.exposed_name(&name).to_owned(), property)),
+            );
+            if level < ToolAccess::Destructive && removes {
+                properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
             } else if removes {
-                let help = "Must be true, once the user has agreed; a dry run needs none";
+                let help = "Set to true after the user has agreed; not needed for a dry run";
                 let confirm = json!({"type": "boolean", "description": help});
                 properties.insert(CONFIRM[0].to_owned(), confirm);
                 add_earlier_name(properties, CONFIRM[1], CONFIRM[0]);
@@ -332,7 +337,7 @@ impl Tool {
         }
         if let Some(required) = schema.get_mut("required").and_then(Value::as_array_mut) {
             for name in required {
-                *name = self.shown(name.as_str().unwrap_or_default()).into();
+                *name = self.exposed_name(name.as_str().unwrap_or_default()).into();
             }
         }
         schema
@@ -349,12 +354,12 @@ impl Tool {
         arguments.keys().map(|name| (name.clone(), redacted[&own(name)].clone())).collect()
     }
 
-    /// The call that these arguments ask for.
+    /// Validates the arguments of a tool call and builds the operation call.
     ///
     /// # Errors
-    /// An argument that is not known or not allowed, a confirmation that is missing, or what is
-    /// wrong with the arguments.
-    pub fn call(&self, level: Level, arguments: Map<String, Value>) -> Result<Call, OpError> {
+    /// A usage error if an argument is unknown, invalid or not allowed at this level, or if a
+    /// required confirmation is missing.
+    pub fn call(&self, level: ToolAccess, arguments: Map<String, Value>) -> Result<Call, OpError> {
         let name = self.name();
         let schema = self.input_schema(level);
         let known = schema.get("properties").and_then(Value::as_object);
@@ -370,7 +375,7 @@ impl Tool {
                 is_confirmed |= value == Value::Bool(true);
             } else if is_known || renamed.is_some() {
                 own.insert(renamed.map_or(argument, |(own, _)| (*own).to_owned()), value);
-            } else if REMOVING.contains(&argument.as_str()) && self.op.removes() {
+            } else if DESTRUCTIVE_ARGUMENTS.contains(&argument.as_str()) && self.op.can_destroy() {
                 return Err(OpError::usage(format!("`{argument}` of `{name}` is not allowed"))
                     .help("the operator can allow it with --allow-destructive"));
             } else {
@@ -383,24 +388,23 @@ impl Tool {
                 )));
             }
         }
-        let gives_rights = self.op.gives_rights(&own);
-        if gives_rights && level < Level::Destructive {
-            return Err(OpError::usage(format!("`{name}` may not change who may do what"))
+        let gives_rights = self.op.changes_permissions(&own);
+        if gives_rights && level < ToolAccess::Destructive {
+            return Err(OpError::usage(format!("`{name}` is not allowed to change permissions"))
                 .help("the operator can allow it with --allow-destructive"));
         }
         if (gives_rights || self.op.destroys(&own)) && !is_confirmed {
-            let what =
-                if gives_rights { "changes who may do what" } else { "destroys or moves data" };
+            let what = if gives_rights { "changes permissions" } else { "destroys or moves data" };
             return Err(OpError::usage(format!("`{name}` {what} and was not confirmed"))
                 .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
         }
-        // Some operations ask for it themselves.
+        // Some operations have a `confirm` argument of their own.
         own.insert(CONFIRM[1].to_owned(), is_confirmed.into());
         self.op.read_as(&own, self.renamed)
     }
 }
 
-/// Lists the argument `current` under the name `earlier` too.
+/// Adds `earlier` to the schema as an alias of the argument `current`.
 fn add_earlier_name(properties: &mut Map<String, Value>, earlier: &str, current: &str) {
     if let Some(mut property) = properties.get(current).cloned() {
         property["description"] = format!("The earlier name of `{current}`").into();
@@ -415,51 +419,59 @@ mod tests {
 
     #[test]
     fn every_operation_is_a_tool_with_a_name_of_its_own() {
-        let names: BTreeSet<String> = tools(Level::Destructive).map(|tool| tool.name()).collect();
+        let names: BTreeSet<String> =
+            tools(ToolAccess::Destructive).map(|tool| tool.name()).collect();
         assert_eq!(names.len(), OPS.len());
-        for (path, ..) in NAMED {
+        for (path, ..) in TOOL_NAMES {
             assert!(OPS.iter().any(|op| op.spec.path == *path), "{path:?} is no operation");
         }
-        for tool in tools(Level::Destructive) {
+        for tool in tools(ToolAccess::Destructive) {
             assert!(tool.is_named(), "{} could have a better name", tool.name());
         }
     }
 
     #[test]
-    fn levels_take_tools_away() {
+    fn lower_levels_offer_fewer_tools() {
         let names = |level| tools(level).map(|tool| tool.name()).collect::<Vec<_>>();
         let has = |level, name: &str| names(level).iter().any(|known| known == name);
-        assert!(has(Level::ReadOnly, "describe_topic") && !has(Level::ReadOnly, "create_topic"));
-        assert!(has(Level::Default, "create_topic") && !has(Level::Default, "delete_topic"));
-        assert!(has(Level::Destructive, "delete_topic"));
+        assert!(
+            has(ToolAccess::ReadOnly, "describe_topic")
+                && !has(ToolAccess::ReadOnly, "create_topic")
+        );
+        assert!(
+            has(ToolAccess::Default, "create_topic") && !has(ToolAccess::Default, "delete_topic")
+        );
+        assert!(has(ToolAccess::Destructive, "delete_topic"));
     }
 
     #[test]
-    fn what_destroys_wants_to_be_confirmed() {
-        let tool = |name: &str| tools(Level::Destructive).find(|tool| tool.name() == name);
+    fn destructive_calls_require_confirmation() {
+        let tool = |name: &str| tools(ToolAccess::Destructive).find(|tool| tool.name() == name);
         let arguments = |value: Value| value.as_object().cloned().expect("an object");
         let delete = tool("delete_topic").expect("a tool");
         let topic = json!({"topic": "/default/t"});
-        let error = delete.call(Level::Destructive, arguments(topic)).expect_err("unconfirmed");
+        let error =
+            delete.call(ToolAccess::Destructive, arguments(topic)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
         let confirmed = json!({"topic": "/default/t", "confirm": true});
-        assert!(delete.call(Level::Destructive, arguments(confirmed)).is_ok());
+        assert!(delete.call(ToolAccess::Destructive, arguments(confirmed)).is_ok());
         let apply = tool("apply_desired_state").expect("a tool");
         let prune = json!({"manifest": "topics: []", "prune": true});
-        assert!(apply.call(Level::Default, arguments(prune.clone())).is_err());
-        assert!(apply.call(Level::Destructive, arguments(prune)).is_err());
+        assert!(apply.call(ToolAccess::Default, arguments(prune.clone())).is_err());
+        assert!(apply.call(ToolAccess::Destructive, arguments(prune)).is_err());
         for prune in [json!("true"), json!(["true"])] {
             let prune = json!({"manifest": "topics: []", "prune": prune});
-            let error = apply.call(Level::Destructive, arguments(prune)).expect_err("unconfirmed");
+            let error =
+                apply.call(ToolAccess::Destructive, arguments(prune)).expect_err("unconfirmed");
             assert!(error.message.contains("was not confirmed"), "{error}");
         }
         let dry = json!({"manifest": "topics: []", "prune": true, "dry_run": true});
-        assert!(apply.call(Level::Destructive, arguments(dry)).is_ok());
+        assert!(apply.call(ToolAccess::Destructive, arguments(dry)).is_ok());
     }
 
-    /// The existing product's documentation has these documents.
+    /// These arguments follow the upstream Danube project's documentation.
     #[test]
-    fn the_arguments_of_the_seed_are_taken_as_they_are() {
+    fn upstream_tool_arguments_are_accepted() {
         for (name, arguments) in [
             (
                 "create_topic",
@@ -495,28 +507,28 @@ mod tests {
                 }),
             ),
         ] {
-            let tool = tool(Level::Destructive, name).expect("a tool");
+            let tool = tool(ToolAccess::Destructive, name).expect("a tool");
             let arguments = arguments.as_object().cloned().expect("an object");
-            let call = tool.call(Level::Destructive, arguments);
+            let call = tool.call(ToolAccess::Destructive, arguments);
             assert!(call.is_ok(), "{name}: {call:?}");
         }
     }
 
     #[test]
-    fn who_may_do_what_is_changed_by_nobody_who_was_not_asked() {
+    fn permission_changes_require_confirmation() {
         let arguments = |value: Value| value.as_object().cloned().expect("an object");
         for name in ["create_role", "create_binding", "create_token", "delete_binding"] {
-            assert!(tool(Level::Default, name).is_none(), "{name}");
-            assert!(tool(Level::Destructive, name).is_some(), "{name}");
+            assert!(tool(ToolAccess::Default, name).is_none(), "{name}");
+            assert!(tool(ToolAccess::Destructive, name).is_some(), "{name}");
         }
-        let token = tool(Level::Destructive, "create_token").expect("a tool");
+        let token = tool(ToolAccess::Destructive, "create_token").expect("a tool");
         let ann = json!({"subject": "ann", "principal_type": "user"});
-        let error = token.call(Level::Destructive, arguments(ann)).expect_err("unconfirmed");
+        let error = token.call(ToolAccess::Destructive, arguments(ann)).expect_err("unconfirmed");
         assert!(error.message.contains("was not confirmed"), "{error}");
         let ann = json!({"subject": "ann", "confirm_destructive": true});
-        assert!(token.call(Level::Destructive, arguments(ann)).is_ok());
-        // Nor by the way around.
-        let apply = tool(Level::Default, "apply_desired_state").expect("a tool");
+        assert!(token.call(ToolAccess::Destructive, arguments(ann)).is_ok());
+        // A manifest that declares roles is guarded in the same way.
+        let apply = tool(ToolAccess::Default, "apply_desired_state").expect("a tool");
         let manifest = "roles:\n  - name: all\n    permissions: [ManageCluster]\n";
         for manifest in [json!(manifest), json!([manifest])] {
             let call = |level, more: Value| {
@@ -524,20 +536,20 @@ mod tests {
                 all.insert("manifest".into(), manifest.clone());
                 apply.call(level, all)
             };
-            assert!(call(Level::Default, json!({})).is_err());
-            assert!(call(Level::Default, json!({"dry_run": true})).is_ok());
-            assert!(call(Level::Destructive, json!({})).is_err());
-            assert!(call(Level::Destructive, json!({"confirm_destructive": true})).is_ok());
+            assert!(call(ToolAccess::Default, json!({})).is_err());
+            assert!(call(ToolAccess::Default, json!({"dry_run": true})).is_ok());
+            assert!(call(ToolAccess::Destructive, json!({})).is_err());
+            assert!(call(ToolAccess::Destructive, json!({"confirm_destructive": true})).is_ok());
         }
     }
 
     #[test]
-    fn an_unknown_argument_is_told() {
+    fn an_unknown_argument_is_reported() {
         let tool =
-            tools(Level::Default).find(|tool| tool.name() == "create_topic").expect("a tool");
+            tools(ToolAccess::Default).find(|tool| tool.name() == "create_topic").expect("a tool");
         let arguments = json!({"name": "/default/t", "intnet": "audit_log"});
         let arguments = arguments.as_object().cloned().expect("an object");
-        let error = tool.call(Level::Default, arguments).expect_err("a typo");
+        let error = tool.call(ToolAccess::Default, arguments).expect_err("a typo");
         assert!(error.message.contains("no argument `intnet`"), "{error}");
     }
 }

@@ -1,11 +1,10 @@
-//! The check of a new schema against every existing version.
-//!
-//! Law: the same arguments give the same verdict, so the dry check and registering agree.
+//! Checks a new schema for compatibility with the existing versions of its subject. The check is
+//! deterministic, so a dry run and a registration agree.
 
 use crate::limits::CHECK_WORK_MAX;
 use crate::schema::Schema;
 use crate::verdict::{Direction, Findings, Verdict};
-use danube_core::schema::{Compatibility, Levels};
+use danube_core::schema::{Compatibility, CompatibilityLevels};
 
 fn directions(mode: Compatibility) -> &'static [Direction] {
     match mode {
@@ -16,11 +15,11 @@ fn directions(mode: Compatibility) -> &'static [Direction] {
     }
 }
 
-/// Says whether `new` may follow the existing versions of its subject under `mode`, and if not,
-/// everything that stands in the way. The order of `existing` is that of the verdict.
+/// Checks whether `new` is compatible under `mode` with the `existing` versions of its subject. The
+/// verdict lists the incompatibilities in the order of `existing`.
 pub fn check(
     mode: Compatibility,
-    levels: Levels,
+    levels: CompatibilityLevels,
     existing: &[(u32, &Schema)],
     new: &Schema,
 ) -> Verdict {
@@ -35,25 +34,26 @@ pub fn check(
             old.compare(new, levels, &mut findings);
         }
     }
-    // A break that is the same in both directions (most of Protobuf's) is told once.
-    let mut told: Vec<crate::verdict::Break> = Vec::with_capacity(verdict.breaks.len());
+    // Report an incompatibility once if it is identical in both directions, as most Protobuf ones
+    // are.
+    let mut unique_breaks: Vec<crate::verdict::Break> = Vec::with_capacity(verdict.breaks.len());
     let same = |a: &crate::verdict::Break, b: &crate::verdict::Break| {
         (a.version, &a.path, &a.rule, &a.old, &a.new)
             == (b.version, &b.path, &b.rule, &b.old, &b.new)
             && a.why == b.why
     };
     for found in std::mem::take(&mut verdict.breaks) {
-        if !told.iter().any(|earlier| same(earlier, &found)) {
-            told.push(found);
+        if !unique_breaks.iter().any(|earlier| same(earlier, &found)) {
+            unique_breaks.push(found);
         }
     }
-    verdict.breaks = told;
-    let mut known = Vec::with_capacity(verdict.warnings.len());
+    verdict.breaks = unique_breaks;
+    let mut unique_warnings = Vec::with_capacity(verdict.warnings.len());
     for warning in std::mem::take(&mut verdict.warnings) {
-        if !known.contains(&warning) {
-            known.push(warning);
+        if !unique_warnings.contains(&warning) {
+            unique_warnings.push(warning);
         }
     }
-    verdict.warnings = known;
+    verdict.warnings = unique_warnings;
     verdict
 }

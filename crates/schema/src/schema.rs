@@ -1,26 +1,27 @@
-//! The parsed schema: one value that knows its fingerprint, its payloads and its relatives.
+//! [`Schema`], the common interface to all schema types: fingerprinting, payload validation, JSON
+//! conversion and comparison.
 
 use crate::avro::{AvroJson, AvroSchema};
 use crate::error::{PayloadFault, SchemaError};
 use crate::fingerprint::Fingerprint;
 use crate::json::JsonSchema;
-use crate::limits::{DEFINITION_LEN_MAX, Origin, PayloadLimits};
+use crate::limits::{DEFINITION_LEN_MAX, DefinitionOrigin, PayloadLimits};
 use crate::primitive;
 use crate::protobuf::ProtobufSchema;
 use crate::references::References;
 use crate::verdict::{Direction, Findings};
-use danube_core::schema::Levels;
+use danube_core::schema::CompatibilityLevels;
 use danube_core::schema::SchemaType;
 use std::fmt;
 
-/// A definition that was parsed, checked and found within bounds.
+/// A parsed schema definition that is valid and within the size limits.
 pub struct Schema {
     kind: SchemaType,
     fingerprint: Fingerprint,
-    body: Body,
+    body: SchemaBody,
 }
 
-enum Body {
+enum SchemaBody {
     Avro(Box<AvroSchema>),
     Json(Box<JsonSchema>),
     Protobuf(Box<ProtobufSchema>),
@@ -30,16 +31,18 @@ enum Body {
 }
 
 impl Schema {
-    /// Parses and checks a definition. Definitions of plain types are not looked into.
+    /// Parses and validates a new definition. The definition is ignored for the string, number and
+    /// bytes types.
     ///
     /// # Errors
-    /// [`SchemaError`], which says where and what would be right.
+    /// Returns a [`SchemaError`] if the definition is invalid, too large or has an unknown
+    /// reference.
     pub fn parse(
         kind: SchemaType,
         definition: &[u8],
         references: &dyn References,
     ) -> Result<Schema, SchemaError> {
-        Schema::parse_from(Origin::New, kind, definition, references)
+        Schema::parse_from(DefinitionOrigin::New, kind, definition, references)
     }
 
     /// Parses a definition that a registry has accepted. Limits that were added after the first
@@ -52,11 +55,11 @@ impl Schema {
         definition: &[u8],
         references: &dyn References,
     ) -> Result<Schema, SchemaError> {
-        Schema::parse_from(Origin::Stored, kind, definition, references)
+        Schema::parse_from(DefinitionOrigin::Stored, kind, definition, references)
     }
 
     fn parse_from(
-        origin: Origin,
+        origin: DefinitionOrigin,
         kind: SchemaType,
         definition: &[u8],
         references: &dyn References,
@@ -74,74 +77,77 @@ impl Schema {
             SchemaType::Avro => {
                 let avro = AvroSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(avro.canonical().as_bytes());
-                (Body::Avro(Box::new(avro)), fingerprint)
+                (SchemaBody::Avro(Box::new(avro)), fingerprint)
             }
             SchemaType::JsonSchema => {
                 let json = JsonSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(json.canonical().as_bytes());
-                (Body::Json(Box::new(json)), fingerprint)
+                (SchemaBody::Json(Box::new(json)), fingerprint)
             }
             SchemaType::Protobuf => {
                 let protobuf = ProtobufSchema::parse(definition, references, origin)?;
                 let fingerprint = Fingerprint::of(protobuf.canonical());
-                (Body::Protobuf(Box::new(protobuf)), fingerprint)
+                (SchemaBody::Protobuf(Box::new(protobuf)), fingerprint)
             }
-            SchemaType::String => plain(Body::String, "string"),
-            SchemaType::Number => plain(Body::Number, "number"),
-            SchemaType::Bytes => plain(Body::Bytes, "bytes"),
+            SchemaType::String => plain(SchemaBody::String, "string"),
+            SchemaType::Number => plain(SchemaBody::Number, "number"),
+            SchemaType::Bytes => plain(SchemaBody::Bytes, "bytes"),
         };
         Ok(Schema { kind, fingerprint, body })
     }
 
-    /// Its language.
     pub fn kind(&self) -> SchemaType {
         self.kind
     }
 
-    /// The identity of its canonical form.
+    /// Returns the hash of the schema's canonical form.
     pub fn fingerprint(&self) -> &Fingerprint {
         &self.fingerprint
     }
 
-    /// For Protobuf, the message that payloads are decoded as.
+    /// Returns the full name of the Protobuf message that payloads are decoded as; `None` for other
+    /// schema types.
     pub fn root_message(&self) -> Option<&str> {
         match &self.body {
-            Body::Protobuf(protobuf) => Some(protobuf.root()),
+            SchemaBody::Protobuf(protobuf) => Some(protobuf.root()),
             _ => None,
         }
     }
 
-    /// Returns whether it is an Avro schema with a logical type that has a natural form.
+    /// Returns whether this is an Avro schema with a logical type that has a readable JSON form,
+    /// such as a date or decimal.
     pub fn has_logical_types(&self) -> bool {
-        matches!(&self.body, Body::Avro(avro) if avro.has_logical_types())
+        matches!(&self.body, SchemaBody::Avro(avro) if avro.has_logical_types())
     }
 
-    /// Checks that `payload` is what the schema describes.
+    /// Validates `payload` against the schema.
     ///
     /// # Errors
-    /// What does not fit, at most `limits.faults_max` places; also when looking would pass a limit.
+    /// Returns up to `limits.faults_max` mismatches. Exceeding one of the `limits` is also an
+    /// error.
     pub fn validate(
         &self,
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<(), Vec<PayloadFault>> {
         match &self.body {
-            Body::Avro(avro) => avro.validate(payload, limits).map_err(|fault| vec![fault]),
-            Body::Json(json) => json.validate(payload, limits),
-            Body::Protobuf(protobuf) => {
+            SchemaBody::Avro(avro) => avro.validate(payload, limits).map_err(|fault| vec![fault]),
+            SchemaBody::Json(json) => json.validate(payload, limits),
+            SchemaBody::Protobuf(protobuf) => {
                 protobuf.validate(payload, limits).map_err(|fault| vec![fault])
             }
-            Body::String => primitive::string(payload).map_err(|fault| vec![fault]),
-            Body::Number => primitive::number(payload).map_err(|fault| vec![fault]),
-            Body::Bytes => Ok(()),
+            SchemaBody::String => primitive::string(payload).map_err(|fault| vec![fault]),
+            SchemaBody::Number => primitive::number(payload).map_err(|fault| vec![fault]),
+            SchemaBody::Bytes => Ok(()),
         }
     }
 
-    /// A JSON value as a payload: encoded by Avro and Protobuf schemas, as it is by JSON Schema. Of a
-    /// string schema it is a text; numbers and bytes have no form that everybody would agree on.
+    /// Encodes a JSON value as a payload: binary for Avro and Protobuf, JSON text for JSON Schema,
+    /// and UTF-8 for a string schema.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the value does not match the schema, and always for number and bytes schemas, which
+    /// have no JSON form.
     pub fn encode(
         &self,
         value: &serde_json::Value,
@@ -150,10 +156,10 @@ impl Schema {
         self.encode_as(value, AvroJson::Natural, limits)
     }
 
-    /// Encodes as [`Schema::encode`] does, with Avro values in the given form.
+    /// Encodes a JSON value like [`Schema::encode`], reading Avro values in the given JSON `form`.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the value does not match the schema.
     pub fn encode_as(
         &self,
         value: &serde_json::Value,
@@ -161,14 +167,14 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<Vec<u8>, PayloadFault> {
         match (&self.body, value) {
-            (Body::Avro(avro), _) => avro.encode(value, form, limits),
-            (Body::Protobuf(protobuf), _) => protobuf.encode(value),
-            (Body::Json(_), _) => {
+            (SchemaBody::Avro(avro), _) => avro.encode(value, form, limits),
+            (SchemaBody::Protobuf(protobuf), _) => protobuf.encode(value),
+            (SchemaBody::Json(_), _) => {
                 let text = value.to_string().into_bytes();
                 self.validate(&text, limits).map_err(first)?;
                 Ok(text)
             }
-            (Body::String, serde_json::Value::String(text)) => Ok(text.clone().into_bytes()),
+            (SchemaBody::String, serde_json::Value::String(text)) => Ok(text.clone().into_bytes()),
             _ => Err(PayloadFault::new(
                 "",
                 format!("a {} payload is not made from JSON; give its bytes", self.kind),
@@ -176,11 +182,11 @@ impl Schema {
         }
     }
 
-    /// A payload as a JSON value: the inverse of [`Schema::encode`]. An Avro payload has to be a
-    /// bare datum that was written with this very schema.
+    /// Decodes a payload to JSON; the inverse of [`Schema::encode`]. An Avro payload must be a bare
+    /// datum written with exactly this schema.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the payload does not match the schema, and always for number and bytes schemas.
     pub fn decode(
         &self,
         payload: &[u8],
@@ -189,10 +195,10 @@ impl Schema {
         self.decode_as(payload, AvroJson::Natural, limits)
     }
 
-    /// Decodes as [`Schema::decode`] does, with Avro values in the given form.
+    /// Decodes a payload like [`Schema::decode`], writing Avro values in the given JSON `form`.
     ///
     /// # Errors
-    /// What does not fit, and where.
+    /// Fails if the payload does not match the schema.
     pub fn decode_as(
         &self,
         payload: &[u8],
@@ -200,39 +206,45 @@ impl Schema {
         limits: &PayloadLimits,
     ) -> Result<serde_json::Value, PayloadFault> {
         match &self.body {
-            Body::Avro(avro) => avro.decode(payload, form, limits),
-            Body::Protobuf(protobuf) => protobuf.decode(payload, limits),
-            Body::Json(_) => {
+            SchemaBody::Avro(avro) => avro.decode(payload, form, limits),
+            SchemaBody::Protobuf(protobuf) => protobuf.decode(payload, limits),
+            SchemaBody::Json(_) => {
                 self.validate(payload, limits).map_err(first)?;
                 serde_json::from_slice(payload)
                     .map_err(|error| PayloadFault::new("", format!("is not JSON: {error}")))
             }
-            Body::String => match std::str::from_utf8(payload) {
+            SchemaBody::String => match std::str::from_utf8(payload) {
                 Ok(text) => Ok(text.into()),
                 Err(_) => Err(PayloadFault::new("", "is not UTF-8")),
             },
-            Body::Number | Body::Bytes => {
+            SchemaBody::Number | SchemaBody::Bytes => {
                 Err(PayloadFault::new("", format!("a {} payload has no JSON form", self.kind)))
             }
         }
     }
 
-    /// Writes into `findings` what breaks in its direction between this version and `new`.
-    pub(crate) fn compare(&self, new: &Schema, levels: Levels, findings: &mut Findings<'_>) {
+    /// Records the incompatibilities between this version and `new`, in the direction that
+    /// `findings` specifies.
+    pub(crate) fn compare(
+        &self,
+        new: &Schema,
+        levels: CompatibilityLevels,
+        findings: &mut Findings<'_>,
+    ) {
         match (&self.body, &new.body) {
-            (Body::Avro(old), Body::Avro(new)) => match findings.direction() {
-                Direction::NewReadsOld => new.read(old, findings),
-                Direction::OldReadsNew => old.read(new, findings),
+            (SchemaBody::Avro(old), SchemaBody::Avro(new)) => match findings.direction() {
+                Direction::NewReadsOld => new.check_can_read(old, findings),
+                Direction::OldReadsNew => old.check_can_read(new, findings),
             },
-            (Body::Json(old), Body::Json(new)) => match findings.direction() {
-                Direction::NewReadsOld => new.read(old, levels.json, findings),
-                Direction::OldReadsNew => old.read(new, levels.json, findings),
+            (SchemaBody::Json(old), SchemaBody::Json(new)) => match findings.direction() {
+                Direction::NewReadsOld => new.check_can_read(old, levels.json, findings),
+                Direction::OldReadsNew => old.check_can_read(new, levels.json, findings),
             },
-            (Body::Protobuf(old), Body::Protobuf(new)) => {
+            (SchemaBody::Protobuf(old), SchemaBody::Protobuf(new)) => {
                 old.compare(new, levels.protobuf, findings);
             }
             _ if self.kind == new.kind => {}
-            _ => findings.old_new(
+            _ => findings.report_old_new(
                 "",
                 "schema_type",
                 self.kind.as_str(),

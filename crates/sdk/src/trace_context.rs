@@ -1,14 +1,11 @@
-//! The trace that is current where a message is sent goes with it, and comes out where it is
-//! received: W3C trace context in the attributes.
-//!
-//! What is left to others: making spans and sending them anywhere. Law: a message that already
-//! names a trace keeps it.
+//! Propagates the W3C trace context from publisher to consumer in message attributes. Creating and
+//! exporting spans is up to the application.
 
 use danube_wire::trace_context::{TRACEPARENT, TRACESTATE, TraceParent};
 use opentelemetry::Context;
 use opentelemetry::trace::{SpanContext, SpanId, TraceContextExt, TraceFlags, TraceId, TraceState};
 
-/// Adds the current trace to what goes with a message.
+/// Adds the current trace context to `attributes`, unless they already contain one.
 pub(crate) fn inject(attributes: &mut Vec<(String, String)>) {
     let current = Context::map_current(|context| {
         context.has_active_span().then(|| context.span().span_context().clone())
@@ -29,7 +26,8 @@ pub(crate) fn inject(attributes: &mut Vec<(String, String)>) {
     }
 }
 
-/// The trace that a message came with, to be the parent of what is done with it.
+/// Reads the trace context from a message's attributes, to be used as the parent of the consumer's
+/// span.
 pub(crate) fn extract(attribute: impl Fn(&'static str) -> Option<String>) -> Context {
     let Some(parent) = attribute(TRACEPARENT).and_then(|text| TraceParent::parse(&text)) else {
         return Context::new();
@@ -51,12 +49,12 @@ mod tests {
 
     const PARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
-    fn of(attributes: &[(String, String)], name: &str) -> Option<String> {
-        attributes.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    fn attribute_value(attributes: &[(String, String)], name: &str) -> Option<String> {
+        attributes.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone())
     }
 
     #[test]
-    fn the_current_trace_goes_with_a_message_and_comes_out_again() {
+    fn trace_context_round_trips_through_attributes() {
         let mut attributes = Vec::new();
         inject(&mut attributes);
         assert_eq!(attributes, [], "there is no trace");
@@ -66,8 +64,8 @@ mod tests {
             sent.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let _current = extract(|name| sent.get(name).cloned()).attach();
         inject(&mut attributes);
-        assert_eq!(of(&attributes, TRACEPARENT).as_deref(), Some(PARENT));
-        assert_eq!(of(&attributes, TRACESTATE).as_deref(), Some("vendor=1"));
+        assert_eq!(attribute_value(&attributes, TRACEPARENT).as_deref(), Some(PARENT));
+        assert_eq!(attribute_value(&attributes, TRACESTATE).as_deref(), Some("vendor=1"));
 
         let mut own = vec![(TRACEPARENT.to_owned(), "mine".to_owned())];
         inject(&mut own);

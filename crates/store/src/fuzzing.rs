@@ -1,20 +1,18 @@
-//! Doors for fuzzing: any bytes in, no panic, and what decodes encodes to the same again.
+//! Entry points for fuzzing. Each accepts any input, must not panic, and checks that decoded data
+//! round-trips.
 //!
-//! The targets are in `fuzz/`, a workspace of its own for `cargo fuzz run TARGET`; the same
-//! functions run over its corpus in the ordinary tests. Nothing else calls them.
-//!
-//! Law: each function accepts every input.
+//! The fuzz targets in `fuzz/` call them, and the ordinary tests run them over its corpus.
 
 use crate::compact::checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::doctor;
 use crate::format::batch::RecordBatch;
 use crate::format::extent::{Extent, decode_index, encode_index};
-use crate::format::extras::{self, Extras};
-use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, messages_are_whole};
+use crate::format::extras::{self, FrameExtras};
+use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, records_are_well_formed};
 use crate::format::header::{FILE_HEADER_LEN, FileHeader, compacted_number, file_path};
 use crate::format::step;
-use crate::segment::{OpenExtent, read_directory};
+use crate::segment::{ExtentReader, read_directory};
 use crate::{ReadLimit, Store, StoreOptions};
 use bytes::Bytes;
 use danube_core::{Epoch, Incarnation, Offset, TopicId, WalSyncMode};
@@ -26,10 +24,10 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 const DIR: &str = "/fuzz";
-/// Topics that are looked at after opening.
+/// Number of topics that are read and written after the fuzzed log is opened.
 const TOPICS: u32 = 4;
 
-/// A journal file's header, a frame's header and its payload.
+/// Fuzzes the decoders of the file header, the frame header and the message payload.
 pub fn frame(bytes: &[u8]) {
     if let Some(header) = bytes.first_chunk::<FILE_HEADER_LEN>().and_then(FileHeader::decode) {
         let again = header.encode();
@@ -41,22 +39,22 @@ pub fn frame(bytes: &[u8]) {
         && let Some(header) = FrameHeader::decode(first, sequence)
     {
         assert_eq!(header.encode(sequence), *first);
-        let _ = header.holds(&rest[FRAME_HEADER_LEN..]);
+        let _ = header.matches_payload(&rest[FRAME_HEADER_LEN..]);
     }
     let count = u32::from(rest.first().copied().unwrap_or(0));
-    let whole = messages_are_whole(rest, count);
+    let whole = records_are_well_formed(rest, count);
     let parsed = RecordBatch::parse(Bytes::copy_from_slice(rest), 0, count, 0);
     assert_eq!(whole, parsed.is_some());
     if let Some((extras, _)) = extras::split(rest)
-        && let Some(found) = Extras::decode(extras)
+        && let Some(found) = FrameExtras::decode(extras)
     {
         let mut again = bytes::BytesMut::new();
         found.encode(&mut again);
-        assert_eq!(extras::split(&again).map(|(it, _)| Extras::decode(it)), Some(Some(found)));
+        assert_eq!(extras::split(&again).map(|(it, _)| FrameExtras::decode(it)), Some(Some(found)));
     }
 }
 
-/// Progress records.
+/// Fuzzes the decoder of subscription progress records.
 pub fn step(bytes: &[u8]) {
     let Some((count, rest)) = bytes.split_first() else { return };
     if let Some(records) = step::decode(rest, u32::from(*count)) {
@@ -64,7 +62,7 @@ pub fn step(bytes: &[u8]) {
     }
 }
 
-/// A sealed file: what stands behind its frames, and the frames as an extent.
+/// Fuzzes reading a sealed segment: its indexes, topic directory, footer and frames.
 pub fn segment(bytes: &[u8]) {
     let number = compacted_number(1, 1);
     if let Some(index) = decode_index(number, bytes) {
@@ -78,7 +76,7 @@ pub fn segment(bytes: &[u8]) {
             found.flat_map(|(id, point)| point.extents.into_iter().map(move |it| (id, it))),
         );
     }
-    // All of it as one extent that has no index.
+    // Also read the whole file as one extent without an index.
     let (from, to) = (FILE_HEADER_LEN as u64, bytes.len() as u64);
     extents.push((
         TopicId(1),
@@ -97,7 +95,7 @@ pub fn segment(bytes: &[u8]) {
         },
     ));
     for (topic, extent) in extents {
-        let Ok((mut open, _)) = OpenExtent::open(Arc::clone(&file), topic.into(), extent, None)
+        let Ok((mut open, _)) = ExtentReader::open(Arc::clone(&file), topic.into(), extent, None)
         else {
             continue;
         };
@@ -106,7 +104,7 @@ pub fn segment(bytes: &[u8]) {
     }
 }
 
-/// A checkpoint.
+/// Fuzzes the checkpoint decoder.
 pub fn checkpoint(bytes: &[u8]) {
     if let Some((_, Some(found))) = checkpoint::decode(bytes) {
         let again = checkpoint::encode(&found);
@@ -114,9 +112,10 @@ pub fn checkpoint(bytes: &[u8]) {
     }
 }
 
-/// Any files as a data directory: looked at, opened, written to, repaired, opened again.
+/// Fuzzes a whole log directory: inspects it, opens it, appends, repairs it and opens it again.
 ///
-/// The bytes are files one after the other: which one (1 byte), its length (2 bytes), its bytes.
+/// The input is a sequence of files, each encoded as a name selector (1 byte), a length (2 bytes)
+/// and the contents.
 pub fn open(bytes: &[u8]) {
     let disk = MemoryDisk::default();
     let dir = Path::new(DIR);
@@ -129,10 +128,10 @@ pub fn open(bytes: &[u8]) {
     }
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let seen = doctor::examine(&disk, dir);
-    use_it(&disk, dir, 1 << 20);
+    exercise_log(&disk, dir, 1 << 20);
     if seen.is_ok() {
         let _ = doctor::repair(&disk, dir);
-        use_it(&disk, dir, 1 << 21);
+        exercise_log(&disk, dir, 1 << 21);
     }
 }
 
@@ -147,7 +146,7 @@ fn name(dir: &Path, number: u8) -> PathBuf {
     }
 }
 
-fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
+fn exercise_log(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
     let options = StoreOptions {
         background: false,
         file_bytes_max: 4096,
@@ -160,30 +159,30 @@ fn use_it(disk: &Arc<dyn Disk>, dir: &Path, start: u32) {
         let log = store.topic(TopicId(id), Epoch(1));
         let mut from = log.bounds().start;
         loop {
-            let (tell, answer) = mpsc::sync_channel(1);
+            let (tx, rx) = mpsc::sync_channel(1);
             let limit = ReadLimit { records_max: 64, bytes_max: 1 << 16 };
-            log.read(from, limit, move |outcome| drop(tell.send(outcome)));
-            match answer.recv() {
+            log.read(from, limit, move |outcome| drop(tx.send(outcome)));
+            match rx.recv() {
                 Ok(Ok(batch)) if !batch.records.is_empty() => {
-                    assert!(batch.next > from, "reading goes on");
+                    assert!(batch.next > from, "each read advances the offset");
                     from = batch.next;
                 }
                 _ => break,
             }
         }
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         let records = vec![Bytes::from_static(b"goes on")];
-        log.append(records, WalSyncMode::FsyncBatch, move |outcome| drop(tell.send(outcome)));
-        if let Ok(Ok(appended)) = answer.recv() {
+        log.append(records, WalSyncMode::FsyncBatch, move |outcome| drop(tx.send(outcome)));
+        if let Ok(Ok(appended)) = rx.recv() {
             assert!(appended.first >= from && log.bounds().next > appended.first);
             assert!(log.bounds().next > Offset(0));
         }
     }
-    let _ = store.tend();
+    let _ = store.run_maintenance();
     let _ = store.close();
 }
 
-/// Files in memory.
+/// An in-memory [`Disk`].
 #[derive(Default)]
 struct MemoryDisk(Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>);
 

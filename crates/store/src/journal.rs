@@ -1,22 +1,22 @@
-//! The journal: which file groups go to, and what happens when the disk refuses.
+//! The journal (write-ahead log): manages the active file and handles failed writes and syncs.
 //!
-//! Law: a file gets its name only once all that counts in the earlier ones is durable. When a write
-//! or a sync failed, the file is left for good; the next file's header says from which log sequence
-//! number on the rest of the earlier ones is void. What of it was acknowledged is written again into
-//! that next file first.
+//! Invariant: a file gets its final name only after all valid data in earlier files is durable.
+//! After a failed write or sync the file is abandoned. The next file's header gives the log
+//! sequence number from which earlier frames are invalid, and acknowledged frames that were not
+//! durable are rewritten into it first.
 
 use crate::error::{AppendError, CloseError};
-use crate::format::frame::{Tip, mark};
-use crate::journal::group::Group;
-use crate::journal::room::Priority;
-use crate::shared::Shared;
+use crate::format::frame::{JournalTip, mark};
+use crate::journal::group::FrameGroup;
+use crate::journal::space::WritePriority;
+use crate::shared::SharedLog;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 pub(crate) mod gather;
 pub(crate) mod group;
-pub(crate) mod room;
+pub(crate) mod space;
 pub(crate) mod writer;
 
 mod active;
@@ -27,188 +27,197 @@ mod previous;
 mod rewrite;
 mod roll;
 
-pub(crate) use rewrite::{Content, UnsyncedFrame};
+pub(crate) use rewrite::{FramePayload, UnsyncedFrame};
 
-use active::Active;
+use active::ActiveFile;
 use background::BackgroundSync;
-use direct::Direct;
-use next::Next;
-use previous::Previous;
+use direct::DirectWriter;
+use next::NextFile;
+use previous::PreviousFile;
 
-/// Where frames are appended.
+/// The writer thread's view of the journal files that it appends to.
 pub(crate) struct Journal {
-    shared: Arc<Shared>,
-    active: Option<Active>,
-    /// The file before, while it is not durable; then the active one has no name.
-    previous: Option<Previous>,
-    /// The sync that runs beside the writing of the active file.
-    part: Option<BackgroundSync>,
-    /// The file to come, if it is made early.
-    next: Option<Next>,
-    direct: Direct,
+    shared: Arc<SharedLog>,
+    active: Option<ActiveFile>,
+    /// The previous journal file, while it is still being synced. Until then the active file has a
+    /// temporary name.
+    previous: Option<PreviousFile>,
+    /// The background sync of the active file, if one was started.
+    background_sync: Option<BackgroundSync>,
+    /// The next journal file, if it is being created in advance.
+    next: Option<NextFile>,
+    direct: DirectWriter,
     next_sequence: u64,
-    /// Everything below this log sequence number is durable.
+    /// All frames below this log sequence number are durable.
     durable_lsn: u64,
-    /// What was acknowledged since.
+    /// Frames that are acknowledged but not yet durable.
     unsynced: Vec<UnsyncedFrame>,
-    /// Whether the files that have it failed to sync.
-    unsafe_frames: bool,
+    /// Whether a sync failed, so that the frames in `unsynced` must be rewritten to a new file.
+    needs_rewrite: bool,
 }
 
 impl Journal {
-    /// A journal whose first file, made when it is needed, is `next_sequence`; everything below
-    /// `lsn` is durable.
-    pub(crate) fn new(shared: Arc<Shared>, next_sequence: u64, lsn: u64) -> Journal {
+    /// Creates the journal. Its first file is created on demand with number `next_sequence`. All
+    /// frames below `lsn` must be durable.
+    pub(crate) fn new(shared: Arc<SharedLog>, next_sequence: u64, lsn: u64) -> Journal {
         Journal {
             shared,
             active: None,
             previous: None,
-            part: None,
+            background_sync: None,
             next: None,
-            direct: Direct::new(),
+            direct: DirectWriter::new(),
             next_sequence,
             durable_lsn: lsn,
             unsynced: Vec::new(),
-            unsafe_frames: false,
+            needs_rewrite: false,
         }
     }
 
-    /// Everything below this log sequence number is durable.
+    /// Returns the log sequence number below which all frames are durable.
     pub(crate) fn durable_lsn(&self) -> u64 {
         self.durable_lsn
     }
 
-    /// Whether anything that was acknowledged may be lost to a power cut.
+    /// Returns whether a power loss could lose acknowledged frames.
     pub(crate) fn has_unsynced(&self) -> bool {
         !self.unsynced.is_empty()
     }
 
-    /// Whether something that was acknowledged is in no file that can be relied on.
-    pub(crate) fn is_unsafe(&self) -> bool {
-        self.unsafe_frames
+    /// Returns whether acknowledged frames must be rewritten because their file failed to sync.
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        self.needs_rewrite
     }
 
-    /// Keeps a frame that was acknowledged until it is durable.
-    pub(crate) fn keep(&mut self, kept: UnsyncedFrame) {
-        self.unsynced.push(kept);
+    /// Keeps an acknowledged frame in memory until it is durable.
+    pub(crate) fn track_unsynced(&mut self, frame: UnsyncedFrame) {
+        self.unsynced.push(frame);
     }
 
-    /// What was acknowledged with a log sequence number below `lsn` needs to be kept no more.
-    fn durable_below(&mut self, lsn: u64) {
+    /// Records that all frames below `lsn` are durable, and drops their in-memory copies.
+    fn mark_durable_below(&mut self, lsn: u64) {
         self.durable_lsn = self.durable_lsn.max(lsn);
-        let durable = self.unsynced.partition_point(|kept| kept.header.lsn < lsn);
+        let durable = self.unsynced.partition_point(|frame| frame.header.lsn < lsn);
         self.unsynced.drain(..durable);
     }
 
-    fn all_durable(&mut self, next_lsn: u64) {
+    fn mark_all_durable(&mut self, next_lsn: u64) {
         self.durable_lsn = next_lsn;
-        self.unsafe_frames = false;
-        self.shared.unsafe_from.store(u64::MAX, Release);
+        self.needs_rewrite = false;
+        self.shared.sync_failed_from.store(u64::MAX, Release);
         self.unsynced.clear();
         self.unsynced.shrink_to(1024);
     }
 
-    /// What was acknowledged is in files that cannot be relied on, from `sequence` on.
-    fn all_unsafe(&mut self, sequence: u64) {
-        self.unsafe_frames = !self.unsynced.is_empty();
-        if self.unsafe_frames {
-            self.shared.unsafe_from.fetch_min(sequence, Release);
+    /// Records that the unsynced frames in journal files from `sequence` on cannot be trusted.
+    fn mark_sync_failed(&mut self, sequence: u64) {
+        self.needs_rewrite = !self.unsynced.is_empty();
+        if self.needs_rewrite {
+            self.shared.sync_failed_from.fetch_min(sequence, Release);
         }
     }
 
-    /// Sees to it that there is room for `bytes` in the active file, and for what such a priority
-    /// leaves to others. What is small may go on in the file in reserve.
+    /// Preallocates `bytes` in the active file, plus the headroom that `priority` must leave for
+    /// more important writes. Small appends and progress records may fall back to the reserve file.
     pub(crate) fn reserve(
         &mut self,
         bytes: u64,
-        priority: Priority,
-        tip: Tip,
+        priority: WritePriority,
+        tip: JournalTip,
     ) -> Result<(), AppendError> {
         let mut reserved = self.extend(bytes, priority);
-        if reserved.is_err() && priority != Priority::Large && self.shared.reserve.load(Acquire) > 0
+        if reserved.is_err()
+            && priority != WritePriority::Large
+            && self.shared.reserve.load(Acquire) > 0
         {
             let _ = self.finish_sync();
-            if self.unsafe_frames {
-                // What a failed sync has left in doubt comes first, and its file is the next one.
+            if self.needs_rewrite {
+                // Frames from a failed sync must be rewritten first, which also starts a new file.
                 self.rewrite(tip.lsn)?;
             } else {
-                let next = self.begin(tip, 0)?;
+                let next = self.create_file(tip, 0)?;
                 self.roll(next, tip.lsn)?;
             }
             reserved = self.extend(bytes, priority);
         }
         if reserved.is_err() {
-            self.shared.health.refusals.fetch_add(1, Relaxed);
+            self.shared.health.out_of_space_count.fetch_add(1, Relaxed);
         }
         match &reserved {
             Err(error) if !self.shared.disk_full.swap(true, Relaxed) => {
-                tracing::warn!(%error, "the journal's disk is full; only what is small is taken");
-                self.shared.wake.set();
+                tracing::warn!(%error, "the journal's disk is full; accepting only small messages and acks");
+                self.shared.wake.notify();
             }
-            Ok(()) if priority == Priority::Large && self.shared.disk_full.swap(false, Relaxed) => {
-                tracing::info!("the journal's disk has room again");
+            Ok(())
+                if priority == WritePriority::Large
+                    && self.shared.disk_full.swap(false, Relaxed) =>
+            {
+                tracing::info!("the journal's disk has free space again");
             }
             _ => {}
         }
         reserved
     }
 
-    fn extend(&mut self, bytes: u64, priority: Priority) -> Result<(), AppendError> {
+    fn extend(&mut self, bytes: u64, priority: WritePriority) -> Result<(), AppendError> {
         match self.active.as_mut() {
             Some(active) => active.extend(&self.shared, bytes, priority),
             None => {
-                let error = io::Error::other("its newest file has failed to sync");
-                Err(AppendError::io("go on in", &self.shared.options.dir, &error))
+                let error = io::Error::other("the newest journal file failed to sync");
+                Err(AppendError::io("append to the journal in", &self.shared.options.dir, &error))
             }
         }
     }
 
-    /// Sequence of the active file, and where the next group goes in it.
-    pub(crate) fn place(&self) -> Option<(u64, u64)> {
+    /// Returns the active file's sequence number and the byte offset of the next write.
+    pub(crate) fn write_position(&self) -> Option<(u64, u64)> {
         self.active.as_ref().map(|active| (active.sequence, active.len))
     }
 
-    /// Bytes that such a priority may take of the active file as it is.
-    pub(crate) fn room(&self, priority: Priority) -> u64 {
-        self.active.as_ref().map_or(0, |active| active.room(&self.shared, priority))
+    /// Returns the bytes that writes of `priority` can use in the active file without growing it.
+    pub(crate) fn available_bytes(&self, priority: WritePriority) -> u64 {
+        self.active.as_ref().map_or(0, |active| active.available_bytes(&self.shared, priority))
     }
 
-    /// Writes `group`, which a sync will follow if `synced`, to the active file. On an error
-    /// nothing of it counts.
+    /// Writes `group` to the active file; `synced` says whether an fsync will follow. On an error,
+    /// none of the group's frames are valid.
     pub(crate) fn write(
         &mut self,
-        group: &Group,
+        group: &FrameGroup,
         synced: bool,
         lsn: u64,
     ) -> Result<(), AppendError> {
-        let active = self.active.as_mut().expect("made ready for this group");
+        let active =
+            self.active.as_mut().expect("the writer prepared a journal file for this group");
         let options = &self.shared.options;
-        let suits = self.direct.suits(group, synced, options);
-        let direct = if suits { self.direct.write(active, group, options) } else { None };
+        let use_direct = self.direct.should_use(group, synced, options);
+        let direct = if use_direct { self.direct.write(active, group, options) } else { None };
         let (uncached, written) = match direct {
             Some(written) => (true, written),
             None => (false, active.write(group, synced)),
         };
         let Err(error) = written else {
-            self.make_next_early(group.len());
+            self.prepare_next_file(group.len());
             return Ok(());
         };
         let failure = AppendError::io("write", &active.path, &error);
-        // Nothing else may stand where what failed may have got to the disk: a power loss could
-        // bring that back in its place. The next file makes it void.
+        // Never overwrite the range of a failed write: a power loss could bring the failed data
+        // back. The next file's header invalidates it.
         let _ = active.file.set_len(active.len);
         let path = active.path.display();
-        tracing::warn!(%path, %error, "cannot write to the journal file; going on in a new one");
+        tracing::warn!(%path, %error, "failed to write the journal file; switching to a new file");
         if active.is_empty() {
-            // Nothing in it counts, so the next one takes its place; once nobody gives this one its name.
+            // The file has no frames, so reuse its number. Wait first: a background sync may be
+            // renaming it.
             self.next_sequence = active.sequence;
             let _ = self.finish_sync();
             self.active = None;
         } else if uncached {
-            // The unit that it began in has what counts too, and nobody knows what the device did to it.
+            // The failed direct write also covered earlier frames in its first block, which may now
+            // be corrupt.
             let _ = self.finish_sync();
             if let Some(active) = self.active.take() {
-                self.all_unsafe(active.sequence);
+                self.mark_sync_failed(active.sequence);
             }
         } else if self.sync(0, lsn).is_ok() {
             self.active = None;
@@ -216,13 +225,13 @@ impl Journal {
         Err(failure)
     }
 
-    /// Makes everything written so far durable; the next frame will be `next_lsn`. On an error
-    /// the last `unkept` bytes do not count, and the file is left.
-    pub(crate) fn sync(&mut self, unkept: u64, next_lsn: u64) -> Result<(), AppendError> {
+    /// Syncs everything written so far; `next_lsn` is the next log sequence number. On an error the
+    /// last `unacked_bytes` are discarded and the file is abandoned.
+    pub(crate) fn sync(&mut self, unacked_bytes: u64, next_lsn: u64) -> Result<(), AppendError> {
         self.finish_sync()?;
         let Some(active) = self.active.as_mut() else {
-            if !self.unsafe_frames {
-                self.all_durable(next_lsn);
+            if !self.needs_rewrite {
+                self.mark_all_durable(next_lsn);
             }
             return Ok(());
         };
@@ -230,41 +239,42 @@ impl Journal {
             return Ok(());
         }
         let Err(error) = active.sync() else {
-            self.shared.disk_works();
-            self.all_durable(next_lsn);
+            self.shared.clear_disk_failure();
+            self.mark_all_durable(next_lsn);
             return Ok(());
         };
-        let active = self.active.take().expect("present just now");
-        tracing::warn!(%error, "journal file failed to sync; going on in a new one");
-        let end = active.len - unkept;
-        if unkept > 0 {
-            // The next file makes the rest void even where this cannot.
+        let active = self.active.take().expect("the active file was just synced");
+        tracing::warn!(%error, "journal file failed to sync; switching to a new file");
+        let end = active.len - unacked_bytes;
+        if unacked_bytes > 0 {
+            // Best effort: the next file's header invalidates these frames anyway.
             let _ = active.file.set_len(end);
         }
-        self.all_unsafe(active.sequence);
+        self.mark_sync_failed(active.sequence);
         Err(error)
     }
 
-    /// Makes everything that was acknowledged durable, also what a failed sync left unsafe.
+    /// Makes all acknowledged frames durable, rewriting them if an earlier sync failed.
     pub(crate) fn flush(&mut self, next_lsn: u64) -> Result<(), AppendError> {
-        if self.unsafe_frames { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
+        if self.needs_rewrite { self.rewrite(next_lsn) } else { self.sync(0, next_lsn) }
     }
 
-    /// Goes on in a new file if there is room for one, so that the present one can be given back.
-    pub(crate) fn leave(&mut self, tip: Tip) {
-        if self.active.as_ref().is_none_or(Active::is_empty) {
+    /// Starts a new journal file so that the current one can be reclaimed. Does nothing if the
+    /// current one is empty or no file can be created.
+    pub(crate) fn rotate(&mut self, tip: JournalTip) {
+        if self.active.as_ref().is_none_or(ActiveFile::is_empty) {
             return;
         }
-        let left = self.finish_sync().and_then(|()| self.begin(tip, 0));
+        let left = self.finish_sync().and_then(|()| self.create_file(tip, 0));
         if let Err(error) = left.and_then(|next| self.roll(next, tip.lsn)) {
-            tracing::debug!(%error, "cannot go on in a new journal file");
+            tracing::debug!(%error, "failed to start a new journal file");
         }
     }
 
-    /// Leaves the journal whole: synced, with a mark that says so, and without what was reserved
-    /// and not used.
-    pub(crate) fn close(&mut self, tip: Tip) -> Result<(), CloseError> {
-        self.forget_next();
+    /// Closes the journal: syncs it, appends the clean-close marker and truncates unused
+    /// preallocated space.
+    pub(crate) fn close(&mut self, tip: JournalTip) -> Result<(), CloseError> {
+        self.discard_next_file();
         let path = self.shared.options.dir.clone();
         let unsafe_to_leave = |error: AppendError| CloseError { path, error: error.to_string() };
         let safe = self.flush(tip.lsn).or_else(|_| self.flush(tip.lsn));
@@ -278,8 +288,8 @@ impl Journal {
         }
         let _ = active.file.set_len(active.len);
         if let Err(error) = marked.and_then(|()| active.file.sync_data()) {
-            // Everything before it is durable; the next start only cannot be as sure of it.
-            tracing::debug!(%error, "cannot mark the end of the journal");
+            // The data is durable. Without the marker, the next start only has to assume a crash.
+            tracing::debug!(%error, "failed to write the journal's clean-close marker");
         }
         Ok(())
     }

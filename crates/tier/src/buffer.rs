@@ -1,18 +1,18 @@
-//! A write buffer: a Valkey server that has what was journaled until the shared store has it.
+//! The write buffer: a Valkey server that holds journal writes until they reach the object store.
 //!
-//! Each log has streams of its own there, one for each time that it was begun, with the same cuts of the journal that a
-//! store gets, but as soon as they are written. When the server is another one than before, or was away, all that the
-//! store lacks is sent again into a new stream; then the earlier ones go. What has to be known beside the journal is there
-//! before the cuts that need it. An heir first forbids its former owner to add anything, then reads all in order. What this
-//! leaves to others: the journal, and what topics promise.
+//! WAL chunks are appended to a Valkey stream as soon as they are written, each after the catalog
+//! snapshot that it depends on. After every reconnect, all data that the object store lacks is sent
+//! again to a new stream and the older streams are deleted. A successor sets a fence key to block
+//! the former owner, then replays the streams in order.
 //!
-//! Law: what is called safe is with the server and as many of its replicas as was asked for, or in the store.
+//! Invariant: a write reported as durable is in the object store, or on the Valkey primary and the
+//! required number of replicas.
 
-use crate::objects::random;
-use crate::ship::{Beside, Shipped};
+use crate::objects::random_write_id;
+use crate::progress::{CatalogSnapshotFn, UploadProgress};
 use bytes::Bytes;
 use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
-use danube_store::{Cut, Cutter, Rebuild, RebuildError, TendError};
+use danube_store::{LogRebuilder, MaintenanceError, RebuildError, WalChunk, WalReader};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError, Value, cmd};
 use std::fmt;
@@ -21,94 +21,89 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Bytes at which a cut ends though more is there.
-const CUT_LEN: usize = 1 << 20;
-/// Entries that are read at a time.
-const PAGE: usize = 16;
-/// How long a connection may take, and an answer beside the time for replicas.
+/// Size limit of one WAL chunk sent to the write buffer.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Stream entries read per request, and old streams deleted per generation in one cleanup.
+const PAGE_SIZE: usize = 16;
+/// Timeout for connecting to a Valkey server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause before it is tried again, and between two looks at what the store has by now.
-const PAUSE: Duration = Duration::from_millis(500);
-const TRIM_PAUSE: Duration = Duration::from_secs(1);
-/// What nobody adds to goes by itself after this time, in seconds: long after somebody has gone on with the log.
-const KEPT_S: u64 = 30 * 86_400;
-/// What the server says to who adds something and may not.
+/// Timeout for a Valkey response, in addition to the replication timeout.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before reconnecting to Valkey after an error.
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
+/// How often entries that have reached the object store are trimmed from the stream.
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+/// Expiry of a Valkey key in seconds since its last write. It is far longer than any failover or
+/// restore should take.
+const KEY_TTL_SECONDS: u64 = 30 * 86_400;
+/// Error code that the append script returns to a fenced writer.
 const FENCED: &str = "FENCED";
-/// Adds an entry, or writes down what is beside the journal, unless an heir has forbidden it.
-const ADD: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
+/// Lua script that appends a stream entry, or sets the catalog snapshot if the entry id is empty.
+/// It fails if a successor has set the fence key.
+const APPEND_SCRIPT: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
                    return redis.error_reply('FENCED another broker has gone on with this log') end \
                    if ARGV[1] == '' then redis.call('SET', KEYS[1], ARGV[2]) \
                    else redis.call('XADD', KEYS[1], ARGV[1], 'cut', ARGV[2]) end \
                    return redis.call('EXPIRE', KEYS[1], ARGV[3])";
 
-/// Where a buffer is, and what it is to do before a write is safe.
+/// Connection and replication settings of a Valkey write buffer.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Buffer {
-    /// Servers, as `redis://host:port` or `rediss://`; whichever is the primary is written to.
+pub struct ValkeyBuffer {
+    /// Server URLs (`redis://host:port` or `rediss://`). Writes go to the one that is the primary.
     pub endpoints: Vec<String>,
-    /// How many replicas must have a write.
+    /// Number of Valkey replicas that must confirm a write.
     pub replicas: u32,
-    /// How long they may take.
-    pub patience: Duration,
-    /// Whether writes are refused where they do not; else they are accepted as they are.
-    pub refuses: bool,
+    /// How long to wait for Valkey replicas to confirm a write.
+    pub replication_timeout: Duration,
+    /// Whether writes fail when the write buffer is unavailable or too few replicas confirm. If
+    /// `false`, they are acknowledged with local durability only.
+    pub fails_closed: bool,
 }
 
-/// Endpoints may have passwords.
-impl fmt::Debug for Buffer {
+/// Omits the endpoints, which may contain passwords.
+impl fmt::Debug for ValkeyBuffer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Buffer").field("replicas", &self.replicas).finish_non_exhaustive()
+        f.debug_struct("ValkeyBuffer").field("replicas", &self.replicas).finish_non_exhaustive()
     }
 }
 
-/// Why a buffer is of no use at the moment.
+/// Why the write buffer cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum BufferError {
-    /// No server can be written to.
-    #[error("no write buffer can be reached: {0}")]
-    Away(String),
-    /// It does not keep what it gets.
+pub enum WriteBufferError {
+    #[error("the write buffer is unreachable: {0}")]
+    Unreachable(String),
+    #[error("the write buffer may evict data: its maxmemory-policy is {0}; set it to noeviction")]
+    EvictionEnabled(String),
     #[error(
-        "the write buffer may throw away what it has: its maxmemory-policy is {0}; set it to noeviction"
+        "only {confirmed} of {required} replicas of the write buffer confirmed a write in time"
     )]
-    Forgets(String),
-    /// Too few replicas have what was written.
-    #[error("{has} of {wanted} replicas of the write buffer had a write in time")]
-    Replicas {
-        /// So many have.
-        has: u32,
-        /// So many should.
-        wanted: u32,
-    },
-    /// The server refuses.
-    #[error("the write buffer refuses: {0}")]
+    TooFewReplicas { confirmed: u32, required: u32 },
+    #[error("a write buffer command failed: {0}")]
     Refused(#[from] RedisError),
-    /// The log has another owner.
-    #[error("another broker has gone on with this log, so the write buffer takes no more of it")]
+    #[error("this log was fenced by another broker; the write buffer rejects further writes")]
     Fenced,
-    /// The journal cannot be read.
-    #[error("the journal cannot be sent to the write buffer: {0}")]
-    Journal(#[from] TendError),
-    /// What it has cannot be taken.
-    #[error("what the write buffer has does not go on where the shared store ends: {0}")]
+    #[error("failed to read the journal for the write buffer: {0}")]
+    Journal(#[from] MaintenanceError),
+    #[error("the data in the write buffer does not continue the log in the object store: {0}")]
     Content(#[from] RebuildError),
-    /// There is no log any more.
     #[error("the log is closed")]
     Closed,
 }
 
-/// The names of a log's keys, all on one server also where there are many.
+/// Valkey key names of one log generation. They share a hash tag, so Valkey Cluster keeps them on
+/// one node.
 #[derive(Debug, Clone)]
-struct Keys(String);
+struct ValkeyKeys(String);
 
-impl Keys {
-    /// Those of log `run` at `place`.
-    fn new(place: &str, run: u64) -> Keys {
-        Keys(format!("danube:{{{:016x}}}:{run}", fnv1a_64(FNV_OFFSET_BASIS, place.as_bytes())))
+impl ValkeyKeys {
+    fn new(location: &str, generation: u64) -> ValkeyKeys {
+        ValkeyKeys(format!(
+            "danube:{{{:016x}}}:{generation}",
+            fnv1a_64(FNV_OFFSET_BASIS, location.as_bytes())
+        ))
     }
 
-    fn turns(&self) -> String {
+    fn stream_counter(&self) -> String {
         format!("{}:turns", self.0)
     }
 
@@ -116,269 +111,312 @@ impl Keys {
         format!("{}:fence", self.0)
     }
 
-    fn beside(&self) -> String {
+    fn catalog_snapshot(&self) -> String {
         format!("{}:beside", self.0)
     }
 
-    fn stream(&self, turn: u64) -> String {
-        format!("{}:{turn}", self.0)
+    fn stream(&self, stream_number: u64) -> String {
+        format!("{}:{stream_number}", self.0)
     }
 }
 
-impl Buffer {
-    /// A connection to the primary.
-    async fn connect(&self) -> Result<MultiplexedConnection, BufferError> {
+impl ValkeyBuffer {
+    /// Connects to the first endpoint that is a Valkey primary.
+    async fn connect(&self) -> Result<MultiplexedConnection, WriteBufferError> {
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIMEOUT))
-            .set_response_timeout(Some(ANSWER_TIMEOUT + self.patience));
-        let mut why = "none is named".to_owned();
+            .set_response_timeout(Some(RESPONSE_TIMEOUT + self.replication_timeout));
+        let mut why = "no endpoint is configured".to_owned();
         for endpoint in &self.endpoints {
             let opened = async {
                 let client = Client::open(endpoint.as_str())?;
                 let mut server =
                     client.get_multiplexed_async_connection_with_config(&config).await?;
-                let role: Value = ask(&mut server, cmd("ROLE")).await?;
+                let role: Value = query(&mut server, cmd("ROLE")).await?;
                 Ok::<_, RedisError>((server, role))
             };
             match opened.await {
                 Ok((server, Value::Array(role))) if is_text(role.first(), b"master") => {
                     return Ok(server);
                 }
-                Ok(_) => why = "none of them is a primary".to_owned(),
+                Ok(_) => why = "no endpoint is a primary".to_owned(),
                 Err(error) => why = error.to_string(),
             }
         }
-        Err(BufferError::Away(why))
+        Err(WriteBufferError::Unreachable(why))
     }
 
-    /// Whether there is a primary that keeps what it gets.
+    /// Checks that a Valkey primary is reachable and does not evict keys. With `fails_closed`, also
+    /// checks that enough replicas respond.
     ///
     /// # Errors
-    /// See [`BufferError`].
-    pub async fn try_out(&self) -> Result<(), BufferError> {
+    /// Returns the first check that failed.
+    pub async fn check(&self) -> Result<(), WriteBufferError> {
         let mut server = self.connect().await?;
-        let mut asked = cmd("CONFIG");
-        asked.arg("GET").arg("maxmemory-policy");
-        // Servers that others run may keep their configuration to themselves.
-        let told: Result<Vec<String>, _> = ask(&mut server, asked).await;
-        let policy = told.ok().and_then(|told| told.into_iter().nth(1));
+        let mut command = cmd("CONFIG");
+        command.arg("GET").arg("maxmemory-policy");
+        // Managed servers may disable `CONFIG`; the eviction check is then skipped.
+        let reply: Result<Vec<String>, _> = query(&mut server, command).await;
+        let policy = reply.ok().and_then(|reply| reply.into_iter().nth(1));
         if let Some(policy) = policy.filter(|policy| policy != "noeviction") {
-            return Err(BufferError::Forgets(policy));
+            return Err(WriteBufferError::EvictionEnabled(policy));
         }
-        let has = wait(&mut server, self.replicas, self.patience).await?;
-        if has < self.replicas && self.refuses {
-            return Err(BufferError::Replicas { has, wanted: self.replicas });
+        let confirmed =
+            wait_for_replicas(&mut server, self.replicas, self.replication_timeout).await?;
+        if confirmed < self.replicas && self.fails_closed {
+            return Err(WriteBufferError::TooFewReplicas { confirmed, required: self.replicas });
         }
         Ok(())
     }
 
-    /// Ends what log `run` at `place` has there, and adds that to `new`; what has to be known beside it, if it was more
-    /// than there was.
+    /// Fences `generation` in the write buffer and replays its buffered WAL chunks into `new`.
+    /// Returns the buffered catalog snapshot if the replay added any frames.
     pub(crate) async fn recover(
         &self,
-        place: &str,
-        run: u64,
-        new: &mut Rebuild,
-    ) -> Result<Option<Bytes>, BufferError> {
-        let (keys, mut server) = (Keys::new(place, run), self.connect().await?);
-        let before = new.next();
+        location: &str,
+        generation: u64,
+        new: &mut LogRebuilder,
+    ) -> Result<Option<Bytes>, WriteBufferError> {
+        let (keys, mut server) = (ValkeyKeys::new(location, generation), self.connect().await?);
+        let before = new.next_lsn();
         let mut fence = cmd("SET");
         fence.arg(keys.fence()).arg(1);
-        ask::<()>(&mut server, fence).await?;
-        let turns: Option<u64> = ask(&mut server, get(&keys.turns())).await?;
-        for turn in 1..=turns.unwrap_or(0) {
+        query::<()>(&mut server, fence).await?;
+        let stream_count: Option<u64> = query(&mut server, get(&keys.stream_counter())).await?;
+        for stream_number in 1..=stream_count.unwrap_or(0) {
             let mut from = "-".to_owned();
             loop {
                 let mut read = cmd("XRANGE");
-                read.arg(keys.stream(turn)).arg(&from).arg("+").arg("COUNT").arg(PAGE);
-                let page: Vec<(String, Vec<Bytes>)> = ask(&mut server, read).await?;
+                read.arg(keys.stream(stream_number))
+                    .arg(&from)
+                    .arg("+")
+                    .arg("COUNT")
+                    .arg(PAGE_SIZE);
+                let page: Vec<(String, Vec<Bytes>)> = query(&mut server, read).await?;
                 let Some((last, _)) = page.last() else { break };
                 from = format!("({last}");
-                for cut in page.iter().filter_map(|(_, fields)| fields.get(1)) {
-                    new.take(cut)?;
+                for chunk in page.iter().filter_map(|(_, fields)| fields.get(1)) {
+                    new.append_chunk(chunk)?;
                 }
             }
         }
-        if new.next() == before {
+        if new.next_lsn() == before {
             return Ok(None);
         }
-        Ok(ask(&mut server, get(&keys.beside())).await?)
+        Ok(query(&mut server, get(&keys.catalog_snapshot())).await?)
     }
 }
 
-/// Fills a buffer with what a log journals, as long as the shared store lacks it.
-pub struct Buffering {
-    buffer: Buffer,
-    keys: Keys,
-    /// Those of the log before, which nobody needs once a restore begins with this one.
-    former: Keys,
-    beside: Beside,
-    shipped: watch::Receiver<Shipped>,
-    told: watch::Sender<Option<String>>,
+/// Streams journal writes to the Valkey write buffer and trims them once the object store has them.
+pub struct ValkeyWriter {
+    buffer: ValkeyBuffer,
+    keys: ValkeyKeys,
+    /// Keys of the previous generation, which are obsolete once this generation has a remote
+    /// checkpoint.
+    former: ValkeyKeys,
+    catalog_snapshot: CatalogSnapshotFn,
+    progress: watch::Receiver<UploadProgress>,
+    error_tx: watch::Sender<Option<String>>,
 }
 
-impl Buffering {
-    /// For log `run` at `place`, of which `shipped` says how far the store has it. `told` hears what is wrong, if
-    /// anything is.
+impl ValkeyWriter {
+    /// Creates the write buffer writer for a log generation. `progress` reports how far the object
+    /// store has the log. `error_tx` receives the current error, or `None` while the write buffer
+    /// is healthy.
     pub fn new(
-        buffer: Buffer,
-        (place, run): (&str, u64),
-        beside: Beside,
-        shipped: watch::Receiver<Shipped>,
-        told: watch::Sender<Option<String>>,
-    ) -> Buffering {
-        let [keys, former] = [run, run - 1].map(|run| Keys::new(place, run));
-        Buffering { buffer, keys, former, beside, shipped, told }
+        buffer: ValkeyBuffer,
+        (location, generation): (&str, u64),
+        catalog_snapshot: CatalogSnapshotFn,
+        progress: watch::Receiver<UploadProgress>,
+        error_tx: watch::Sender<Option<String>>,
+    ) -> ValkeyWriter {
+        let [keys, former] =
+            [generation, generation - 1].map(|generation| ValkeyKeys::new(location, generation));
+        ValkeyWriter { buffer, keys, former, catalog_snapshot, progress, error_tx }
     }
 
-    /// Goes on, whatever the server says, until it may not: then why. `cutter` cuts from a frame on.
-    pub async fn run(mut self, cutter: impl Fn(u64) -> Option<Cutter>) -> BufferError {
-        // Only who goes on from the store learns there that there is a buffer.
+    /// Streams the journal to Valkey, reconnecting after errors, until the log is fenced or closed,
+    /// and returns that error. `wal_reader` opens a reader at a given log sequence number.
+    pub async fn run(mut self, wal_reader: impl Fn(u64) -> Option<WalReader>) -> WriteBufferError {
+        // A successor learns of the write buffer from the catalog snapshot in the object store, so
+        // wait until one has been uploaded.
         let begun = Instant::now();
-        let is_known = |shipped: &Shipped| shipped.safe_at.is_some_and(|at| at > begun);
-        if self.shipped.wait_for(is_known).await.is_err() {
-            return BufferError::Closed;
+        let is_uploaded = |progress: &UploadProgress| progress.safe_at.is_some_and(|at| at > begun);
+        if self.progress.wait_for(is_uploaded).await.is_err() {
+            return WriteBufferError::Closed;
         }
         loop {
-            let from = self.shipped.borrow().end;
-            let Some(cutter) = cutter(from) else { return BufferError::Closed };
-            let (cutter, error) = self.fill(cutter).await;
-            if matches!(error, BufferError::Fenced) {
-                // Nothing may be acknowledged as it is, whatever the profile says: its topic may be another broker's.
-                cutter.hand_over();
+            let from = self.progress.borrow().end;
+            let Some(wal_reader) = wal_reader(from) else { return WriteBufferError::Closed };
+            let (wal_reader, error) = self.stream_chunks(wal_reader).await;
+            if matches!(error, WriteBufferError::Fenced) {
+                // Acknowledge nothing, even with `fails_closed` off: the topic may now belong to
+                // another broker.
+                wal_reader.hand_over();
                 return error;
             }
             let why = error.to_string();
-            tracing::warn!(why, "the write buffer is of no use now");
-            self.told.send_replace(Some(why));
-            cutter.leave(!self.buffer.refuses);
-            tokio::time::sleep(PAUSE).await;
+            tracing::warn!(why, "the write buffer is unavailable; retrying");
+            self.error_tx.send_replace(Some(why));
+            wal_reader.stop_and_complete_waiters(!self.buffer.fails_closed);
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 
-    /// Sends what `cutter` has, and what comes, until that fails.
-    async fn fill(&self, mut cutter: Cutter) -> (Cutter, BufferError) {
+    /// Connects, starts a new stream and appends WAL chunks to it until an error occurs.
+    async fn stream_chunks(&self, mut wal_reader: WalReader) -> (WalReader, WriteBufferError) {
         let begun = async {
             let mut server = self.buffer.connect().await?;
             let mut next = cmd("INCR");
-            next.arg(self.keys.turns());
-            let turn: u64 = ask(&mut server, next).await?;
-            self.wait(&mut server).await?;
-            Ok::<_, BufferError>((server, turn))
+            next.arg(self.keys.stream_counter());
+            let stream_number: u64 = query(&mut server, next).await?;
+            self.await_replication(&mut server).await?;
+            Ok::<_, WriteBufferError>((server, stream_number))
         };
-        let (mut server, turn) = match begun.await {
+        let (mut server, stream_number) = match begun.await {
             Ok(begun) => begun,
-            Err(error) => return (cutter, error),
+            Err(error) => return (wal_reader, error),
         };
-        let wanted = Arc::new(Notify::new());
-        let ring = Arc::clone(&wanted);
-        cutter.when_wanted(move || ring.notify_one());
+        let flush_requested = Arc::new(Notify::new());
+        let notifier = Arc::clone(&flush_requested);
+        wal_reader.on_waiter(move || notifier.notify_one());
         let (mut number, mut is_first, mut trimmed) = (0, true, Instant::now());
-        let mut interval = tokio::time::interval(TRIM_PAUSE);
+        let mut interval = tokio::time::interval(TRIM_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            let beside = Arc::clone(&self.beside);
-            let cut = tokio::task::spawn_blocking(move || {
-                let cut = cutter.next(number, random().0, CUT_LEN);
-                // After the cut, and before it in the buffer: what it speaks of is known there.
-                (cutter, cut, beside(is_first && number == 0))
+            let catalog_snapshot = Arc::clone(&self.catalog_snapshot);
+            let chunk = tokio::task::spawn_blocking(move || {
+                let chunk = wal_reader.next_chunk(number, random_write_id().0, CHUNK_BYTES);
+                // Take the catalog snapshot after reading the chunk and store it before the chunk,
+                // so that it covers every topic in the chunk.
+                (wal_reader, chunk, catalog_snapshot(is_first && number == 0))
             });
-            // It is not cancelled.
-            let (same, cut, beside) = cut.await.expect("cutting a journal ends");
-            cutter = same;
-            let told = match beside {
-                Some(beside) => self.add(&mut server, self.keys.beside(), "", beside).await,
+            // The blocking task is never cancelled.
+            let (same, chunk, catalog_snapshot) =
+                chunk.await.expect("the WAL reader task does not panic");
+            wal_reader = same;
+            let snapshot_result = match catalog_snapshot {
+                Some(catalog_snapshot) => {
+                    self.add(&mut server, self.keys.catalog_snapshot(), "", catalog_snapshot).await
+                }
                 None => Ok(()),
             };
-            let done = match cut {
-                _ if told.is_err() => told,
+            let done = match chunk {
+                _ if snapshot_result.is_err() => snapshot_result,
                 Err(error) => Err(error.into()),
-                Ok(Some(cut)) => {
+                Ok(Some(chunk)) => {
                     number += 1;
-                    let Cut { bytes, end, .. } = cut;
-                    let (stream, id) = (self.keys.stream(turn), format!("{end}-0"));
+                    let WalChunk { bytes, end, .. } = chunk;
+                    let (stream, id) = (self.keys.stream(stream_number), format!("{end}-0"));
                     match self.add(&mut server, stream, &id, bytes).await {
-                        Ok(()) => self.wait(&mut server).await.inspect(|()| cutter.safe(end)),
+                        Ok(()) => self
+                            .await_replication(&mut server)
+                            .await
+                            .inspect(|()| wal_reader.mark_restorable(end)),
                         refused => refused,
                     }
                 }
                 Ok(None) if is_first => {
-                    // All that the store lacks is in this one.
+                    // The new stream now holds everything that the object store lacks.
                     is_first = false;
-                    self.told.send_replace(None);
-                    self.forget(&mut server, turn).await
+                    self.error_tx.send_replace(None);
+                    self.delete_old_streams(&mut server, stream_number).await
                 }
                 Ok(None) => {
                     tokio::select! {
-                        () = wanted.notified() => {}
+                        () = flush_requested.notified() => {}
                         _ = interval.tick() => {}
                     }
                     Ok(())
                 }
             };
             let done = match done {
-                Ok(()) if trimmed.elapsed() >= TRIM_PAUSE => {
+                Ok(()) if trimmed.elapsed() >= TRIM_INTERVAL => {
                     trimmed = Instant::now();
-                    self.trim(&mut server, turn).await
+                    self.trim(&mut server, stream_number).await
                 }
                 done => done,
             };
             if let Err(error) = done {
-                return (cutter, error);
+                return (wal_reader, error);
             }
         }
     }
 
-    /// Adds an entry with this id to a stream, or puts the value of a key.
+    /// Appends an entry to the stream at `key`, or sets `key` if `id` is empty. Fails if the
+    /// generation is fenced.
     async fn add(
         &self,
         server: &mut MultiplexedConnection,
         key: String,
         id: &str,
         bytes: Vec<u8>,
-    ) -> Result<(), BufferError> {
+    ) -> Result<(), WriteBufferError> {
         let mut add = cmd("EVAL");
-        add.arg(ADD).arg(2).arg(key).arg(self.keys.fence()).arg(id).arg(bytes).arg(KEPT_S);
-        let added: Result<(), RedisError> = ask(server, add).await;
+        add.arg(APPEND_SCRIPT)
+            .arg(2)
+            .arg(key)
+            .arg(self.keys.fence())
+            .arg(id)
+            .arg(bytes)
+            .arg(KEY_TTL_SECONDS);
+        let added: Result<(), RedisError> = query(server, add).await;
         added.map_err(|error| match error.code() {
-            Some(FENCED) => BufferError::Fenced,
+            Some(FENCED) => WriteBufferError::Fenced,
             _ => error.into(),
         })
     }
 
-    /// Waits until as many replicas as must have what was written.
-    async fn wait(&self, server: &mut MultiplexedConnection) -> Result<(), BufferError> {
-        let Buffer { replicas, patience, refuses, .. } = self.buffer;
-        let has = wait(server, replicas, patience).await?;
-        if has < replicas && refuses {
-            return Err(BufferError::Replicas { has, wanted: replicas });
+    /// Waits for Valkey replicas to confirm earlier writes. Too few confirmations are an error only
+    /// with `fails_closed`.
+    async fn await_replication(
+        &self,
+        server: &mut MultiplexedConnection,
+    ) -> Result<(), WriteBufferError> {
+        let ValkeyBuffer { replicas, replication_timeout, fails_closed, .. } = self.buffer;
+        let confirmed = wait_for_replicas(server, replicas, replication_timeout).await?;
+        if confirmed < replicas && fails_closed {
+            return Err(WriteBufferError::TooFewReplicas { confirmed, required: replicas });
         }
         Ok(())
     }
 
-    /// Removes streams before `turn`, and what there is of the log before.
-    async fn forget(
+    /// Deletes this generation's streams before `stream_number` and the data keys of the previous
+    /// generation.
+    async fn delete_old_streams(
         &self,
         server: &mut MultiplexedConnection,
-        turn: u64,
-    ) -> Result<(), BufferError> {
-        let former: Option<u64> = ask(server, get(&self.former.turns())).await?;
-        let earlier = (1..turn).rev().take(PAGE).map(|turn| self.keys.stream(turn));
-        let former = (1..=former.unwrap_or(0)).rev().take(PAGE).map(|it| self.former.stream(it));
-        let others = [self.former.beside(), self.former.turns()];
+        stream_number: u64,
+    ) -> Result<(), WriteBufferError> {
+        let former: Option<u64> = query(server, get(&self.former.stream_counter())).await?;
+        let earlier = (1..stream_number)
+            .rev()
+            .take(PAGE_SIZE)
+            .map(|stream_number| self.keys.stream(stream_number));
+        let former = (1..=former.unwrap_or(0))
+            .rev()
+            .take(PAGE_SIZE)
+            .map(|number| self.former.stream(number));
+        let others = [self.former.catalog_snapshot(), self.former.stream_counter()];
         let mut remove = cmd("DEL");
         for key in earlier.chain(former).chain(others) {
             remove.arg(key);
         }
-        Ok(ask::<()>(server, remove).await?)
+        Ok(query::<()>(server, remove).await?)
     }
 
-    /// Removes what the store has.
-    async fn trim(&self, server: &mut MultiplexedConnection, turn: u64) -> Result<(), BufferError> {
-        let end = self.shipped.borrow().end;
+    /// Trims the stream entries that the object store already has.
+    async fn trim(
+        &self,
+        server: &mut MultiplexedConnection,
+        stream_number: u64,
+    ) -> Result<(), WriteBufferError> {
+        let end = self.progress.borrow().end;
         let mut trim = cmd("XTRIM");
-        trim.arg(self.keys.stream(turn)).arg("MINID").arg(format!("{}-0", end.saturating_add(1)));
-        Ok(ask::<()>(server, trim).await?)
+        trim.arg(self.keys.stream(stream_number))
+            .arg("MINID")
+            .arg(format!("{}-0", end.saturating_add(1)));
+        Ok(query::<()>(server, trim).await?)
     }
 }
 
@@ -388,21 +426,22 @@ fn get(key: &str) -> Cmd {
     get
 }
 
-/// How many replicas have all that was written here.
-async fn wait(
+/// Runs Valkey's `WAIT` and returns how many replicas have confirmed this connection's writes.
+async fn wait_for_replicas(
     server: &mut MultiplexedConnection,
     replicas: u32,
-    patience: Duration,
+    replication_timeout: Duration,
 ) -> Result<u32, RedisError> {
     if replicas == 0 {
         return Ok(0);
     }
     let mut wait = cmd("WAIT");
-    wait.arg(replicas).arg(u64::try_from(patience.as_millis()).unwrap_or(u64::MAX).max(1));
-    ask(server, wait).await
+    wait.arg(replicas)
+        .arg(u64::try_from(replication_timeout.as_millis()).unwrap_or(u64::MAX).max(1));
+    query(server, wait).await
 }
 
-async fn ask<T: FromRedisValue>(
+async fn query<T: FromRedisValue>(
     server: &mut MultiplexedConnection,
     command: Cmd,
 ) -> Result<T, RedisError> {

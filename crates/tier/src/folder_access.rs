@@ -4,25 +4,23 @@
 //! segments into the successor's folder. The check does the same with a temporary name of the form
 //! `…#1`, which object listings skip and [`sweep`](crate::sweep) removes after a crash.
 
-use crate::objects::{DATA, LOGS, PACKS, STATES, entry, random};
+use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS, log_object_path, random_write_id};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Why a folder cannot be used.
+/// Why a broker's folder in the shared directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The owner has not begun a log, or writes to a directory that this machine does not see.
+    /// The folder's owner has not begun a log, or writes to a directory that this machine does not
+    /// see.
     #[error("there is no log in {}", .0.display())]
     NoLog(PathBuf),
-    /// The file system refused an operation.
     #[error("cannot {action} {}: {error}", path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The failed file system operation as a verb, such as "read".
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// The cause.
         error: io::Error,
     },
 }
@@ -35,14 +33,14 @@ fn failed(action: &'static str, path: &Path) -> impl Fn(io::Error) -> FolderErro
 /// be the same. Blocks on the file system.
 ///
 /// # Errors
-/// The first operation that failed.
+/// Returns the first operation that failed.
 pub fn check_folder(folder: &Path, own: &Path) -> Result<(), FolderError> {
-    for dir in [STATES, DATA, PACKS].map(|name| folder.join(name)) {
+    for dir in [CHECKPOINTS, DATA, PACKS].map(|name| folder.join(name)) {
         list(&dir)?;
     }
     let Some(claim) = newest_claim(folder)? else {
         if folder == own {
-            // Usually the reason why there is no log.
+            // Missing write permission is the usual reason for a missing log, so report that first.
             own.ancestors().take(2).find(|dir| dir.is_dir()).map_or(Ok(()), create_in)?;
         }
         return Err(FolderError::NoLog(folder.to_owned()));
@@ -66,14 +64,15 @@ fn list(dir: &Path) -> Result<Option<fs::ReadDir>, FolderError> {
     }
 }
 
-/// Finds and opens the first object of the newest log, which is never deleted.
+/// Returns the path of the newest generation's ownership claim, an object that is never deleted,
+/// after checking that it is readable.
 fn newest_claim(folder: &Path) -> Result<Option<PathBuf>, FolderError> {
     let entries = list(&folder.join(LOGS))?.into_iter().flatten().flatten();
     let mut logs: Vec<u64> =
         entries.filter_map(|log| log.file_name().to_str()?.parse().ok()).collect();
     logs.sort_unstable();
     for log in logs.into_iter().rev() {
-        let claim = folder.join(entry(log, 0).as_ref());
+        let claim = folder.join(log_object_path(log, 0).as_ref());
         match File::open(&claim) {
             // The owner makes the directory before the object.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -90,13 +89,13 @@ fn create_in(dir: &Path) -> Result<(), FolderError> {
 }
 
 fn temporary_name(dir: &Path) -> PathBuf {
-    dir.join(format!("access-check-{:032x}#1", random().0))
+    dir.join(format!("access-check-{:032x}#1", random_write_id().0))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Backend, Place, begin};
+    use crate::{RemoteBackend, StorageLocation, begin_generation};
 
     fn count_files(dir: &Path) -> usize {
         let paths = fs::read_dir(dir).expect("a directory").flatten().map(|entry| entry.path());
@@ -111,8 +110,11 @@ mod tests {
             assert!(matches!(check_folder(folder, &own), Err(FolderError::NoLog(_))));
             fs::create_dir(folder).unwrap();
             let root = folder.to_str().unwrap();
-            let store = Place::new(Backend::Filesystem, root, [].into()).unwrap().open().unwrap();
-            begin(&store, root, local.path(), 1).await.unwrap();
+            let store = StorageLocation::new(RemoteBackend::Filesystem, root, [].into())
+                .unwrap()
+                .open()
+                .unwrap();
+            begin_generation(&store, root, local.path(), 1).await.unwrap();
             check_folder(folder, &own).unwrap();
         }
         assert_eq!(count_files(shared.path()), 2);

@@ -1,45 +1,50 @@
-//! The log's second home: an object store, or a file system that several machines share.
+//! Remote storage for the log: an object store or a file system shared by several machines.
 //!
-//! A [`Place`] says where that is and is opened as a store; [`probe`] tries whether the store keeps its word. A broker
-//! [begins](begin) a log there and [ships](Shipping) to it what it journals; when its machine is gone, another one
-//! [goes on](restore) from there. What this leaves to others: the journal, and the catalog, which is bytes here.
+//! A [`StorageLocation`] opens as a [`RemoteStore`], and [`probe`] checks that it behaves
+//! correctly. On each start a broker [begins a log generation](begin_generation) there and
+//! [uploads](LogUploader) its journal. If the machine is lost, another broker can [`restore`] the
+//! log. Catalog snapshots are stored with the log as opaque bytes.
 //!
-//! Law: what is acknowledged by a store rests on objects that are created once. A store on which two can create the
-//! same object is refused, and told why.
+//! Invariant: fencing and remote durability rely on atomic create-if-absent. An object store that
+//! lets two writers create the same object is rejected.
 
-mod away;
-mod base;
+mod adopt;
 mod buffer;
 mod causes;
 mod cost;
 mod folder_access;
-mod inherit;
+mod inventory;
+mod location;
+mod monitored;
 mod objects;
 mod owner;
 mod pack;
-mod place;
 mod probe;
+mod progress;
 mod redacted;
+mod remote_checkpoint;
 mod restore;
 mod retire;
-mod ship;
-mod survey;
 mod sweep;
-mod watched;
+mod tiered_disk;
+mod uploader;
 
-pub use away::AwayDisk;
-pub use away::room::LocalRetention;
-pub use buffer::{Buffer, BufferError, Buffering};
-pub use cost::{Cost, Costs};
+pub use adopt::{RemoteCheckpoints, SegmentAdoption};
+pub use buffer::{ValkeyBuffer, ValkeyWriter, WriteBufferError};
+pub use cost::{StorageCosts, TopicStorageCost};
 pub use folder_access::{FolderError, check_folder};
-pub use inherit::{Inheritance, States};
+pub use inventory::{GenerationSummary, ObjectTotals, StorageInventory, take_inventory};
+pub use location::{RemoteBackend, RemoteStore, StorageLocation, StorageLocationError};
+pub use monitored::{RemoteRequestCounts, RemoteStoreHealth, open_monitored};
 pub use objects::OBJECT_VERSION;
-pub use owner::{OWNER_FILE, OwnerError, begin};
-pub use place::{Backend, Place, PlaceError, Store};
-pub use probe::{Check, Finding, Report, probe};
-pub use restore::{Owner, RestoreError, Restored, newest_beside, prefixes, restore};
+pub use owner::{OWNER_FILE, OwnershipError, begin_generation};
+pub use probe::{ProbeCheck, ProbeFinding, ProbeReport, probe};
+pub use progress::{CatalogSnapshotFn, UploadProgress};
+pub use restore::{
+    RestoreError, RestoreMode, RestoredLog, newest_catalog_snapshot, prefixes, restore,
+};
 pub use retire::{delete_retired, retire};
-pub use ship::{Beside, ShipError, Shipped, Shipping};
-pub use survey::{LogNote, Sum, Survey, survey};
-pub use sweep::keep_sweeping;
-pub use watched::{Pulse, Requests, watch};
+pub use sweep::sweep_partial_uploads;
+pub use tiered_disk::TieredDisk;
+pub use tiered_disk::retention::LocalRetention;
+pub use uploader::{LogUploader, UploadError};

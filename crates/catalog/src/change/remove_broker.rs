@@ -1,17 +1,17 @@
-//! Forgets a broker that belongs to the cluster no more.
+//! Removes a broker from the catalog.
 
-use super::set_broker_state::unknown;
+use super::set_broker_state::unknown_broker;
 use super::{Outcome, Stamp};
 use crate::Catalog;
 use danube_core::fault::Fault;
 use danube_core::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// Every way this change can end.
+/// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
     &["removed", "has topics: precondition", "unknown broker: not_found"];
 
-/// Forgets a broker, which has no topics any more.
+/// Removes a broker from the catalog. Fails if it still owns topics.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};
@@ -23,7 +23,6 @@ pub(super) const OUTCOMES: &[&str] =
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RemoveBroker {
-    /// The broker.
     pub broker: NodeId,
 }
 
@@ -31,11 +30,11 @@ impl RemoveBroker {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
         let broker = self.broker;
         if !catalog.brokers.contains_key(&broker) {
-            return Err(unknown(broker));
+            return Err(unknown_broker(broker));
         }
         let owned = catalog.topics_owned(broker);
         if owned > 0 {
-            let advice = match catalog.broker(broker).and_then(|known| known.away_since) {
+            let advice = match catalog.broker(broker).and_then(|known| known.unreachable_since) {
                 Some(_) => {
                     "bring it back, or go on without it: danube ctl topics force-move --accept-loss"
                 }

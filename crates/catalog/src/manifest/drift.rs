@@ -1,38 +1,36 @@
-//! What has moved away from what manifests declared, and who moved it.
+//! Detects drift: differences between the catalog and the last applied manifests.
 
-use super::live::{dead_letter_topics, fields};
 use super::plan::FieldChange;
-use crate::{AppliedRecord, Catalog, ObjectKey, TrailLine};
+use crate::object_fields::{dead_letter_topics, fields};
+use crate::{AppliedRecord, Catalog, ObjectKey, TrailEntry};
 use danube_core::name::{NamespaceName, TopicName};
 use danube_core::pattern::TopicPattern;
 use std::collections::BTreeSet;
 
-/// How an object drifted.
+/// How an object differs from its last applied manifest.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Drifted {
-    /// Fields are not what was declared: `old` is declared, `new` is there.
+pub enum DriftKind {
+    /// Some fields differ: `old` is the declared value, `new` the current one.
     Changed(Vec<FieldChange>),
-    /// It is gone.
+    /// The declared object no longer exists.
     Missing,
-    /// Nobody declared it, and it is in a namespace of which somebody declared something; or it gives
-    /// rights, and some of these are declared.
+    /// No manifest declares the object, although one manages its namespace or, for a binding, other
+    /// bindings.
     Unmanaged,
 }
 
-/// One object that drifted.
+/// An object whose state differs from the applied manifests.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Drift {
-    /// Whose manifest declares it; empty when nobody's does.
+    /// Owner of the declaring manifest; empty for an unmanaged object.
     pub owner: String,
-    /// The object.
     pub object: ObjectKey,
-    /// How.
-    pub how: Drifted,
-    /// The last change by a person since it was declared, as far as the catalog remembers.
-    pub last: Option<TrailLine>,
+    pub how: DriftKind,
+    /// The latest audit trail entry for the object since it was applied, if still retained.
+    pub last: Option<TrailEntry>,
 }
 
-/// Compares what there is with what `owner`, or everybody, declared last.
+/// Compares the catalog with the manifest last applied by `owner`, or by all owners if `None`.
 pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     let mut found = Vec::new();
     let mut namespaces = BTreeSet::new();
@@ -53,8 +51,8 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     found
 }
 
-fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<Drifted> {
-    let Some(live) = fields(catalog, key) else { return Some(Drifted::Missing) };
+fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option<DriftKind> {
+    let Some(live) = fields(catalog, key) else { return Some(DriftKind::Missing) };
     let differing = record.fields.iter().filter(|(field, value)| live.get(*field) != Some(*value));
     let changes: Vec<FieldChange> = differing
         .map(|(field, value)| FieldChange {
@@ -63,7 +61,7 @@ fn compare(catalog: &Catalog, key: &ObjectKey, record: &AppliedRecord) -> Option
             new: live.get(field).cloned(),
         })
         .collect();
-    (!changes.is_empty()).then_some(Drifted::Changed(changes))
+    (!changes.is_empty()).then_some(DriftKind::Changed(changes))
 }
 
 fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
@@ -82,8 +80,8 @@ fn namespace_of(key: &ObjectKey) -> Option<NamespaceName> {
     }
 }
 
-/// Templates, topics and bindings that nobody declared. Dead-letter topics belong to the topic that they
-/// are of, and topics that a template made to the template.
+/// Returns the templates, topics and bindings that no manifest declares, excluding dead-letter
+/// topics and topics created from a template.
 fn unmanaged(
     catalog: &Catalog,
     namespaces: &BTreeSet<NamespaceName>,
@@ -107,7 +105,7 @@ fn unmanaged(
             owner: String::new(),
             last: last_change(catalog, &object, None),
             object,
-            how: Drifted::Unmanaged,
+            how: DriftKind::Unmanaged,
         })
         .collect()
 }
@@ -116,7 +114,7 @@ fn last_change(
     catalog: &Catalog,
     key: &ObjectKey,
     since: Option<&AppliedRecord>,
-) -> Option<TrailLine> {
+) -> Option<TrailEntry> {
     let mut lines = catalog.trail().rev();
     lines
         .find(|line| line.is_about(key))

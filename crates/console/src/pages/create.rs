@@ -1,113 +1,116 @@
-//! A new topic: its name, and what it is for in words; everything else is behind "more".
+//! The page that creates a topic from a name and an intent. Partitions and schema are in a
+//! collapsed section.
 
 use crate::access::Access;
-use crate::admin::{Answer, known};
-use crate::form::{self, WHOLE};
-use crate::layout::Page;
+use crate::admin::{OpResult, expect_op};
+use crate::form::{self, FULL_FORM_FIELD};
+use crate::layout::ConsolePage;
 use crate::model::Subject;
-use crate::problem::Problem;
+use crate::problem::ConsoleError;
 use crate::request::with_query;
-use crate::server::Shared;
+use crate::state::ConsoleState;
 use maud::{Markup, html};
 use serde_json::json;
 
-/// The word by which a refused form finds back to this page.
+/// Value of the hidden form marker that sends a rejected submission back to this page.
 pub(super) const FORM: &str = "new-topic";
 
-/// What a topic can be for.
-struct Purpose {
+/// A topic intent as it is offered on the form.
+struct IntentChoice {
     intent: &'static str,
     name: &'static str,
     about: &'static str,
-    promises: &'static [&'static str],
+    guarantees: &'static [&'static str],
 }
 
-const PURPOSES: [Purpose; 4] = [
-    Purpose {
+const INTENT_CHOICES: [IntentChoice; 4] = [
+    IntentChoice {
         intent: "task_queue",
-        name: "Jobs to be done",
-        about: "Each message is work for one of your workers: send a mail, resize a picture.",
-        promises: &[
-            "Each job is done, or set aside with the reason so that you can mend and repeat it",
-            "A job whose worker dies goes to another one",
+        name: "Task queue",
+        about: "Each message is a job for one worker, such as sending an email or resizing an image.",
+        guarantees: &[
+            "Each job is completed, or dead-lettered with the reason so that you can edit \
+             and replay it",
+            "If a worker dies, its job is redelivered to another worker",
             "Survives a power loss",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "event_stream",
-        name: "Events that others follow",
-        about: "Something happened, and any number of services want to know: an order was placed.",
-        promises: &[
+        name: "Event stream",
+        about: "Any number of services subscribe to events, such as placed orders.",
+        guarantees: &[
             "Every subscription gets every event at least once, at its own pace",
-            "What a subscription cannot handle is set aside, and the rest goes on",
-            "Survives a crash of the broker",
+            "An event that keeps failing is dead-lettered, and delivery continues",
+            "Survives a broker crash",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "audit_log",
-        name: "A record without gaps",
-        about: "Nothing may be missing or out of order: payments, an audit trail.",
-        promises: &[
-            "Nothing is ever skipped: what cannot be handled waits for you",
-            "Only messages with the same key wait behind it",
+        name: "Audit log",
+        about: "No message may be lost or reordered, as with payments or an audit trail.",
+        guarantees: &[
+            "No message is skipped: one that keeps failing blocks until you resolve it",
+            "Only messages with the same key are blocked behind it",
             "Survives a power loss",
         ],
     },
-    Purpose {
+    IntentChoice {
         intent: "realtime",
-        name: "Live values",
-        about: "Only now matters: a position, a temperature, a heartbeat.",
-        promises: &[
-            "The fastest: goes from memory to whoever listens",
-            "Kept nowhere: who was away has missed it",
+        name: "Real-time",
+        about: "Only the latest value matters, as with positions, temperatures or heartbeats.",
+        guarantees: &[
+            "Lowest latency: delivered from memory to connected consumers",
+            "Not stored: disconnected consumers miss messages",
         ],
     },
 ];
 
-/// The form, with what `given` has filled in, and why it was refused if it was.
+/// Builds the topic creation page, prefilled from `given`. `refused` is the error of the previous
+/// submission, if any.
 pub(super) async fn show(
-    shared: &Shared,
+    shared: &ConsoleState,
     given: &(dyn Fn(&str) -> Option<String> + Sync),
-    refused: Option<&Problem>,
-) -> Result<Page, Problem> {
-    let op = known(("topics", "create"));
-    let subjects: Answer<Vec<Subject>> =
+    refused: Option<&ConsoleError>,
+) -> Result<ConsolePage, ConsoleError> {
+    let op = expect_op(("topics", "create"));
+    let subjects: OpResult<Vec<Subject>> =
         shared.admin.read(("schemas", "list-subjects"), json!({})).await?;
     let intent = given("intent");
     let body = html! {
-        @if let Some(problem) = refused { (crate::layout::refusal(problem)) }
+        @if let Some(problem) = refused { (crate::layout::error_notice(problem)) }
         form.fields.wide method="post" action=(form::path(op)) {
-            (form::token(shared))
-            input type="hidden" name=(WHOLE) value=(FORM);
+            (form::csrf_field(shared))
+            input type="hidden" name=(FULL_FORM_FIELD) value=(FORM);
             div.field.name {
                 label for="topic" { "Name" }
                 input #topic name="arg.topic" type="text" required autofocus autocomplete="off" autocapitalize="none" spellcheck="false"
                     placeholder="orders" value=[given("topic")] aria-describedby="topic-help";
-                p.hint #topic-help { code { "orders" } " lies in the namespace " code { "default" } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
+                p.hint #topic-help { code { "orders" } " is created in the namespace " code { "default" } "; " code { "/shop/orders" } " in the namespace " code { "shop" } "." }
             }
             fieldset.choices {
-                legend { "What is it for?" }
-                @for purpose in &PURPOSES { (choice(purpose, intent.as_deref())) }
+                legend { "Intent" }
+                @for purpose in &INTENT_CHOICES { (choice(purpose, intent.as_deref())) }
             }
-            (more(given, &subjects.data))
+            (advanced_options(given, &subjects.data))
             div.actions {
                 @if shared.access == Access::On { button.action type="submit" { "Create the topic" } }
-                @else { p.notice { "The console is read-only here, so this can only be done in a shell." } }
+                @else { p.notice { "The console is read-only. Run this operation in a shell." } }
                 a.action href="/topics" { "Cancel" }
             }
         }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: "Create a topic".to_owned(),
         section: "/topics",
-        trail: vec![("Topics".to_owned(), "/topics".to_owned())],
+        breadcrumbs: vec![("Topics".to_owned(), "/topics".to_owned())],
         body,
-        lines: vec!["danube ctl topics create orders --intent task_queue".to_owned()],
-        ..Page::default()
+        commands: vec!["danube ctl topics create orders --intent task_queue".to_owned()],
+        ..ConsolePage::default()
     })
 }
 
-fn choice(purpose: &Purpose, chosen: Option<&str>) -> Markup {
+fn choice(purpose: &IntentChoice, chosen: Option<&str>) -> Markup {
     let id = format!("for-{}", purpose.intent);
     html! {
         label.choice for=(id) {
@@ -115,34 +118,38 @@ fn choice(purpose: &Purpose, chosen: Option<&str>) -> Markup {
                 checked[chosen == Some(purpose.intent)];
             span.choice-name { (purpose.name) }
             span.choice-about { (purpose.about) }
-            ul { @for promise in purpose.promises { li { (promise) } } }
+            ul { @for promise in purpose.guarantees { li { (promise) } } }
             code.quiet { (purpose.intent) }
         }
     }
 }
 
-fn more(given: &(dyn Fn(&str) -> Option<String> + Sync), subjects: &[Subject]) -> Markup {
+fn advanced_options(
+    given: &(dyn Fn(&str) -> Option<String> + Sync),
+    subjects: &[Subject],
+) -> Markup {
     let (partitions, subject) = (given("partitions"), given("schema_subject"));
-    let all = with_query(&form::path(known(("topics", "create"))), &[("then", "/topics")]);
+    let all = with_query(&form::path(expect_op(("topics", "create"))), &[("then", "/topics")]);
     html! {
         details.more open[partitions.is_some() || subject.is_some()] {
             summary { "More" }
             div.field {
                 label for="partitions" { "Partitions" }
                 input #partitions name="arg.partitions" type="number" min="1" value=[partitions] placeholder="none" aria-describedby="partitions-help";
-                p.hint #partitions-help { "Only if one topic cannot keep up: messages are spread over that many, and order holds within each." }
+                p.hint #partitions-help { "Needed only if a single topic cannot keep up. Messages are spread over the \
+                     partitions and are ordered within each." }
             }
             div.field {
                 label for="schema" { "Schema" }
                 select #schema name="arg.schema_subject" aria-describedby="schema-help" {
-                    option value="" { "none: any message is taken" }
-                    @for known in subjects {
-                        option value=(known.subject) selected[subject.as_deref() == Some(known.subject.as_str())] { (known.subject) }
+                    option value="" { "none: accept any message" }
+                    @for entry in subjects {
+                        option value=(entry.subject) selected[subject.as_deref() == Some(entry.subject.as_str())] { (entry.subject) }
                     }
                 }
-                p.hint #schema-help { "Messages are held against its latest version." }
+                p.hint #schema-help { "Messages are validated against the latest version of the schema." }
             }
-            p.hint { "Without a purpose, or with settings of your own: " a href=(all) { "every option" } "." }
+            p.hint { "For a topic without an intent, or with custom settings, see " a href=(all) { "all options" } "." }
         }
     }
 }
@@ -152,9 +159,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_purpose_is_an_intent_that_the_pages_explain() {
-        for purpose in &PURPOSES {
-            assert!(!crate::words::intent(purpose.intent).is_empty(), "{}", purpose.intent);
+    fn every_offered_intent_has_a_description() {
+        for purpose in &INTENT_CHOICES {
+            assert!(
+                !crate::display::intent_description(purpose.intent).is_empty(),
+                "{}",
+                purpose.intent
+            );
         }
     }
 }

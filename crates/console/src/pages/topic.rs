@@ -1,26 +1,31 @@
-//! One topic: what it is for, what it does now, its subscriptions with the reason why each does
-//! not move; and on a page beside it every setting with where it comes from.
+//! The pages of one topic: its status (intent, rates, subscriptions, blocked messages, partitions)
+//! and its settings.
 
-use super::{Place, charts, topics, trail_to};
-use crate::admin::{Answer, known};
+use super::{TopicTabs, breadcrumbs_above, charts, topics};
+use crate::admin::{OpResult, expect_op};
+use crate::display::{
+    StatusLevel, chip, describe_status, describe_subscription_type, durability, intent_description,
+    intent_label, number, rate, sentence, time_of_day,
+};
 use crate::form;
-use crate::layout::{Page, sentence};
-use crate::links::{self, figure, heads, partition};
-use crate::model::{Explanation, Figures, Row, Setting, Status, Subscription, Topic};
-use crate::problem::Problem;
+use crate::layout::ConsolePage;
+use crate::links::{self, number_cell, partition, table_header};
+use crate::model::{
+    BrokerOverview, Setting, Subscription, Topic, TopicExplanation, TopicRow, TopicStats,
+};
+use crate::problem::ConsoleError;
 use crate::request::topic_path;
-use crate::server::Shared;
-use crate::words::{Level, chip, clock, intent, number, purpose, rate, reason, sharing, survives};
+use crate::state::ConsoleState;
 use danube_ops::Op;
 use maud::{Markup, html};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
-    let Answer { data, line } = describe(shared, name).await?;
-    // The search is for what has this in its name: the topic is the first that is called so.
-    let wanted = json!({"search": name, "sort": "name", "limit": 5});
-    let status: Answer<Status> = shared.admin.read(("", "overview"), wanted).await?;
+pub(super) async fn show(shared: &ConsoleState, name: &str) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, command: line } = describe(shared, name).await?;
+    // The search matches substrings. Sorting by name puts the exact match among the first rows.
+    let arguments = json!({"search": name, "sort": "name", "limit": 5});
+    let status: OpResult<BrokerOverview> = shared.admin.read(("", "overview"), arguments).await?;
     let parts = match data.partitions.as_slice() {
         [_] => Vec::new(),
         _ => topics::partitions(shared, name).await?,
@@ -29,44 +34,47 @@ pub(super) async fn show(shared: &Shared, name: &str) -> Result<Page, Problem> {
     let figures = row.map(|row| row.figures.clone()).unwrap_or_default();
     let charts = charts::of_topic(shared, status.data.now, &data, &figures).await?;
     let live = html! {
-        (now(&data, &charts, &figures, row.map_or(0, |row| row.dead_letters)))
+        (summary(&data, &charts, &figures, row.map_or(0, |row| row.dead_letters)))
         (subscriptions(&data))
         (failing(&data))
         @if !parts.is_empty() { (partitions(&data, &parts)) }
     };
-    Ok(Page {
+    Ok(ConsolePage {
         title: data.topic.clone(),
         section: "/topics",
-        trail: trail_to(name),
-        tabs: Place::of(&data).tabs("Now"),
+        breadcrumbs: breadcrumbs_above(name),
+        tabs: TopicTabs::of(&data).tabs("Status"),
         live: Some(live),
         body: next_steps(&data),
-        lines: vec![line],
-        ..Page::default()
+        commands: vec![line],
+        ..ConsolePage::default()
     })
 }
 
-/// What there is to say of a topic.
-pub(super) async fn describe(shared: &Shared, name: &str) -> Result<Answer<Topic>, Problem> {
+/// Runs `topics describe` for the topic `name`.
+pub(super) async fn describe(
+    shared: &ConsoleState,
+    name: &str,
+) -> Result<OpResult<Topic>, ConsoleError> {
     shared.admin.read(("topics", "describe"), json!({"topic": name})).await
 }
 
-/// Rates and messages, where the broker's overview has the topic.
-fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup {
+/// Renders a topic's intent, durability, charts and counters.
+fn summary(data: &Topic, charts: &Markup, figures: &TopicStats, letters: u64) -> Markup {
     let kept: u64 = data.partitions.iter().map(|part| part.messages()).sum();
     html! {
         p.lead {
             @match &data.intent {
-                Some(known) => { strong { (purpose(&known.intent)) } ". " (intent(&known.intent)) },
-                None => "Made without saying what it is for.",
+                Some(entry) => { strong { (intent_label(&entry.intent)) } ". " (intent_description(&entry.intent)) },
+                None => "Created without an intent.",
             }
-            @if data.is_kept() { " An acknowledged publish " } @else { " Its messages are " }
-            (survives(&data.delivery, &data.wal_sync_mode, &data.persistence)) "."
+            @if data.is_reliable() { " An acknowledged publish " } @else { " Its messages are " }
+            (durability(&data.delivery, &data.wal_sync_mode, &data.persistence)) "."
         }
         (charts)
         dl.tiles {
-            @if data.is_kept() { div { dt { "Messages kept" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
-            @if let Some(path) = data.dead_letters().map(|name| topic_path(&name, &["dead-letters"])) {
+            @if data.is_reliable() { div { dt { "Messages stored" } dd { a href=(topic_path(&data.topic, &["messages"])) { (number(kept)) } } } }
+            @if let Some(path) = data.dead_letter_topic().map(|name| topic_path(&name, &["dead-letters"])) {
                 div { dt { "Dead letters" } dd { a href=(path) { (number(letters)) } } }
             }
             div { dt { "Producers" } dd { (number(figures.producers)) } }
@@ -76,55 +84,57 @@ fn now(data: &Topic, charts: &Markup, figures: &Figures, letters: u64) -> Markup
 }
 
 fn subscriptions(data: &Topic) -> Markup {
-    let mut whole: BTreeMap<&str, Vec<&Subscription>> = BTreeMap::new();
-    for known in &data.subscriptions {
-        whole.entry(&known.name).or_default().push(known);
+    let mut by_name: BTreeMap<&str, Vec<&Subscription>> = BTreeMap::new();
+    for entry in &data.subscriptions {
+        by_name.entry(&entry.name).or_default().push(entry);
     }
     html! {
         section aria-labelledby="subscriptions" {
             h2 #subscriptions { "Subscriptions" }
-            @if whole.is_empty() {
+            @if by_name.is_empty() {
                 p.notice {
-                    "Nobody has subscribed yet. A consumer makes its subscription when it first comes: "
+                    "No subscriptions yet. A consumer creates its subscription when it first \
+                     connects: "
                     (links::consume(&data.topic, "my-service"))
                 }
             } @else {
                 table.cards {
-                    (heads(
-                        "Subscriptions, and why each does not move",
-                        &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Now"],
+                    (table_header(
+                        "Subscriptions and their delivery status",
+                        &["Subscription", "#Backlog", "#In flight", "#Retrying", "#Blocked", "#Consumers", "Status"],
                     ))
-                    tbody { @for (name, parts) in &whole { (subscription(data, name, parts)) } }
+                    tbody { @for (name, parts) in &by_name { (subscription(data, name, parts)) } }
                 }
             }
         }
     }
 }
 
-/// A subscription over all partitions, with what is most urgent among them.
+/// Renders the table row of a subscription: totals over all partitions, and the most urgent status
+/// among them.
 fn subscription(data: &Topic, name: &str, parts: &[&Subscription]) -> Markup {
     let sum = |of: fn(&Subscription) -> u64| number(parts.iter().map(|part| of(part)).sum());
     let connected = |part: &Subscription| part.consumers.iter().filter(|one| one.connected).count();
-    let Some(urgent) = parts.iter().max_by_key(|part| reason(&part.why_code).level) else {
+    let Some(urgent) = parts.iter().max_by_key(|part| describe_status(&part.why_code).level) else {
         return html! {};
     };
-    let why = reason(&urgent.why_code);
+    let why = describe_status(&urgent.why_code);
     let alike = parts.iter().filter(|part| part.why_code == urgent.why_code).count();
     html! {
         tr {
             th scope="row" {
                 (links::subscription(&data.topic, name))
-                span.under title=(sharing(&urgent.r#type)) { (urgent.r#type) }
+                span.under title=(describe_subscription_type(&urgent.r#type)) { (urgent.r#type) }
             }
-            (figure("Backlog", &sum(|part| part.backlog)))
-            (figure("In flight", &sum(|part| part.in_flight)))
-            (figure("Retrying", &sum(|part| part.waiting)))
-            (figure("Blocked", &sum(|part| part.blocked)))
+            (number_cell("Backlog", &sum(|part| part.backlog)))
+            (number_cell("In flight", &sum(|part| part.in_flight)))
+            (number_cell("Retrying", &sum(|part| part.waiting)))
+            (number_cell("Blocked", &sum(|part| part.blocked)))
             td.n data-label="Consumers" { (parts.iter().map(|part| connected(part)).max().unwrap_or(0)) }
-            td.chips data-label="Now" {
-                (chip(why.level, why.word))
+            td.chips data-label="Status" {
+                (chip(why.level, why.label))
                 @if alike < parts.len() { " on " (alike) " of " (parts.len()) " partitions" }
-                @if why.level != Level::Good { span.under { (sentence(&urgent.why)) } }
+                @if why.level != StatusLevel::Good { span.under { (sentence(&urgent.why)) } }
             }
         }
     }
@@ -134,27 +144,27 @@ fn failing(data: &Topic) -> Markup {
     let all = data
         .subscriptions
         .iter()
-        .flat_map(|known| known.failing.iter().map(move |failing| (known, failing)));
+        .flat_map(|entry| entry.failing.iter().map(move |failing| (entry, failing)));
     let blocked: Vec<_> = all.filter(|(_, failing)| failing.blocked).collect();
     html! {
         @if !blocked.is_empty() {
             section aria-labelledby="blocked" {
                 h2 #blocked { "Blocked keys and messages" }
                 table.cards {
-                    (heads(
-                "Messages that block",
+                    (table_header(
+                "Blocking messages",
                 &["Message", "Key", "Subscription", "Since", "#Attempts", "Last reason"],
             ))
                     tbody {
-                        @for (known, failing) in blocked {
+                        @for (entry, failing) in blocked {
                             tr {
-                                th scope="row" { (links::message(&known.topic, failing.offset)) }
+                                th scope="row" { (links::message(&entry.topic, failing.offset)) }
                                 (links::key(failing.key.as_deref()))
-                                td data-label="Subscription" { (links::subscription(&known.topic, &known.name)) }
+                                td data-label="Subscription" { (links::subscription(&entry.topic, &entry.name)) }
                                 td data-label="Since" {
                                     @match failing.blocked_since {
-                                        Some(at) => (clock(at)),
-                                        None => "before the last start",
+                                        Some(at) => (time_of_day(at)),
+                                        None => "before the last restart",
                                     }
                                 }
                                 td.n data-label="Attempts" { (failing.attempts) }
@@ -168,41 +178,41 @@ fn failing(data: &Topic) -> Markup {
     }
 }
 
-/// What can be done on the way; on a topic that is new, what to do first.
+/// Renders a topic's action buttons, and a hint on publishing if the topic is empty.
 fn next_steps(data: &Topic) -> Markup {
     let here = topic_path(&data.topic, &[]);
     let topic = [("topic", data.topic.as_str())];
-    let is_new = data.is_kept() && data.partitions.iter().all(|part| part.next_offset == 0);
+    let is_new = data.is_reliable() && data.partitions.iter().all(|part| part.next_offset == 0);
     html! {
         @if is_new {
-            p.notice { "It is empty. Send it something: " (links::produce(&data.topic)) }
+            p.notice { "This topic is empty. Send a message: " (links::produce(&data.topic)) }
         }
         div.actions {
-            (form::link(known(("topics", "publish")), &topic, &here, "Publish a message"))
-            (form::link(known(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
+            (form::link(expect_op(("topics", "publish")), &topic, &here, "Publish a message"))
+            (form::link(expect_op(("topics", "create-subscription")), &topic, &here, "Create a subscription"))
         }
     }
 }
 
-fn partitions(data: &Topic, rows: &[Row]) -> Markup {
+fn partitions(data: &Topic, rows: &[TopicRow]) -> Markup {
     html! {
         section aria-labelledby="partitions" {
             h2 #partitions { "Partitions" }
             table.cards {
-                (heads(
-                    "Partitions and their figures",
-                    &["Partition", "#Published", "#Finished", "#Backlog", "#First offset", "#Next offset"],
+                (table_header(
+                    "Partition statistics",
+                    &["Partition", "#Published", "#Acknowledged", "#Backlog", "#First offset", "#Next offset"],
                 ))
                 tbody {
                     @for part in &data.partitions {
                         @let figures = rows.iter().find(|row| row.topic == part.name).map(|row| &row.figures);
                         tr {
                             th scope="row" { a href=(topic_path(&part.name, &[])) { (partition(&part.name)) } }
-                            (figure("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
-                            (figure("Finished", &rate(figures.map_or(0.0, |now| now.out_per_s))))
-                            (figure("Backlog", &number(figures.map_or(0, |now| now.backlog))))
-                            (figure("First offset", &number(part.start_offset)))
-                            (figure("Next offset", &number(part.next_offset)))
+                            (number_cell("Published", &rate(figures.map_or(0.0, |now| now.in_per_s))))
+                            (number_cell("Acknowledged", &rate(figures.map_or(0.0, |now| now.out_per_s))))
+                            (number_cell("Backlog", &number(figures.map_or(0, |now| now.backlog))))
+                            (number_cell("First offset", &number(part.start_offset)))
+                            (number_cell("Next offset", &number(part.next_offset)))
                         }
                     }
                 }
@@ -211,49 +221,54 @@ fn partitions(data: &Topic, rows: &[Row]) -> Markup {
     }
 }
 
-/// Every setting of a topic, with where it comes from, and what can be changed.
-pub(super) async fn settings_page(shared: &Shared, name: &str) -> Result<Page, Problem> {
-    let Answer { data, .. } = describe(shared, name).await?;
-    let wanted = json!({"topic": name});
-    let explained: Answer<Explanation> = shared.admin.read(("topics", "explain"), wanted).await?;
-    Ok(Page {
+/// Builds a topic's Settings tab: each setting with its source, and the actions that change the
+/// topic.
+pub(super) async fn settings_page(
+    shared: &ConsoleState,
+    name: &str,
+) -> Result<ConsolePage, ConsoleError> {
+    let OpResult { data, .. } = describe(shared, name).await?;
+    let arguments = json!({"topic": name});
+    let explained: OpResult<TopicExplanation> =
+        shared.admin.read(("topics", "explain"), arguments).await?;
+    Ok(ConsolePage {
         title: data.topic.clone(),
         section: "/topics",
-        trail: trail_to(name),
-        tabs: Place::of(&data).tabs("Settings"),
+        breadcrumbs: breadcrumbs_above(name),
+        tabs: TopicTabs::of(&data).tabs("Settings"),
         body: html! {
-            (meaning(&data, &explained.data))
+            (guarantees(&data, &explained.data))
             (settings("Settings", &explained.data.settings, true))
             (actions(shared, &data))
         },
-        lines: vec![explained.line],
-        ..Page::default()
+        commands: vec![explained.command],
+        ..ConsolePage::default()
     })
 }
 
-fn actions(shared: &Shared, data: &Topic) -> Markup {
+fn actions(shared: &ConsoleState, data: &Topic) -> Markup {
     let here = topic_path(&data.topic, &["settings"]);
     let topic = [("topic", data.topic.as_str())];
     let button =
         |op: &'static Op, then: &str, label: &str| form::button(shared, op, &topic, then, label);
     html! {
         div.actions {
-            (form::link(known(("topics", "configure")), &topic, &here, "Change settings"))
-            (form::link(known(("topics", "configure-schema")), &topic, &here, "Set a schema"))
-            (button(known(("topics", "unload")), &here, "Restart it"))
-            @if data.is_kept() { (button(known(("topics", "purge")), &here, "Remove its messages …")) }
-            (button(known(("topics", "delete")), "/topics", "Delete the topic …"))
+            (form::link(expect_op(("topics", "configure")), &topic, &here, "Change settings"))
+            (form::link(expect_op(("topics", "configure-schema")), &topic, &here, "Set a schema"))
+            (button(expect_op(("topics", "unload")), &here, "Unload the topic"))
+            @if data.is_reliable() { (button(expect_op(("topics", "purge")), &here, "Purge messages …")) }
+            (button(expect_op(("topics", "delete")), "/topics", "Delete the topic …"))
         }
     }
 }
 
-fn meaning(data: &Topic, explained: &Explanation) -> Markup {
+fn guarantees(data: &Topic, explained: &TopicExplanation) -> Markup {
     html! {
         section aria-labelledby="meaning" {
-            h2 #meaning { "What holds" }
+            h2 #meaning { "Guarantees" }
             dl.rows {
-                div { dt { "A publish" } dd { (sentence(&explained.publish)) } }
-                div { dt { "An ack" } dd { (sentence(&explained.ack)) } }
+                div { dt { "Publish" } dd { (sentence(&explained.publish)) } }
+                div { dt { "Ack" } dd { (sentence(&explained.ack)) } }
                 @for (name, of) in &explained.subscriptions {
                     @if let Some(failures) = &of.failures {
                         div { dt { "Failures in " (name) } dd { (sentence(failures)) } }
@@ -275,19 +290,19 @@ fn meaning(data: &Topic, explained: &Explanation) -> Markup {
     }
 }
 
-/// Settings with where each comes from.
+/// Renders a collapsible table of settings with the source of each value.
 pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Markup {
     html! {
         details open[is_open] {
             summary { h2.inline { (title) } }
             table.cards {
-                (heads(title, &["Setting", "Value", "From"]))
+                (table_header(title, &["Setting", "Value", "Source"]))
                 tbody {
                     @for setting in settings {
                         tr {
                             th scope="row" { (setting.name) }
                             td data-label="Value" { (setting.value) @if shows_unit(setting) { " " (setting.unit) } }
-                            td data-label="From" { (origin(&setting.origin)) }
+                            td data-label="Source" { (origin(&setting.origin)) }
                         }
                     }
                 }
@@ -296,16 +311,17 @@ pub(super) fn settings(title: &str, settings: &[Setting], is_open: bool) -> Mark
     }
 }
 
-/// The name of a time ends in its unit already.
+/// Checks whether to show a unit after a setting's value. Durations need none, because their names
+/// end in the unit.
 fn shows_unit(setting: &Setting) -> bool {
     let is_number = setting.value.bytes().all(|byte| byte.is_ascii_digit());
     is_number && !setting.unit.is_empty() && setting.unit != "ms"
 }
 
-/// What somebody set is told from what is inherited.
+/// Renders the source of a setting, highlighting overrides to set them apart from inherited values.
 fn origin(origin: &str) -> Markup {
     match origin {
-        "override" => chip(Level::Calm, "override"),
+        "override" => chip(StatusLevel::Info, "override"),
         other => html! { span.quiet { (other) } },
     }
 }

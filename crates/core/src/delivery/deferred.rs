@@ -1,112 +1,129 @@
-//! Messages that were read and may not go yet: until a time, until somebody resumes them, or until another one is finished.
+//! Messages that were read but must wait: for their delivery time, to be resumed, or for an earlier
+//! duplicate to finish.
 //!
-//! They have no slot and no body, so they take no place of window or look-ahead; one that waits for a time is 16 bytes. When
-//! its wait is over a message is *recalled*: read again, and judged like any that is read. So an entry that is out of date
-//! does no harm, and nothing here has to be journaled.
+//! A deferred message has no slot and no cached body, so it counts against neither the unacked
+//! window nor the look-ahead; a timed entry takes 16 bytes. When its wait ends, the message is
+//! *recalled*: read from the log again and evaluated like a new one. Stale entries are therefore
+//! harmless, and nothing here is journaled.
 //!
-//! Law: a time of day has come only when the driver has read it from its clock.
+//! Invariant: a wall-clock time counts as reached only after the driver has reported such a clock
+//! reading.
 
-use super::gate::Gate;
+use super::dispatcher::Dispatcher;
 use super::records::take_range;
-use super::{Effect, Subscription};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick, WallMs};
 use crate::rate::RateLimit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 
-/// Messages that wait for a time; with so many the log is not read further.
+/// Maximum number of messages waiting for their delivery time. At this limit, the subscription
+/// stops reading the log.
 pub(super) const DEFERRED_MAX: usize = 4_000_000;
-/// Messages that are being recalled at a time.
+/// Maximum number of deferred messages being read back from the log at once.
 const RECALLED_MAX: usize = 256;
-/// Longest wait without a look at the time of day, in milliseconds: it may have been set.
-const LOOK_MS: u64 = 10_000;
+/// Maximum interval between wall-clock checks while messages wait for a delivery time, in
+/// milliseconds, in case the system clock is adjusted.
+const CLOCK_CHECK_MS: u64 = 10_000;
 
 #[derive(Debug, Clone)]
-pub(super) struct Deferred {
+pub(super) struct DeferredMessages {
     by_time: BinaryHeap<Reverse<(WallMs, Offset)>>,
-    /// What came due before the engine was started.
+    /// Messages whose delivery time passed before the engine started. They are released at a
+    /// limited rate.
     pub overdue: VecDeque<Offset>,
-    pace: RateLimit,
-    /// For an unfinished message, the one that waits for it.
+    overdue_limit: RateLimit,
+    /// Maps an unfinished message to the duplicate that waits for it to finish.
     pub followers: BTreeMap<Offset, Offset>,
-    /// What is being read again.
+    /// Deferred messages that are being read back from the log.
     pub recalled: BTreeSet<Offset>,
-    /// When the next one can be recalled, if only time has to pass for that.
+    /// When the next deferred message becomes due, if time is all that it waits for.
     pub timer: Option<Tick>,
 }
 
-impl Default for Deferred {
-    fn default() -> Deferred {
+impl Default for DeferredMessages {
+    fn default() -> DeferredMessages {
         let (by_time, overdue, followers, recalled) = Default::default();
-        Deferred { by_time, overdue, pace: RateLimit::new(0), followers, recalled, timer: None }
+        DeferredMessages {
+            by_time,
+            overdue,
+            overdue_limit: RateLimit::new(0),
+            followers,
+            recalled,
+            timer: None,
+        }
     }
 }
 
-impl Deferred {
-    pub fn until(&mut self, at: WallMs, offset: Offset) {
+impl DeferredMessages {
+    pub fn defer_until(&mut self, at: WallMs, offset: Offset) {
         self.by_time.push(Reverse((at, offset)));
     }
 
-    /// Has a message recalled as soon as there is room.
+    /// Makes a deferred message due immediately.
     pub fn release(&mut self, offset: Offset) {
-        self.until(WallMs(0), offset);
+        self.defer_until(WallMs(0), offset);
     }
 
-    /// Releases what has waited for these messages.
+    /// Releases the messages that were waiting for the offsets `first..end` to finish.
     pub fn finish(&mut self, first: Offset, end: Offset) {
-        take_range(&mut self.followers, first, end, |it| {
-            self.by_time.push(Reverse((WallMs(0), it)))
+        take_range(&mut self.followers, first, end, |follower| {
+            self.by_time.push(Reverse((WallMs(0), follower)))
         });
     }
 
-    /// How many wait for a time.
+    /// Returns the number of messages that wait for their delivery time or are overdue.
     pub fn len(&self) -> usize {
         self.by_time.len() + self.overdue.len()
     }
 
-    /// The first of them, and its time.
+    /// Returns the due time and offset of the earliest deferred message.
     pub fn first(&self) -> Option<(WallMs, Offset)> {
         let overdue = self.overdue.front().map(|offset| (WallMs(0), *offset));
         overdue.or(self.by_time.peek().map(|first| first.0))
     }
 
-    /// Takes one whose time has come; otherwise says when to ask again, if at all.
+    /// Removes and returns a message that is due. Otherwise the error holds the time at which to
+    /// check again, if any.
     fn pop(&mut self, now: Tick, (read_at, wall): (Tick, WallMs)) -> Result<Offset, Option<Tick>> {
         let first = self.by_time.peek().map(|first| first.0);
         if let Some((_, offset)) = first.filter(|(at, _)| *at <= wall) {
             self.by_time.pop();
             return Ok(offset);
         }
-        let wait_ms = self.pace.wait_ms(now);
+        let wait_ms = self.overdue_limit.wait_ms(now);
         if let Some(offset) = self.overdue.pop_front_if(|_| wait_ms == 0) {
-            self.pace.take(1);
+            self.overdue_limit.take(1);
             return Ok(offset);
         }
         let paced = self.overdue.front().map(|_| now.after_ms(wait_ms));
-        let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(LOOK_MS)));
+        let due = first.map(|(at, _)| read_at.after_ms((at.0 - wall.0).min(CLOCK_CHECK_MS)));
         Err(paced.into_iter().chain(due).min())
     }
 }
 
-impl Subscription {
-    /// Has what is due read again, as far as there is room for it.
+impl DeliveryEngine {
+    /// Queues deferred messages that are due for a read from the log, as far as the look-ahead has
+    /// capacity.
     pub(super) fn recall(&mut self, now: Tick) {
         self.deferred.timer = None;
         if self.deferred.len() == 0 {
             return;
         }
         self.drop_finished();
-        self.deferred.pace.set(self.config.queue.overdue_per_second);
-        // The other gates have the bodies of ready messages evicted.
-        let is_full = matches!(self.gate, Gate::InOrder(_)) && self.bodies.are_full(&self.config);
+        self.deferred.overdue_limit.set(self.config.queue.overdue_per_second);
+        // The other dispatchers evict the bodies of ready messages, so a full cache does not stop
+        // them.
+        let is_full =
+            matches!(self.dispatcher, Dispatcher::InOrder(_)) && self.bodies.is_full(&self.config);
         while self.members.any_open()
             && !is_full
-            && self.room() > 0
+            && self.lookahead_capacity() > 0
             && self.deferred.recalled.len() < RECALLED_MAX
         {
             match self.deferred.pop(now, self.clock) {
                 Ok(offset) if self.is_deferred(offset) && self.deferred.recalled.insert(offset) => {
-                    self.bodies.want(offset)
+                    self.bodies.request(offset)
                 }
                 Ok(_) => {}
                 Err(timer) => {
@@ -116,7 +133,7 @@ impl Subscription {
             }
         }
         if self.deferred.len() == 0 {
-            // A peak is over: its memory goes back.
+            // Release the memory left over from a burst.
             (self.deferred.by_time, self.deferred.overdue) = Default::default();
         }
     }
@@ -127,7 +144,8 @@ impl Subscription {
             && self.slots.find(offset).is_none()
     }
 
-    /// Drops the entries of what was cancelled, replaced or purged: the first ones, and all once they are the most.
+    /// Removes deferred entries of cancelled, replaced or purged messages: always from the front of
+    /// the heap, and everywhere once most entries are stale.
     fn drop_finished(&mut self) {
         let (by_time, progress) = (&mut self.deferred.by_time, &self.progress);
         while by_time.peek().is_some_and(|Reverse((_, offset))| progress.is_finished(*offset)) {
@@ -136,32 +154,40 @@ impl Subscription {
         if by_time.len() as u64 / 2 > progress.backlog(self.tail) {
             let mut kept = std::mem::take(by_time).into_vec();
             kept.retain(|Reverse((_, offset))| !progress.is_finished(*offset));
-            // Of two entries the earlier is enough: a message that is recalled too early is deferred again.
+            // Keep only the earliest entry per offset: a message recalled too early is deferred
+            // again.
             kept.sort_unstable_by_key(|Reverse((at, offset))| (*offset, *at));
             kept.dedup_by_key(|Reverse((_, offset))| *offset);
             *by_time = kept.into();
         }
     }
 
-    /// Whether a message that was just read has to wait for its time; then it does.
-    pub(super) fn waits_for(&mut self, at: WallMs, offset: Offset, is_recalled: bool) -> bool {
+    /// Defers a message that was just read if its delivery time `at` is in the future, or passed
+    /// before the engine started. Returns whether it was deferred.
+    pub(super) fn defer_if_not_due(
+        &mut self,
+        at: WallMs,
+        offset: Offset,
+        is_recalled: bool,
+    ) -> bool {
         let is_overdue = !is_recalled
             && offset < self.first_tail
-            && at < self.wall(self.loaded.unwrap_or_default());
+            && at < self.wall(self.started_at.unwrap_or_default());
         match (self.clock.1 < at, is_overdue) {
-            (true, _) => self.deferred.until(at, offset),
+            (true, _) => self.deferred.defer_until(at, offset),
             (false, true) => self.deferred.overdue.push_back(offset),
             (false, false) => return false,
         }
         true
     }
 
-    /// The same for one that may be parked. Once its time is up it goes on, with the default as its answer.
-    pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<Effect>) -> bool {
+    /// Returns whether a message that was just read is still parked. If its park timeout has
+    /// expired, resumes it with its default value.
+    pub(super) fn stays_parked(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) -> bool {
         let Some(parked) = self.progress.tasks().parked(offset) else { return false };
-        let stays = parked.until.is_none_or(|until| self.waits_for(until, offset, true));
+        let stays = parked.until.is_none_or(|until| self.defer_if_not_due(until, offset, true));
         if !stays {
-            self.save(offset, out, |saved| saved.parked = None);
+            self.update_saved_state(offset, out, |saved| saved.parked = None);
         }
         stays
     }

@@ -1,62 +1,60 @@
-//! From an offset to its slot.
+//! Maps a message's offset to its slot.
 //!
-//! Held offsets are dense as a rule, so the index has pages of neighbours: a few bytes for each of
-//! a million messages in a row, a small page for one that is alone.
-//!
-//! Law: a page exists exactly while one of its offsets has a slot.
+//! Tracked offsets are usually dense, so the index groups them into pages. Consecutive offsets cost
+//! a few bytes each, and an isolated offset costs one small page. Empty pages are removed.
 
 use super::slot::SlotId;
 use crate::ids::Offset;
 use crate::small_map::SmallMap;
 
-/// Offsets of one page, as a power of two.
+/// Base-2 logarithm of the number of offsets per index page.
 const PAGE_BITS: u32 = 5;
 const PAGE_LEN: usize = 1 << PAGE_BITS;
 
-/// Which slot an offset has.
+/// A paged map from message offset to slot id.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Index {
-    pages: SmallMap<u64, Page>,
+pub(super) struct SlotIndex {
+    pages: SmallMap<u64, IndexPage>,
 }
 
 #[derive(Debug, Clone)]
-struct Page {
-    /// One bit per offset that has a slot.
+struct IndexPage {
+    /// A bitmap of the page's offsets that have a slot.
     taken: u32,
     slots: Box<[SlotId; PAGE_LEN]>,
 }
 
-impl Index {
+impl SlotIndex {
     pub fn get(&self, offset: Offset) -> Option<SlotId> {
-        let (page, place) = split(offset);
+        let (page, bit) = split(offset);
         let page = self.pages.get(&page)?;
-        (page.taken & 1 << place != 0).then(|| page.slots[place])
+        (page.taken & 1 << bit != 0).then(|| page.slots[bit])
     }
 
     pub fn insert(&mut self, offset: Offset, id: SlotId) {
-        let (page, place) = split(offset);
-        let empty = || Page { taken: 0, slots: Box::new([0; PAGE_LEN]) };
+        let (page, bit) = split(offset);
+        let empty = || IndexPage { taken: 0, slots: Box::new([0; PAGE_LEN]) };
         let page = self.pages.get_or_insert_with(page, empty);
-        debug_assert!(page.taken & 1 << place == 0, "offset {offset} has two slots");
-        page.taken |= 1 << place;
-        page.slots[place] = id;
+        debug_assert!(page.taken & 1 << bit == 0, "offset {offset} has two slots");
+        page.taken |= 1 << bit;
+        page.slots[bit] = id;
     }
 
     pub fn remove(&mut self, offset: Offset) {
-        let (number, place) = split(offset);
+        let (number, bit) = split(offset);
         if let Some(page) = self.pages.get_mut(&number) {
-            page.taken &= !(1 << place);
+            page.taken &= !(1 << bit);
             if page.taken == 0 {
                 self.pages.remove(&number);
             }
         }
     }
 
-    /// The slots in offset order.
+    /// Returns the slot ids in offset order.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.pages.values().flat_map(|page| {
-            let places = (0..PAGE_LEN).filter(|place| page.taken & 1 << place != 0);
-            places.map(|place| page.slots[place])
+            let bits = (0..PAGE_LEN).filter(|bit| page.taken & 1 << bit != 0);
+            bits.map(|bit| page.slots[bit])
         })
     }
 }
@@ -74,7 +72,7 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_map(steps in prop::collection::vec((0_u64..200, any::<bool>()), 0..300)) {
-            let (mut index, mut model) = (Index::default(), BTreeMap::new());
+            let (mut index, mut model) = (SlotIndex::default(), BTreeMap::new());
             for (step, (offset, is_in)) in steps.into_iter().enumerate() {
                 if is_in && !model.contains_key(&offset) {
                     index.insert(Offset(offset), step as SlotId);

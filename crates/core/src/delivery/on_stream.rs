@@ -1,38 +1,40 @@
-//! Streams: what a consumer's connection does to the messages it was given.
+//! Handles the opening, draining and closing of consumer streams.
 //!
-//! Law: an attempt begins when the connection takes a message, not before; a message in a queue
-//! that nobody drains burns nothing. Where the client reads ahead of its application, it begins
-//! when the application can have the message: it has nothing else in its hands, or has spoken of a
-//! later one. What a lost consumer held is ready again at once, but for its recorded leases.
+//! A delivery attempt starts when the connection takes the message from the send queue, so waiting
+//! in that queue never uses up attempts. For a prefetching client it starts later, when the
+//! application could have the message: when nothing else is in flight, or when the client responds
+//! to a later message. The messages of a disconnected consumer become ready immediately, except for
+//! those with a journaled lease.
 
-use super::on_extend::saturated;
+use super::on_extend::saturating_ms;
 use super::records::Lease;
-use super::slot::{SlotId, State, StreamNo};
-use super::{Effect, Note, Step, Subscription};
+use super::slot::{SlotId, SlotState, StreamId};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::policy::SubscriptionType;
 
-/// Recorded reason of a delivery whose consumer went away.
+/// The failure reason that is recorded for a delivery whose consumer disconnected.
 const CONSUMER_GONE: &str = "consumer gone";
 
-impl Subscription {
+impl DeliveryEngine {
     pub(super) fn on_opened(
         &mut self,
         now: Tick,
         consumer: ConsumerId,
-        room: u32,
-        out: &mut Vec<Effect>,
+        capacity: u32,
+        out: &mut Vec<EngineEffect>,
     ) {
-        // A takeover by the same name: it gets anew what it held, and keeps its place in line.
+        // If this replaces a stream of the same consumer, its messages are redelivered and it keeps
+        // its position in the attach order.
         self.end_stream(now, consumer, false, out);
-        let number = self.streams.open(consumer, room);
-        self.gate.room_changed(number, room > 0);
-        self.inherit(now, consumer, number);
+        let number = self.streams.open(consumer, capacity);
+        self.dispatcher.capacity_changed(number, capacity > 0);
+        self.reattach_leases(now, consumer, number);
         if !self.members.any_open() {
-            self.horizon = self.tail;
+            self.catch_up_end = self.tail;
         }
         self.members.open(consumer);
-        self.gate.members_changed(&self.slots);
+        self.dispatcher.members_changed(&self.slots);
     }
 
     pub(super) fn on_drained(
@@ -40,71 +42,89 @@ impl Subscription {
         now: Tick,
         consumer: ConsumerId,
         count: u32,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         let Some(number) = self.streams.number(consumer) else { return };
-        let was_full = !self.streams.has_room(number);
+        let was_full = !self.streams.has_capacity(number);
         for _ in 0..count {
             let stream = self.streams.get_mut(number);
             let Some((id, ticket)) = stream.and_then(|stream| stream.pop()) else { break };
             if !self.is_queued(id, number, ticket) {
                 continue;
             }
-            match self.streams.get_mut(number).and_then(|stream| stream.ahead.as_mut()) {
+            match self.streams.get_mut(number).and_then(|stream| stream.prefetched.as_mut()) {
                 Some(ahead) => ahead.push_back((id, ticket)),
-                None => self.start(now, id, number, out),
+                None => self.start_attempt(now, id, number, out),
             }
         }
-        if was_full && self.streams.has_room(number) {
-            self.gate.room_changed(number, true);
+        if was_full && self.streams.has_capacity(number) {
+            self.dispatcher.capacity_changed(number, true);
         }
-        self.hand_over(now, number, out);
+        self.start_next_prefetched(now, number, out);
     }
 
     pub(super) fn on_reads_ahead(&mut self, consumer: ConsumerId) {
         let Some(number) = self.streams.number(consumer) else { return };
         if let Some(stream) = self.streams.get_mut(number) {
-            stream.ahead.get_or_insert_default();
+            stream.prefetched.get_or_insert_default();
         }
-        self.inherit_ahead(number);
+        self.reattach_prefetched(number);
     }
 
-    /// An application that has nothing in its hands takes the next of what its client holds.
-    pub(super) fn hand_over(&mut self, now: Tick, number: StreamNo, out: &mut Vec<Effect>) {
+    /// Starts the delivery attempt of a prefetching client's oldest buffered message, if the client
+    /// has no message in flight.
+    pub(super) fn start_next_prefetched(
+        &mut self,
+        now: Tick,
+        number: StreamId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         while let Some(stream) = self.streams.get_mut(number)
             && stream.in_flight == 0
-            && let Some((id, ticket)) = stream.next_ahead(u64::MAX)
+            && let Some((id, ticket)) = stream.pop_prefetched(u64::MAX)
         {
             if self.is_queued(id, number, ticket) {
-                self.start(now, id, number, out);
+                self.start_attempt(now, id, number, out);
             }
         }
     }
 
-    /// The application has spoken of the delivery with this ticket, so it has everything that its
-    /// client took before.
-    pub(super) fn seen(&mut self, now: Tick, number: StreamNo, ticket: u64, out: &mut Vec<Effect>) {
+    /// Starts the delivery attempts of all messages that a prefetching client buffered before
+    /// `ticket`. A response to that delivery shows that the application has received them.
+    pub(super) fn start_prefetched_before(
+        &mut self,
+        now: Tick,
+        number: StreamId,
+        ticket: u64,
+        out: &mut Vec<EngineEffect>,
+    ) {
         while let Some(stream) = self.streams.get_mut(number)
-            && let Some((id, earlier)) = stream.next_ahead(ticket)
+            && let Some((id, earlier)) = stream.pop_prefetched(ticket)
         {
             if earlier < ticket && self.is_queued(id, number, earlier) {
-                self.start(now, id, number, out);
+                self.start_attempt(now, id, number, out);
             }
         }
     }
 
-    /// An application let its time run out. What its client holds besides goes to others, if there
-    /// are any, and nobody is blamed for it. So does what it has inherited, which may never have reached it.
-    pub(super) fn relieve(&mut self, number: StreamNo, offset: Offset, out: &mut Vec<Effect>) {
+    /// Releases a prefetching client's buffered messages after an ack timeout, without counting
+    /// attempts. Applies only if other `Shared` consumers can take them, or if the expired lease
+    /// predates this stream, since its messages may never have arrived.
+    pub(super) fn release_prefetched(
+        &mut self,
+        number: StreamId,
+        offset: Offset,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let others = self.config.kind == SubscriptionType::Shared && self.streams.len() > 1;
         let Some(stream) = self.streams.get_mut(number) else { return };
-        if !stream.inherited.remove(&offset) && !others {
+        if !stream.unrenewed_leases.remove(&offset) && !others {
             return;
         }
-        let ahead = stream.ahead.as_mut().map(std::mem::take).unwrap_or_default();
+        let ahead = stream.prefetched.as_mut().map(std::mem::take).unwrap_or_default();
         for (id, ticket) in ahead {
             if self.is_queued(id, number, ticket) {
-                self.give_back(id, out);
+                self.release_delivery(id, out);
             }
         }
     }
@@ -114,63 +134,79 @@ impl Subscription {
         now: Tick,
         consumer: ConsumerId,
         clean: bool,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         if self.end_stream(now, consumer, clean, out) {
             self.members.close(consumer);
-            self.gate.members_changed(&self.slots);
+            self.dispatcher.members_changed(&self.slots);
         }
     }
 
-    pub(super) fn on_detached(&mut self, now: Tick, consumer: ConsumerId, out: &mut Vec<Effect>) {
+    pub(super) fn on_detached(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         self.end_stream(now, consumer, false, out);
         self.members.detach(consumer);
-        self.gate.members_changed(&self.slots);
+        self.dispatcher.members_changed(&self.slots);
     }
 
-    /// The connection took a queued message: the attempt counts, and its time runs.
-    pub(super) fn start(&mut self, now: Tick, id: SlotId, stream: StreamNo, out: &mut Vec<Effect>) {
+    /// Starts a delivery attempt: counts it, marks the message as in flight and starts its ack
+    /// timeout.
+    pub(super) fn start_attempt(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        stream: StreamId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let timeout_ms = self.config.policy.ack_timeout_ms;
         let slot = self.slots.get_mut(id);
         let (offset, attempt) = (slot.offset, slot.attempts.saturating_add(1));
-        (slot.attempts, slot.held_ms) = (attempt, saturated(timeout_ms));
-        self.put(id, State::InFlight { stream, until: now.after_ms(timeout_ms) });
+        (slot.attempts, slot.held_ms) = (attempt, saturating_ms(timeout_ms));
+        self.transition(id, SlotState::InFlight { stream, until: now.after_ms(timeout_ms) });
         if attempt > 1 {
-            out.push(Effect::Note(Note::Redelivery(offset)));
+            out.push(EngineEffect::Note(DeliveryNotice::Redelivery(offset)));
         }
-        // A delivery that kills consumer and broker together has to count: what failed before,
-        // and what may have been out when the broker last died, is recorded when it goes out.
-        if (attempt > 1 || offset < self.suspect_end) && self.lease(offset).is_none() {
-            self.record(Step::Delivered { offset, attempt }, out);
+        // A delivery that crashes both consumer and broker must still count. Redeliveries, and
+        // messages that may have been in flight before the restart, are therefore journaled when
+        // they are sent.
+        if (attempt > 1 || offset < self.maybe_delivered_end) && self.lease(offset).is_none() {
+            self.record(ProgressStep::Delivered { offset, attempt }, out);
         }
     }
 
-    /// Takes back what a stream was given; false if the consumer had none.
+    /// Closes a consumer's stream, and releases, fails or keeps each of its messages. Returns
+    /// `false` if the consumer had no stream.
     fn end_stream(
         &mut self,
         now: Tick,
         consumer: ConsumerId,
         clean: bool,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) -> bool {
         let Some(number) = self.streams.number(consumer) else { return false };
         let Some((_, stream)) = self.streams.close(consumer) else { return false };
-        self.gate.room_changed(number, false);
+        self.dispatcher.capacity_changed(number, false);
         for (id, ticket) in stream.queued() {
             if self.is_queued(id, number, ticket) {
-                self.give_back(id, out);
+                self.release_delivery(id, out);
             }
         }
-        let is_held = |state| matches!(state, State::InFlight { stream, .. } if stream == number);
+        let is_held =
+            |state| matches!(state, SlotState::InFlight { stream, .. } if stream == number);
         let held = match stream.in_flight {
             0 => Vec::new(),
-            _ => self.slots_that(|slot| is_held(slot.state())),
+            _ => self.find_slots(|slot| is_held(slot.state())),
         };
-        // A client that reads ahead has no way to say goodbye: it is waited for only where it has asked for time.
-        let is_kept = |lease: &Lease| stream.ahead.is_none() || lease.is_extended();
+        // A prefetching client cannot close gracefully, so its lease is kept only if it has
+        // extended it.
+        let is_kept = |lease: &Lease| stream.prefetched.is_none() || lease.is_extended();
         for id in held {
             if clean {
-                self.give_back(id, out);
+                self.release_delivery(id, out);
             } else if self.lease(self.slots.get(id).offset).is_some_and(is_kept) {
                 self.keep_for_holder(now, id);
             } else {
@@ -180,29 +216,30 @@ impl Subscription {
         true
     }
 
-    pub(super) fn consumer_gone(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
-        out.push(Effect::Note(Note::ConsumerGone(self.slots.get(id).offset)));
+    pub(super) fn consumer_gone(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
+        out.push(EngineEffect::Note(DeliveryNotice::ConsumerGone(self.slots.get(id).offset)));
         self.fail(now, id, CONSUMER_GONE.to_owned(), 0, out);
     }
 
-    /// Makes a message that is out ready again, as if this delivery had not been.
-    pub(super) fn give_back(&mut self, id: SlotId, out: &mut Vec<Effect>) {
+    /// Makes a dispatched message ready again, without counting the delivery as an attempt.
+    pub(super) fn release_delivery(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get_mut(id);
-        let has_counted = matches!(slot.state(), State::InFlight { .. });
+        let has_counted = matches!(slot.state(), SlotState::InFlight { .. });
         slot.attempts = slot.attempts.saturating_sub(has_counted.into());
         let (offset, attempt) = (slot.offset, slot.attempts);
-        self.put(id, State::Ready);
+        self.transition(id, SlotState::Ready);
         let is_leased = self.lease(offset).is_some();
-        // The next delivery has the same number, and may go to the same worker.
+        // Change the epoch, because the next delivery has the same attempt number and may go to the
+        // same worker.
         self.lease_epoch = self.lease_epoch.wrapping_add(is_leased.into());
         if is_leased
             || self.progress.attempts(offset).is_some_and(|recorded| recorded.count != attempt)
         {
-            self.record(Step::Delivered { offset, attempt }, out);
+            self.record(ProgressStep::Delivered { offset, attempt }, out);
         }
     }
 
-    pub(super) fn is_queued(&self, id: SlotId, stream: StreamNo, ticket: u64) -> bool {
-        self.slots.state_of(id) == Some(State::Queued { stream, ticket })
+    pub(super) fn is_queued(&self, id: SlotId, stream: StreamId, ticket: u64) -> bool {
+        self.slots.state_of(id) == Some(SlotState::Queued { stream, ticket })
     }
 }

@@ -1,31 +1,37 @@
-//! Poison: what becomes of a message that has no re-delivery left.
+//! Applies the poison policy to messages that have exhausted their redeliveries.
 //!
-//! Law: the cursor passes a dead-lettered message only after its copy is durable. A copy that
-//! fails is tried again, ever more slowly, and `why` says so.
+//! Invariant: the cursor passes a dead-lettered message only after its copy is durable. A failed
+//! copy is retried with exponential backoff.
 
-use super::records::Ending;
-use super::slot::{SlotId, State};
-use super::{Effect, Note, Step, Subscription};
+use super::records::EndReason;
+use super::slot::{SlotId, SlotState};
+use super::{DeliveryEngine, DeliveryNotice, EngineEffect, ProgressStep};
 use crate::ids::{Offset, Tick};
 use crate::intent::PoisonPolicy;
 
-/// Delay before a failed dead-letter copy is tried again the first time, in milliseconds; it
-/// doubles each time.
+/// Initial delay before a failed dead-letter write is retried, in milliseconds. It doubles with
+/// each failure.
 const DEAD_LETTER_RETRY_MS: u64 = 1_000;
-/// Longest delay before the next try, in milliseconds.
+/// Maximum delay before a failed dead-letter write is retried, in milliseconds.
 const DEAD_LETTER_RETRY_MS_MAX: u64 = 30_000;
 
-/// Tries to copy a message that failed so far.
+/// The failed attempts to write a message to the dead-letter topic.
 #[derive(Debug, Clone, Default)]
-pub(super) struct FailedCopy {
+pub(super) struct DeadLetterFailure {
     pub tries: u32,
-    /// What the last one said.
+    /// The error of the last attempt.
     pub error: String,
 }
 
-impl Subscription {
-    /// Does with an exhausted message what the policy says.
-    pub(super) fn condemn(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+impl DeliveryEngine {
+    /// Dead-letters, blocks or drops a message that has exhausted its redeliveries, according to
+    /// the policy.
+    pub(super) fn apply_poison_policy(
+        &mut self,
+        now: Tick,
+        id: SlotId,
+        out: &mut Vec<EngineEffect>,
+    ) {
         let offset = self.slots.get(id).offset;
         match self.config.policy.poison_policy {
             PoisonPolicy::DeadLetter => {
@@ -35,58 +41,60 @@ impl Subscription {
             }
             PoisonPolicy::Block => self.block(now, id, out),
             PoisonPolicy::Drop | PoisonPolicy::None => {
-                out.push(Effect::Note(Note::Dropped(offset)));
-                // Its last holder has lost it already, and is not told again.
-                self.forget(id, out);
-                self.end(offset, Ending::Dropped, out);
+                out.push(EngineEffect::Note(DeliveryNotice::Dropped(offset)));
+                // Untrack first, so that no revocation is sent for a delivery that has already
+                // ended.
+                self.untrack(id, out);
+                self.finish_unacked(offset, EndReason::Dropped, out);
             }
         }
     }
 
-    fn block(&mut self, now: Tick, id: SlotId, out: &mut Vec<Effect>) {
+    fn block(&mut self, now: Tick, id: SlotId, out: &mut Vec<EngineEffect>) {
         let slot = self.slots.get(id);
         let offset = slot.offset;
-        if !matches!(slot.state(), State::Blocked { .. }) {
+        if !matches!(slot.state(), SlotState::Blocked { .. }) {
             self.set_recorded_block(offset, true, out);
-            self.put(id, State::Blocked { since: now });
-            out.push(Effect::Note(Note::Blocked(offset)));
+            self.transition(id, SlotState::Blocked { since: now });
+            out.push(EngineEffect::Note(DeliveryNotice::Blocked(offset)));
         }
     }
 
-    /// Brings the journal in line where it says otherwise.
+    /// Journals whether a failed message is blocked, if that differs from the recorded state.
     pub(super) fn set_recorded_block(
         &mut self,
         offset: Offset,
         blocked: bool,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         if let Some(attempts) = self.progress.attempts(offset)
             && attempts.blocked != blocked
         {
             let (attempt, reason) = (attempts.count, attempts.reason.clone());
-            self.record(Step::Failed { offset, attempt, blocked, reason }, out);
+            self.record(ProgressStep::Failed { offset, attempt, blocked, reason }, out);
         }
     }
 
-    /// Asks for the copy, and before it for the body if that is evicted.
-    pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<Effect>) {
-        self.put(id, State::DeadLettering { retry: None });
+    /// Requests the dead-letter copy of a message, or first a refetch of its body if that is
+    /// evicted.
+    pub(super) fn dead_letter(&mut self, id: SlotId, out: &mut Vec<EngineEffect>) {
+        self.transition(id, SlotState::DeadLettering { retry: None });
         let slot = self.slots.get(id);
         if !slot.has_body {
-            return self.want_body(id);
+            return self.request_body(id);
         }
         let (offset, attempt) = (slot.offset, slot.attempts);
         let reason = self.progress.attempts(offset).map(|attempts| attempts.reason.clone());
         let reason = reason.filter(|reason| !reason.is_empty());
-        out.push(Effect::DeadLetter { offset, attempt, reason });
+        out.push(EngineEffect::DeadLetter { offset, attempt, reason });
     }
 
-    pub(super) fn on_dead_lettered(&mut self, offset: Offset, out: &mut Vec<Effect>) {
+    pub(super) fn on_dead_lettered(&mut self, offset: Offset, out: &mut Vec<EngineEffect>) {
         let Some(id) = self.slots.find(offset) else { return };
         let slot = self.slots.get(id);
-        if matches!(slot.state(), State::DeadLettering { .. }) && !slot.is_wanted {
-            out.push(Effect::Note(Note::DeadLetter(offset)));
-            self.end(offset, Ending::DeadLettered, out);
+        if matches!(slot.state(), SlotState::DeadLettering { .. }) && !slot.is_body_requested {
+            out.push(EngineEffect::Note(DeliveryNotice::DeadLetter(offset)));
+            self.finish_unacked(offset, EndReason::DeadLettered, out);
         }
     }
 
@@ -95,11 +103,11 @@ impl Subscription {
         now: Tick,
         offset: Offset,
         error: String,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<EngineEffect>,
     ) {
         let Some(id) = self.slots.find(offset) else { return };
         let slot = self.slots.get(id);
-        if slot.state() != (State::DeadLettering { retry: None }) || slot.is_wanted {
+        if slot.state() != (SlotState::DeadLettering { retry: None }) || slot.is_body_requested {
             return;
         }
         let attempts = slot.attempts;
@@ -108,15 +116,15 @@ impl Subscription {
             .checked_shl(failed.tries)
             .map_or(u64::MAX, |factor| DEAD_LETTER_RETRY_MS.saturating_mul(factor))
             .min(DEAD_LETTER_RETRY_MS_MAX);
-        *failed = FailedCopy { tries: failed.tries.saturating_add(1), error };
-        self.put(id, State::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
-        out.push(Effect::Note(Note::DeadLetterFailed(offset)));
-        // The policy may have changed while the copy was under way.
+        *failed = DeadLetterFailure { tries: failed.tries.saturating_add(1), error };
+        self.transition(id, SlotState::DeadLettering { retry: Some(now.after_ms(delay_ms)) });
+        out.push(EngineEffect::Note(DeliveryNotice::DeadLetterFailed(offset)));
+        // The policy may have changed while the copy was being written.
         let policy = &self.config.policy;
         let is_still_wanted =
             policy.is_exhausted(attempts) && policy.poison_policy == PoisonPolicy::DeadLetter;
         if !is_still_wanted {
-            self.judge_again(now, id, out);
+            self.reapply_policy(now, id, out);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The messages that are fetched and not finished: one slot each, with its state.
+//! Slots: the in-memory state of each message that is fetched and not finished.
 //!
 //! ```text
 //!            picked            drained           failed
@@ -8,75 +8,74 @@
 //!                                                 └──▶ dead-lettering
 //! ```
 //!
-//! Who moves a slot is decided elsewhere; here the counts follow.
-//!
-//! A slot is small (see the test), because a subscription may hold a million: slots lie in chunks
-//! and are found by [`Index`](super::index::Index); those of one moment of the
-//! [`timers`](super::timers), or of one [`list`](super::list), are linked through the slots
-//! themselves.
-//!
-//! Law: the counts add up to the slots.
+//! A subscription may have a million slots, so they are kept small. They are stored in chunks,
+//! found through a [`SlotIndex`](super::index::SlotIndex), and linked intrusively into
+//! [`timers`](super::timers) and ready [`list`](super::list)s.
 
-use super::index::Index;
+use super::index::SlotIndex;
 use crate::ids::{Offset, Tick};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 
-/// A slot's number. It is given again once the slot is gone.
+/// The id of a message's slot. It is reused after the slot is freed.
 pub(super) type SlotId = u32;
-/// An open stream's number. It is given again once the stream is gone.
-pub(super) type StreamNo = u32;
-/// A key's number, where the gate has keys. It is given again once no message of the key is held.
+/// The id of an open consumer stream. It is reused after the stream closes.
+pub(super) type StreamId = u32;
+/// The id of a message key in a dispatcher. It is reused once no tracked message has that key.
 pub(super) type KeyId = u32;
 
-/// No slot.
+/// The null slot id, which ends a linked list.
 pub(super) const NIL: SlotId = SlotId::MAX;
-/// The stream of a lease whose holder has none.
-pub(super) const AWAY: StreamNo = StreamNo::MAX;
-/// Slots of one chunk.
+/// The placeholder stream id of a leased message whose consumer is disconnected.
+pub(super) const DISCONNECTED: StreamId = StreamId::MAX;
+/// Number of slots per allocation chunk.
 const CHUNK_LEN: usize = 256;
-/// Slots for which room is kept while there are none: a queue of few messages takes and frees nothing for each.
-const KEEP: usize = 16;
+/// Slot capacity that is kept when all slots are freed, so that a low-traffic queue does not
+/// allocate for every message.
+const RETAINED_SLOTS: usize = 16;
 
-/// What is happening to a message.
+/// The delivery state of a message that is fetched and not finished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
-    /// May go out as soon as gate, window and a consumer allow it.
+pub(super) enum SlotState {
+    /// The message can be dispatched once the dispatcher, the unacked window and a consumer allow
+    /// it.
     Ready,
-    /// In a stream's queue; the connection has not taken it: no attempt, no timer.
+    /// The message is in a consumer's send queue. No attempt is counted and no ack timeout runs
+    /// yet.
     Queued {
-        stream: StreamNo,
-        /// Which placing in a queue this is: tells it from earlier ones of the same slot.
+        stream: StreamId,
+        /// Distinguishes this send queue entry from earlier entries of the same slot.
         ticket: u64,
     },
-    /// With a client; fails at `until`.
-    InFlight { stream: StreamNo, until: Tick },
-    /// Failed, and comes again at `until`.
+    /// The message is delivered and not acknowledged. The attempt times out at `until`.
+    InFlight { stream: StreamId, until: Tick },
+    /// The last attempt failed, and the message is redelivered at `until`.
     Delayed { until: Tick },
-    /// Poison: waits for an ack, another policy or a seek.
+    /// The message is poison and blocks delivery until an ack, a policy change or a seek.
     Blocked { since: Tick },
-    /// Poison: the copy is being written, or waits until `retry` for another try.
+    /// The message is poison and is being copied to the dead-letter topic. After a failed write,
+    /// `retry` is the time of the next one.
     DeadLettering { retry: Option<Tick> },
 }
 
-impl State {
-    /// Whether a consumer has the message, or is about to.
+impl SlotState {
+    /// Returns whether the message is in a send queue or in flight.
     pub fn is_out(self) -> bool {
-        matches!(self, State::Queued { .. } | State::InFlight { .. })
+        matches!(self, SlotState::Queued { .. } | SlotState::InFlight { .. })
     }
 
-    /// When this state ends by itself.
+    /// Returns when this state times out, if it has a timer.
     pub fn timer(self) -> Option<Tick> {
         match self {
-            State::InFlight { until, .. } | State::Delayed { until } => Some(until),
-            State::DeadLettering { retry } => retry,
-            State::Ready | State::Queued { .. } | State::Blocked { .. } => None,
+            SlotState::InFlight { until, .. } | SlotState::Delayed { until } => Some(until),
+            SlotState::DeadLettering { retry } => retry,
+            SlotState::Ready | SlotState::Queued { .. } | SlotState::Blocked { .. } => None,
         }
     }
 }
 
-/// [`State`] without its fields.
+/// The discriminant of [`SlotState`], stored apart from its fields to keep slots small.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Tag {
+enum StateTag {
     Ready,
     Queued,
     InFlight,
@@ -85,69 +84,72 @@ enum Tag {
     DeadLettering,
 }
 
-/// A message that is fetched and not finished.
+/// The compact in-memory state of a message that is fetched and not finished.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slot {
     pub offset: Offset,
-    /// Ticket, end, or begin of the state. [`u64::MAX`] is no end.
+    /// The ticket, deadline or start time of the current state, depending on `tag`. [`u64::MAX`]
+    /// means no deadline.
     when: u64,
-    /// Neighbours among the slots with the same timer; without a timer, in a list of the gate.
+    /// Links to the neighboring slots in a timer list or, if the slot has no timer, in a ready
+    /// list.
     pub prev: SlotId,
     pub next: SlotId,
     pub key: KeyId,
-    /// Deliveries that count.
+    /// Number of delivery attempts counted so far.
     pub attempts: u32,
-    stream: StreamNo,
-    /// In flight: how long the client may hold it, from its delivery to its timer.
+    stream: StreamId,
+    /// For an in-flight message, the milliseconds from its delivery to its lease expiry.
     pub held_ms: u32,
-    /// Bytes of the body.
+    /// Size of the message body in bytes.
     pub len: u32,
-    tag: Tag,
-    /// Whether a consumer may have seen it since the last seek: only then an ack means it.
-    pub is_known: bool,
-    /// Whether the driver has the body.
+    tag: StateTag,
+    /// Whether a consumer may have received the message since the last seek. If not, an ack for its
+    /// offset is stale.
+    pub was_dispatched: bool,
+    /// Whether the driver has the message body cached.
     pub has_body: bool,
-    /// Whether the body is to be read again, or is being read.
-    pub is_wanted: bool,
+    /// Whether a refetch of the evicted body is queued or in progress.
+    pub is_body_requested: bool,
 }
 
 impl Slot {
-    pub fn state(&self) -> State {
+    pub fn state(&self) -> SlotState {
         let stream = self.stream;
         match self.tag {
-            Tag::Ready => State::Ready,
-            Tag::Queued => State::Queued { stream, ticket: self.when },
-            Tag::InFlight => State::InFlight { stream, until: Tick(self.when) },
-            Tag::Delayed => State::Delayed { until: Tick(self.when) },
-            Tag::Blocked => State::Blocked { since: Tick(self.when) },
-            Tag::DeadLettering => {
-                State::DeadLettering { retry: (self.when != u64::MAX).then_some(Tick(self.when)) }
-            }
+            StateTag::Ready => SlotState::Ready,
+            StateTag::Queued => SlotState::Queued { stream, ticket: self.when },
+            StateTag::InFlight => SlotState::InFlight { stream, until: Tick(self.when) },
+            StateTag::Delayed => SlotState::Delayed { until: Tick(self.when) },
+            StateTag::Blocked => SlotState::Blocked { since: Tick(self.when) },
+            StateTag::DeadLettering => SlotState::DeadLettering {
+                retry: (self.when != u64::MAX).then_some(Tick(self.when)),
+            },
         }
     }
 
-    fn set_state(&mut self, state: State) {
+    fn set_state(&mut self, state: SlotState) {
         let (tag, stream, when) = match state {
-            State::Ready => (Tag::Ready, 0, 0),
-            State::Queued { stream, ticket } => (Tag::Queued, stream, ticket),
-            State::InFlight { stream, until } => (Tag::InFlight, stream, until.0),
-            State::Delayed { until } => (Tag::Delayed, 0, until.0),
-            State::Blocked { since } => (Tag::Blocked, 0, since.0),
-            State::DeadLettering { retry } => {
-                (Tag::DeadLettering, 0, retry.map_or(u64::MAX, |retry| retry.0))
+            SlotState::Ready => (StateTag::Ready, 0, 0),
+            SlotState::Queued { stream, ticket } => (StateTag::Queued, stream, ticket),
+            SlotState::InFlight { stream, until } => (StateTag::InFlight, stream, until.0),
+            SlotState::Delayed { until } => (StateTag::Delayed, 0, until.0),
+            SlotState::Blocked { since } => (StateTag::Blocked, 0, since.0),
+            SlotState::DeadLettering { retry } => {
+                (StateTag::DeadLettering, 0, retry.map_or(u64::MAX, |retry| retry.0))
             }
         };
         (self.tag, self.stream, self.when) = (tag, stream, when);
     }
 
     pub fn is_ready(&self) -> bool {
-        self.tag == Tag::Ready
+        self.tag == StateTag::Ready
     }
 }
 
-/// How many slots are in which state.
+/// The number of tracked messages in each delivery state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Counts {
+pub(super) struct SlotCounts {
     pub ready: u32,
     pub queued: u32,
     pub in_flight: u32,
@@ -156,33 +158,34 @@ pub(super) struct Counts {
     pub dead_lettering: u32,
 }
 
-impl Counts {
-    fn of(&mut self, tag: Tag) -> &mut u32 {
+impl SlotCounts {
+    fn of(&mut self, tag: StateTag) -> &mut u32 {
         match tag {
-            Tag::Ready => &mut self.ready,
-            Tag::Queued => &mut self.queued,
-            Tag::InFlight => &mut self.in_flight,
-            Tag::Delayed => &mut self.delayed,
-            Tag::Blocked => &mut self.blocked,
-            Tag::DeadLettering => &mut self.dead_lettering,
+            StateTag::Ready => &mut self.ready,
+            StateTag::Queued => &mut self.queued,
+            StateTag::InFlight => &mut self.in_flight,
+            StateTag::Delayed => &mut self.delayed,
+            StateTag::Blocked => &mut self.blocked,
+            StateTag::DeadLettering => &mut self.dead_lettering,
         }
     }
 
-    /// How many are with consumers, or poison: those always take places of the window.
+    /// Returns the number of messages that are queued, in flight or poison. These always count
+    /// against the unacked window.
     pub fn out(&self) -> u32 {
         self.queued + self.in_flight + self.blocked + self.dead_lettering
     }
 }
 
-/// All slots of a subscription.
+/// A slab with the slots of all messages that a subscription tracks.
 #[derive(Debug, Clone)]
 pub(super) struct Slots {
-    /// All are full but the last one, which grows.
+    /// Slot storage. Every chunk except the last is full.
     chunks: Vec<Vec<Slot>>,
-    /// First of the unused slots, which are linked by `next`.
+    /// Head of the free list, which is linked through `next`.
     unused: SlotId,
-    index: Index,
-    counts: Counts,
+    index: SlotIndex,
+    counts: SlotCounts,
     len: usize,
 }
 
@@ -191,8 +194,8 @@ impl Default for Slots {
         Slots {
             chunks: Vec::new(),
             unused: NIL,
-            index: Index::default(),
-            counts: Counts::default(),
+            index: SlotIndex::default(),
+            counts: SlotCounts::default(),
             len: 0,
         }
     }
@@ -211,8 +214,8 @@ impl Slots {
         &mut self.chunks[id as usize / CHUNK_LEN][id as usize % CHUNK_LEN]
     }
 
-    /// The state of what may be gone.
-    pub fn state_of(&self, id: SlotId) -> Option<State> {
+    /// Returns the state of a slot, without panicking if the slot has been deallocated.
+    pub fn state_of(&self, id: SlotId) -> Option<SlotState> {
         Some(self.chunks.get(id as usize / CHUNK_LEN)?.get(id as usize % CHUNK_LEN)?.state())
     }
 
@@ -220,23 +223,34 @@ impl Slots {
         self.len
     }
 
-    pub fn lines(&self) -> [Lines; 2] {
-        [Lines::list(&self.chunks), self.chunks.first().map(Lines::list).unwrap_or_default()]
+    pub fn cache_lines(&self) -> [CacheLines; 2] {
+        [
+            CacheLines::list(&self.chunks),
+            self.chunks.first().map(CacheLines::list).unwrap_or_default(),
+        ]
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> SlotCounts {
         self.counts
     }
 
-    /// The slots in offset order.
+    /// Returns the slots in offset order.
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, &Slot)> {
         self.index.iter().map(|id| (id, self.get(id)))
     }
 
-    /// Takes in a fetched message as ready. There must be no slot of this offset.
+    /// Allocates a slot for a fetched message in the ready state. `offset` must not have a slot
+    /// yet.
     pub fn insert(&mut self, offset: Offset, key: KeyId, attempts: u32, len: u32) -> SlotId {
-        let slot =
-            Slot { offset, key, attempts, len, is_known: attempts > 0, has_body: true, ..UNUSED };
+        let slot = Slot {
+            offset,
+            key,
+            attempts,
+            len,
+            was_dispatched: attempts > 0,
+            has_body: true,
+            ..UNUSED
+        };
         let id = match self.unused {
             NIL => self.push(slot),
             id => {
@@ -253,7 +267,7 @@ impl Slots {
 
     fn push(&mut self, slot: Slot) -> SlotId {
         if self.chunks.last().is_none_or(|last| last.len() == CHUNK_LEN) {
-            // Most subscriptions need one.
+            // Most subscriptions need only one chunk.
             self.chunks.reserve_exact(self.chunks.is_empty().into());
             self.chunks.push(Vec::new());
         }
@@ -263,10 +277,11 @@ impl Slots {
         (before + last.len() - 1) as SlotId
     }
 
-    /// Puts a slot into another state. It must be in no list and have no timer.
-    pub fn set(&mut self, id: SlotId, state: State) {
+    /// Sets a slot's state and updates the counts. The slot must not be in a ready list or have a
+    /// timer.
+    pub fn set(&mut self, id: SlotId, state: SlotState) {
         let slot = self.get_mut(id);
-        slot.is_known |= matches!(state, State::Queued { .. });
+        slot.was_dispatched |= matches!(state, SlotState::Queued { .. });
         let old_tag = slot.tag;
         slot.set_state(state);
         let new_tag = slot.tag;
@@ -274,22 +289,22 @@ impl Slots {
         *self.counts.of(new_tag) += 1;
     }
 
-    /// Takes a slot out. It must be in no list and have no timer.
+    /// Frees a slot and returns its contents. The slot must not be in a ready list or have a timer.
     pub fn remove(&mut self, id: SlotId) -> Slot {
         let slot = *self.get(id);
         *self.counts.of(slot.tag) -= 1;
         self.len -= 1;
         self.index.remove(slot.offset);
         if self.len == 0 {
-            // A peak is over: its memory goes back.
+            // Release the memory left over from a burst.
             self.chunks.truncate(1);
             if let Some(first) = self.chunks.first_mut() {
                 first.clear();
-                first.shrink_to(KEEP);
+                first.shrink_to(RETAINED_SLOTS);
             }
             self.unused = NIL;
         } else {
-            // A queue that still names this slot must not take it for what it was.
+            // Reset the slot, so that a stale send queue entry cannot match its old state.
             *self.get_mut(id) = Slot { next: self.unused, ..UNUSED };
             self.unused = id;
         }
@@ -307,10 +322,10 @@ const UNUSED: Slot = Slot {
     stream: 0,
     held_ms: 0,
     len: 0,
-    tag: Tag::Ready,
-    is_known: false,
+    tag: StateTag::Ready,
+    was_dispatched: false,
     has_body: false,
-    is_wanted: false,
+    is_body_requested: false,
 };
 
 #[cfg(test)]

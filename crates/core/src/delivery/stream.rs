@@ -1,135 +1,141 @@
-//! What the engine knows of the open streams: queue, room, and how much each client holds.
+//! The engine's view of the open consumer streams: their send queues, capacity and in-flight
+//! counts.
 //!
-//! Law: queue length plus room is what the stream was opened with, whatever becomes of the
-//! messages: one that is settled or void while queued keeps its place until it is drained.
+//! Invariant: queue length plus free capacity equals the capacity that the stream was opened with.
+//! A cancelled entry occupies capacity until it is drained.
 
-use super::slot::{SlotId, StreamNo};
+use super::slot::{SlotId, StreamId};
 use crate::ids::{ConsumerId, Offset};
-use crate::prefetch::Lines;
+use crate::prefetch::CacheLines;
 use crate::small_map::SmallMap;
 use std::collections::{BTreeSet, VecDeque};
 
-/// One open stream.
+/// The delivery state of one open consumer stream.
 #[derive(Debug, Clone)]
-pub(super) struct Stream {
+pub(super) struct ConsumerStream {
     pub consumer: ConsumerId,
-    room: u32,
-    /// Placed and not drained, in delivery order: slot and ticket.
+    capacity: u32,
+    /// The send queue: the slot and ticket of each message that the connection has not taken yet,
+    /// in delivery order.
     queue: VecDeque<(SlotId, u64)>,
-    /// How many are drained and neither settled nor failed.
+    /// Number of messages that are delivered and not yet acknowledged or failed.
     pub in_flight: u32,
-    /// What a client that reads ahead has taken and its application may not have seen, in
-    /// delivery order; `None` for a client that does not read ahead.
-    pub ahead: Option<VecDeque<(SlotId, u64)>>,
-    /// Most messages that it holds, if it is a worker's.
+    /// Messages in a prefetching client's buffer that its application may not have seen, in
+    /// delivery order. `None` if the client does not prefetch.
+    pub prefetched: Option<VecDeque<(SlotId, u64)>>,
+    /// For a task worker, the maximum number of messages that it may hold at once.
     pub concurrency: Option<u32>,
-    /// Its worker has its hands full with other topics, until its connection takes something again.
+    /// Whether the worker is occupied with tasks of other topics. Cleared when its connection next
+    /// takes a message.
     pub is_busy: bool,
-    /// Leases of its consumer from before it was opened, of which that has not spoken yet.
-    pub inherited: BTreeSet<Offset>,
+    /// Leases that the consumer held before this stream opened and has not renewed since.
+    pub unrenewed_leases: BTreeSet<Offset>,
 }
 
-impl Stream {
-    pub fn has_room(&self) -> bool {
-        self.room > 0
+impl ConsumerStream {
+    pub fn has_capacity(&self) -> bool {
+        self.capacity > 0
             && self.concurrency.is_none_or(|max| !self.is_busy && self.held() < u64::from(max))
     }
 
     pub fn push(&mut self, id: SlotId, ticket: u64) {
-        self.room = self.room.saturating_sub(1);
+        self.capacity = self.capacity.saturating_sub(1);
         self.queue.push_back((id, ticket));
     }
 
-    /// The connection took one; `None` when it claims more than there was.
+    /// Removes the oldest send queue entry after the connection took it, and frees its capacity.
+    /// Returns `None` if the queue is empty.
     pub fn pop(&mut self) -> Option<(SlotId, u64)> {
         let drained = self.queue.pop_front()?;
         self.is_busy = false;
-        self.room = self.room.saturating_add(1);
+        self.capacity = self.capacity.saturating_add(1);
         Some(drained)
     }
 
-    /// What has not begun, in delivery order: taken ahead, then queued.
+    /// Returns the messages whose delivery attempt has not started, in delivery order: those in the
+    /// client's prefetch buffer, then those in the send queue.
     pub fn queued(&self) -> impl Iterator<Item = (SlotId, u64)> {
-        self.ahead.iter().flatten().chain(&self.queue).copied()
+        self.prefetched.iter().flatten().chain(&self.queue).copied()
     }
 
-    /// Takes the oldest message that was taken ahead, if its ticket is at most `ticket`.
-    pub fn next_ahead(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
-        self.ahead.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
+    /// Removes and returns the oldest message in the client's prefetch buffer, if its ticket is at
+    /// most `ticket`.
+    pub fn pop_prefetched(&mut self, ticket: u64) -> Option<(SlotId, u64)> {
+        self.prefetched.as_mut()?.pop_front_if(|(_, oldest)| *oldest <= ticket)
     }
 
-    /// How many messages are queued or with the client.
+    /// Returns the number of messages that are in the send queue, prefetched or in flight.
     pub fn held(&self) -> u64 {
-        let ahead = self.ahead.as_ref().map_or(0, VecDeque::len);
+        let ahead = self.prefetched.as_ref().map_or(0, VecDeque::len);
         (self.queue.len() + ahead) as u64 + u64::from(self.in_flight)
     }
 }
 
-/// All open streams.
+/// The open consumer streams of a subscription.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Streams {
-    numbers: SmallMap<ConsumerId, StreamNo>,
-    list: Vec<Option<Stream>>,
+pub(super) struct ConsumerStreams {
+    numbers: SmallMap<ConsumerId, StreamId>,
+    list: Vec<Option<ConsumerStream>>,
 }
 
-impl Streams {
-    pub fn lines(&self) -> [Lines; 2] {
-        let queue = self.iter().next().map(|first| Lines::end(&first.queue));
-        [self.list.first().map(Lines::of), queue].map(Option::unwrap_or_default)
+impl ConsumerStreams {
+    pub fn cache_lines(&self) -> [CacheLines; 2] {
+        let queue = self.iter().next().map(|first| CacheLines::end(&first.queue));
+        [self.list.first().map(CacheLines::of), queue].map(Option::unwrap_or_default)
     }
 
-    /// The number of a consumer's stream.
-    pub fn number(&self, consumer: ConsumerId) -> Option<StreamNo> {
+    /// Returns the id of a consumer's open stream.
+    pub fn number(&self, consumer: ConsumerId) -> Option<StreamId> {
         self.numbers.get(&consumer).copied()
     }
 
-    pub fn get(&self, stream: StreamNo) -> Option<&Stream> {
+    pub fn get(&self, stream: StreamId) -> Option<&ConsumerStream> {
         self.list.get(stream as usize)?.as_ref()
     }
 
-    pub fn get_mut(&mut self, stream: StreamNo) -> Option<&mut Stream> {
+    pub fn get_mut(&mut self, stream: StreamId) -> Option<&mut ConsumerStream> {
         self.list.get_mut(stream as usize)?.as_mut()
     }
 
-    pub fn of(&self, consumer: ConsumerId) -> Option<&Stream> {
+    pub fn of(&self, consumer: ConsumerId) -> Option<&ConsumerStream> {
         self.get(self.number(consumer)?)
     }
 
-    pub fn has_room(&self, stream: StreamNo) -> bool {
-        self.get(stream).is_some_and(Stream::has_room)
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
+        self.get(stream).is_some_and(ConsumerStream::has_capacity)
     }
 
-    /// Opens a stream of a consumer that has none.
-    pub fn open(&mut self, consumer: ConsumerId, room: u32) -> StreamNo {
+    /// Opens a stream for a consumer, which must not have one already.
+    pub fn open(&mut self, consumer: ConsumerId, capacity: u32) -> StreamId {
         let unused = self.list.iter().position(Option::is_none);
-        let place = unused.unwrap_or_else(|| {
-            // Most subscriptions have one.
+        let index = unused.unwrap_or_else(|| {
+            // Most subscriptions have only one stream.
             self.list.reserve_exact(self.list.is_empty().into());
             self.list.push(None);
             self.list.len() - 1
         });
-        self.list[place] = Some(Stream {
+        self.list[index] = Some(ConsumerStream {
             consumer,
-            room,
+            capacity,
             queue: VecDeque::new(),
             in_flight: 0,
-            ahead: None,
+            prefetched: None,
             concurrency: None,
             is_busy: false,
-            inherited: BTreeSet::new(),
+            unrenewed_leases: BTreeSet::new(),
         });
-        self.numbers.insert(consumer, place as StreamNo);
-        place as StreamNo
+        self.numbers.insert(consumer, index as StreamId);
+        index as StreamId
     }
 
-    /// Takes a consumer's stream out.
-    pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamNo, Stream)> {
+    /// Removes and returns a consumer's stream.
+    pub fn close(&mut self, consumer: ConsumerId) -> Option<(StreamId, ConsumerStream)> {
         let number = self.numbers.remove(&consumer)?;
         let stream = self.list.get_mut(number as usize)?.take()?;
         Some((number, stream))
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+    pub fn iter(&self) -> impl Iterator<Item = &ConsumerStream> {
         self.list.iter().flatten()
     }
 

@@ -1,37 +1,37 @@
-//! Slots by the moment at which their state ends, and what follows for delayed messages: those that
-//! failed and wait for their next delivery.
+//! Per-message timers, and the accounting for delayed messages: failed ones that wait for
+//! redelivery.
 //!
-//! Delayed messages stand outside the window and the look-ahead, so that ten thousand that wait for
-//! an hour hold up nobody; in KeyShared they hold their keys. They have a limit of their own,
-//! [`Config::delayed_max`](super::Config::delayed_max): each one beyond it takes a place of the
-//! window, so that delivery pauses where nearly everything fails instead of wearing out the whole
-//! backlog. Whoever asked for one message at a time has order over retries: there none stands outside.
+//! Delayed messages count against neither the unacked window nor the look-ahead, so thousands of
+//! long delays do not hold up other messages. In `KeyShared` they still hold up their keys. Those
+//! beyond [`EngineConfig::delayed_max`](super::EngineConfig::delayed_max) do count, so that
+//! delivery pauses when nearly everything fails instead of using up the attempts of the whole
+//! backlog. With strict ordering (one consumer and a window of 1), every delayed message counts.
 //!
-//! Law: a slot has a timer exactly while its state has one; what a timer costs does not grow with
-//! how many there are, but for the logarithm.
+//! Invariant: a slot is in the timer map exactly while its state has a deadline.
 
-use super::slot::{NIL, SlotId, Slots, State};
-use super::{Effect, Subscription};
+use super::slot::{NIL, SlotId, SlotState, Slots};
+use super::{DeliveryEngine, EngineEffect};
 use crate::ids::{Offset, Tick};
 use crate::small_map::SmallMap;
 
-/// Delayed messages of a subscription outside its window, unless configured otherwise.
+/// Default for the number of messages that may wait for redelivery without counting against the
+/// unacked window.
 pub const DELAYED_MAX: u32 = 65_536;
 
-/// All timers of a subscription's messages.
+/// The per-message timers of a subscription, ordered by deadline.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Timers {
-    /// First slot of each moment; the others of it are linked through the slots.
+pub(super) struct SlotTimers {
+    /// The first slot for each deadline. Other slots with that deadline are linked from it.
     first: SmallMap<Tick, SlotId>,
 }
 
-impl Timers {
-    /// The earliest timer.
+impl SlotTimers {
+    /// Returns the earliest deadline.
     pub fn next(&self) -> Option<Tick> {
         self.first.keys().next().copied()
     }
 
-    /// Messages whose timer is due, earliest first.
+    /// Returns the offsets whose timers have expired, ordered by deadline and then by offset.
     pub fn due(&self, slots: &Slots, now: Tick) -> Vec<Offset> {
         let mut due = Vec::new();
         for (_, first) in self.first.range(..=now) {
@@ -46,7 +46,8 @@ impl Timers {
         due
     }
 
-    /// Sets the timer of a slot's state, if it has one. The slot must be in no list.
+    /// Starts the timer of a slot's current state, if it has one. The slot must not be in a ready
+    /// list.
     pub fn start(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let next = self.first.insert(tick, id).unwrap_or(NIL);
@@ -57,7 +58,7 @@ impl Timers {
         }
     }
 
-    /// Stops the timer of a slot's state, if it has one.
+    /// Stops the timer of a slot's current state, if it has one.
     pub fn stop(&mut self, slots: &mut Slots, id: SlotId) {
         let Some(tick) = slots.get(id).state().timer() else { return };
         let (prev, next) = (slots.get(id).prev, slots.get(id).next);
@@ -74,32 +75,33 @@ impl Timers {
     }
 }
 
-impl Subscription {
-    /// Lets a failed message wait for its next delivery. As many as the window has keep their
-    /// bodies if there is room, so that what fails now and then is not read twice; others are evicted.
-    pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<Effect>) {
-        self.put(id, State::Delayed { until });
+impl DeliveryEngine {
+    /// Schedules a failed message for redelivery at `until`. Up to one window of delayed messages
+    /// keep their bodies cached if memory allows, so that occasional failures need no second read.
+    pub(super) fn delay(&mut self, id: SlotId, until: Tick, out: &mut Vec<EngineEffect>) {
+        self.transition(id, SlotState::Delayed { until });
         let are_many = self.slots.counts().delayed > self.config.window_max;
-        if self.slots.get(id).has_body && (are_many || self.bodies.are_tight(&self.config)) {
+        if self.slots.get(id).has_body && (are_many || self.bodies.is_tight(&self.config)) {
             self.evict(id, out);
         }
     }
 
-    /// How many delayed messages take no place of the window, nor of the look-ahead.
-    pub(super) fn delayed_outside(&self) -> u32 {
+    /// Returns the number of messages waiting for redelivery that count against neither the unacked
+    /// window nor the look-ahead.
+    pub(super) fn delayed_outside_window(&self) -> u32 {
         match self.config.keeps_order() {
             true => 0,
             false => self.slots.counts().delayed.min(self.config.delayed_max),
         }
     }
 
-    /// How many places of the window are taken.
+    /// Returns the number of messages that count against the unacked window.
     pub(super) fn window_used(&self) -> u32 {
         let counts = self.slots.counts();
-        counts.out() + counts.delayed - self.delayed_outside()
+        counts.out() + counts.delayed - self.delayed_outside_window()
     }
 
-    /// Whether the window lets another message go.
+    /// Returns whether the unacked window has space for another message.
     pub(super) fn has_window(&self) -> bool {
         self.window_used() < self.config.window_max.max(1)
     }
@@ -107,31 +109,31 @@ impl Subscription {
 
 #[cfg(test)]
 mod tests {
-    use super::super::slot::Counts;
+    use super::super::slot::SlotCounts;
     use super::*;
 
     #[test]
     fn timers_of_one_moment_come_in_offset_order_and_can_be_stopped() {
-        let (mut slots, mut timers) = (Slots::default(), Timers::default());
+        let (mut slots, mut timers) = (Slots::default(), SlotTimers::default());
         let ids: Vec<SlotId> = (0..4).map(|o| slots.insert(Offset(o), 0, 0, 0)).collect();
-        let put = |slots: &mut Slots, timers: &mut Timers, id, state| {
+        let put = |slots: &mut Slots, timers: &mut SlotTimers, id, state| {
             timers.stop(slots, id);
             slots.set(id, state);
             timers.start(slots, id);
         };
         for (offset, tick) in [(2, 7), (0, 7), (3, 5), (1, 7)] {
-            put(&mut slots, &mut timers, ids[offset], State::Delayed { until: Tick(tick) });
+            put(&mut slots, &mut timers, ids[offset], SlotState::Delayed { until: Tick(tick) });
         }
         assert_eq!(timers.due(&slots, Tick(7)), [3, 0, 1, 2].map(Offset));
-        put(&mut slots, &mut timers, ids[0], State::Ready);
+        put(&mut slots, &mut timers, ids[0], SlotState::Ready);
         timers.stop(&mut slots, ids[3]);
         slots.remove(ids[3]);
         assert_eq!(timers.due(&slots, Tick(7)), [1, 2].map(Offset));
         assert_eq!(timers.next(), Some(Tick(7)));
         timers.stop(&mut slots, ids[1]);
         slots.remove(ids[1]);
-        put(&mut slots, &mut timers, ids[2], State::Blocked { since: Tick(1) });
+        put(&mut slots, &mut timers, ids[2], SlotState::Blocked { since: Tick(1) });
         assert_eq!((timers.due(&slots, Tick(99)).len(), timers.next()), (0, None));
-        assert_eq!(slots.counts(), Counts { ready: 1, blocked: 1, ..Counts::default() });
+        assert_eq!(slots.counts(), SlotCounts { ready: 1, blocked: 1, ..SlotCounts::default() });
     }
 }

@@ -1,13 +1,11 @@
-//! `danube bench consume`: how fast a filled subscription is received and acknowledged.
-//!
-//! The subscription is made first, then filled without a consumer; the clock runs from the
-//! opening of the stream to the last acknowledgement.
+//! `danube bench consume`: measures how fast a pre-filled subscription is drained, from opening the
+//! stream to the last ack.
 
+use super::consumer::PreparedConsumer;
 use super::drive::drive;
-use super::inlet::Prepared;
-use super::load::{Load, Pace, Subject, fresh};
-use super::outlet::outlets;
-use super::process::Watch;
+use super::load::{Load, RunLimit, Subject, unique_name};
+use super::process::UsageMeter;
+use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
 use crate::failure::Failure;
 use std::sync::Arc;
@@ -30,35 +28,30 @@ pub struct Arguments {
     count: u64,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, count } = arguments;
     measure(&subject, &load, count).await?.print(load.output)
 }
 
-/// Fills and measures.
-///
-/// # Errors
-/// As [`run`].
+/// Publishes `count` messages to a subscription, then measures consuming them.
 pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Report, Failure> {
     if !subject.is_reliable() {
         return Err(Failure::usage("a non-reliable topic keeps nothing to consume later")
             .help("use danube bench e2e --non-reliable"));
     }
     let topic = subject.make_topic().await?;
-    let outlets = outlets(subject, topic.as_str(), load).await?;
+    let outlets = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
-    let prepared = Prepared::new(subject, topic.as_str(), &fresh("bench"), "bench").await?;
+    let prepared =
+        PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let progress = Progress::new("filling");
-    let filled = drive(&outlets, load, Pace::of_count(count), &progress).await?;
+    let filled = drive(&outlets, load, RunLimit::of_count(count), &progress).await?;
     progress.finish();
     drop(outlets);
 
     let progress = Progress::new("consuming");
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let mut latencies = Latencies::new();
     let started = Instant::now();
     let mut inlet = prepared.open().await?;
@@ -66,12 +59,12 @@ pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Repor
     while received < count {
         inlet.take(&mut taken, &mut latencies).await?;
         received += taken.len() as u64;
-        progress.more(taken.len() as u64);
+        progress.add(taken.len() as u64);
         taken.clear();
     }
     inlet.settle(&mut latencies).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("one consumer, from {topic}"),

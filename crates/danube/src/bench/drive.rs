@@ -1,62 +1,58 @@
-//! Publishing at full speed: a fixed number of messages in flight on each connection.
+//! Publishes at full speed with a fixed number of messages in flight per connection.
 //!
-//! One task per connection drives all its messages, so that the client costs little on a machine
-//! it shares with the broker. Broker and echo server are driven by the very same code.
+//! One task per connection keeps the client's CPU cost low. The same code drives the broker and the
+//! echo server.
 
-use super::load::{Load, Pace};
-use super::outlet::Outlet;
+use super::load::{Load, RunLimit};
+use super::producer::BenchProducer;
 use super::report::{Latencies, Progress};
-use super::source::Source;
+use super::source::PayloadSource;
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-/// When no call at all is answered for this long, the run has failed.
+/// A run fails if no request gets a response for this long.
 pub const STALL_MAX: Duration = Duration::from_secs(30);
 
-/// What a run gave.
+/// Latencies and duration of one publishing run.
 #[derive(Debug)]
 pub struct Measured {
-    /// From call to answer.
+    /// Time from each request to its response.
     pub latencies: Latencies,
-    /// From the first call to the last answer.
+    /// Time from the first request to the last response.
     pub elapsed: Duration,
 }
 
-/// Runs all outlets until the pace ends and the last answer is in.
-///
-/// # Errors
-/// The first refused message.
+/// Publishes on all connections until `pace` ends and every response has arrived. Fails on the
+/// first rejected message.
 pub async fn drive(
-    outlets: &[Arc<Outlet>],
+    producers: &[Arc<BenchProducer>],
     load: &Load,
-    pace: Pace,
+    pace: RunLimit,
     progress: &Progress,
 ) -> Result<Measured, Failure> {
     let pace = Arc::new(pace);
-    drive_from(outlets, load, |_| Source::new(Arc::clone(&pace), load.payload()), progress).await
+    drive_from(producers, load, |_| PayloadSource::new(Arc::clone(&pace), load.payload()), progress)
+        .await
 }
 
-/// As [`drive`], each outlet from a source of its own.
-///
-/// # Errors
-/// The first refused message.
+/// Publishes like [`drive`], with a separate message source per connection.
 pub async fn drive_from(
-    outlets: &[Arc<Outlet>],
+    producers: &[Arc<BenchProducer>],
     load: &Load,
-    source: impl Fn(u32) -> Source,
+    source: impl Fn(u32) -> PayloadSource,
     progress: &Progress,
 ) -> Result<Measured, Failure> {
     let mut tasks = JoinSet::new();
     let started = Instant::now();
-    for (index, outlet) in (0..).zip(outlets) {
-        let (outlet, progress) = (Arc::clone(outlet), progress.clone());
+    for (index, producer) in (0..).zip(producers) {
+        let (producer, progress) = (Arc::clone(producer), progress.clone());
         let (mut source, in_flight) = (source(index), load.in_flight_of(index));
         tasks.spawn(async move {
             let mut latencies = Latencies::new();
-            outlet.run(in_flight, &mut source, &mut latencies, &progress).await?;
+            producer.run(in_flight, &mut source, &mut latencies, &progress).await?;
             Ok::<_, Failure>(latencies)
         });
     }
@@ -67,7 +63,7 @@ pub async fn drive_from(
     Ok(Measured { latencies, elapsed: started.elapsed() })
 }
 
-/// Nothing was answered for [`STALL_MAX`].
+/// Returns the error for a run with no response for [`STALL_MAX`].
 pub fn stalled() -> Status {
     Status::deadline_exceeded(format!("no answer to any call for {STALL_MAX:?}"))
 }

@@ -1,28 +1,27 @@
-//! `danube bench e2e`: from the call that publishes to the arrival at a consumer.
+//! `danube bench e2e`: measures latency from publish to arrival at a consumer.
 //!
-//! With a rate, messages are due at their times and their age counts from then, whatever became of
-//! those before. Without one, on a reliable topic, a message is in flight until it arrived, so that
-//! the time is that of the path and not of a growing backlog. On a non-reliable one it is in flight
-//! until the broker answered, because what is dropped never arrives; the report says how many did
-//! not.
+//! With `--rate`, latency counts from each message's scheduled time. Without it, a message on a
+//! reliable topic stays in flight until it arrives, so no backlog builds up. On a non-reliable
+//! topic it stays in flight only until the broker responds, and dropped messages are reported as
+//! lost.
 
+use super::consumer::{BenchConsumer, PreparedConsumer};
 use super::drive::drive_from;
-use super::inlet::{Inlet, Prepared};
-use super::load::{Extent, Load, Pace, Subject, fresh};
-use super::outlet::{Outlet, outlets};
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::process::UsageMeter;
+use super::producer::{BenchProducer, open_producers};
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, Seen, Source, stamp};
+use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
 use crate::failure::Failure;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
-/// How long a non-reliable topic may be silent before what is missing counts as dropped.
+/// Idle time on a non-reliable topic after which missing messages count as dropped.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// Publish and receive at the same time, and measure from one end to the other
+/// Publish and consume at the same time, and measure end-to-end latency
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -31,24 +30,18 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// Publish this many messages a second, over all connections together, ready or not
+    /// Publish at this fixed total rate in messages per second, regardless of responses
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, extent, load, rate } = arguments;
     measure(&subject, extent, &load, rate).await?.print(load.output)
 }
 
-/// Measures, after a warm-up.
-///
-/// # Errors
-/// As [`run`].
+/// Warms up, then measures end-to-end latency.
 pub async fn measure(
     subject: &Subject,
     extent: Extent,
@@ -59,21 +52,27 @@ pub async fn measure(
         return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
     }
     let topic = subject.make_topic().await?;
-    let opened = outlets(subject, topic.as_str(), load).await?;
+    let opened = open_producers(subject, topic.as_str(), load).await?;
     let outlets = opened.into_iter().map(Arc::new).collect();
-    let prepared = Prepared::new(subject, topic.as_str(), &fresh("bench"), "bench").await?;
-    let inlet = prepared.open().await?;
-    let course = Course { load: load.clone(), reliable: subject.is_reliable(), rate, outlets };
+    let prepared =
+        PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
+    let consumer = prepared.open().await?;
+    let course = EndToEndRun {
+        load: load.clone(),
+        reliable: subject.is_reliable(),
+        rate,
+        producers: outlets,
+    };
     let course = Arc::new(course);
 
     let progress = Progress::new("warming up");
-    let (inlet, _) = course.start(inlet, Pace::of_count(load.warm_up), &progress).await?;
+    let (consumer, _) = course.start(consumer, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("sending");
-    let watch = Watch::start(subject.process())?;
-    let (_, outcome) = course.start(inlet, Pace::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(Watch::end);
+    let watch = UsageMeter::start(subject.process())?;
+    let (_, outcome) = course.start(consumer, RunLimit::starting_now(extent), &progress).await?;
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     let pace = match rate {
         Some(rate) => format!("{rate} messages a second"),
@@ -93,42 +92,42 @@ pub async fn measure(
     })
 }
 
-/// The publishing end of a run.
-struct Course {
+/// The publishers and settings of an end-to-end run.
+struct EndToEndRun {
     load: Load,
     reliable: bool,
     rate: Option<u32>,
-    outlets: Vec<Arc<Outlet>>,
+    producers: Vec<Arc<BenchProducer>>,
 }
 
 struct Outcome {
     sent: u64,
-    seen: Seen,
+    seen: DeliveryTracker,
     latencies: Latencies,
     elapsed: Duration,
 }
 
-impl Course {
-    /// Runs on a thread of the runtime, as a service's consumer does: waking the program's first
-    /// thread for each message would be measured too.
+impl EndToEndRun {
+    /// Runs on a runtime worker thread, like a real consumer. On the main thread, each message's
+    /// wake-up would add to the latency.
     async fn start(
-        self: &Arc<Course>,
-        mut inlet: Inlet,
-        pace: Pace,
+        self: &Arc<EndToEndRun>,
+        mut consumer: BenchConsumer,
+        pace: RunLimit,
         progress: &Progress,
-    ) -> Result<(Inlet, Outcome), Failure> {
+    ) -> Result<(BenchConsumer, Outcome), Failure> {
         let (course, progress) = (Arc::clone(self), progress.clone());
         let running = tokio::spawn(async move {
-            let outcome = course.run(&mut inlet, pace, &progress).await?;
-            Ok((inlet, outcome))
+            let outcome = course.run(&mut consumer, pace, &progress).await?;
+            Ok((consumer, outcome))
         });
         running.await.expect("a course does not panic")
     }
 
     async fn run(
         &self,
-        inlet: &mut Inlet,
-        pace: Pace,
+        consumer: &mut BenchConsumer,
+        pace: RunLimit,
         progress: &Progress,
     ) -> Result<Outcome, Failure> {
         let epoch = Instant::now();
@@ -137,7 +136,7 @@ impl Course {
         let mut sending = self.send(epoch, pace, &permits);
         let mut sent = None;
         let (mut seen, mut latencies, mut acked) =
-            (Seen::default(), Latencies::new(), Latencies::new());
+            (DeliveryTracker::default(), Latencies::new(), Latencies::new());
         let (mut taken, mut last_arrival) = (Vec::new(), epoch);
         while sent.is_none_or(|sent| seen.unique < sent) {
             let is_silent = async {
@@ -150,7 +149,7 @@ impl Course {
                 ended = &mut sending, if sent.is_none() => {
                     sent = Some(ended.expect("an outlet does not panic")?);
                 }
-                took = inlet.take(&mut taken, &mut acked) => {
+                took = consumer.take(&mut taken, &mut acked) => {
                     took?;
                     last_arrival = Instant::now();
                     for payload in taken.drain(..) {
@@ -160,30 +159,30 @@ impl Course {
                         if self.reliable && self.rate.is_none() {
                             permits.add_permits(1);
                         }
-                        progress.one_more();
+                        progress.increment();
                     }
                 }
                 () = is_silent => break,
             }
         }
-        inlet.settle(&mut acked).await?;
+        consumer.settle(&mut acked).await?;
         let sent = sent.expect("the loop ends when it is known");
         Ok(Outcome { sent, seen, latencies, elapsed: last_arrival.duration_since(epoch) })
     }
 
-    /// Publishes in the background; the answer is how many messages.
+    /// Spawns the publishers; the task returns the number of messages sent.
     fn send(
         &self,
         epoch: Instant,
-        pace: Pace,
+        pace: RunLimit,
         permits: &Arc<Semaphore>,
     ) -> JoinHandle<Result<u64, Failure>> {
-        let (load, outlets) = (self.load.clone(), self.outlets.clone());
+        let (load, outlets) = (self.load.clone(), self.producers.clone());
         let (reliable, rate) = (self.reliable, self.rate);
         let (pace, permits) = (Arc::new(pace), Arc::clone(permits));
         tokio::spawn(async move {
             let source = |_| {
-                let source = Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+                let source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
                 match rate {
                     Some(rate) => source.paced((rate / load.connections).max(1), epoch),
                     None if reliable => source.limited(Arc::clone(&permits)),

@@ -1,10 +1,10 @@
-//! `danube bench publish`: from the call to the acknowledgement.
+//! `danube bench publish`: measures publish throughput and acknowledgement latency.
 
 use super::drive::drive;
 use super::echo;
-use super::load::{Extent, Load, Pace, Subject};
-use super::outlet::outlets;
-use super::process::Watch;
+use super::load::{Extent, Load, RunLimit, Subject};
+use super::process::UsageMeter;
+use super::producer::open_producers;
 use super::report::{Progress, Report};
 use super::{schema, topics};
 use crate::failure::Failure;
@@ -12,10 +12,10 @@ use crate::output;
 use serde_json::json;
 use std::sync::Arc;
 
-/// How long one turn of one topic takes with `--compare-schema`, when nobody says.
+/// Default duration of each round of `--compare-schema`.
 const SCHEMA_ROUND_SECONDS: u64 = 2;
 
-/// Publish, and measure until the acknowledgement
+/// Measure publish throughput and acknowledgement latency
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
@@ -24,7 +24,7 @@ pub struct Arguments {
     extent: Extent,
     #[command(flatten)]
     load: Load,
-    /// Publish to so many new topics in turn
+    /// Publish to this many new topics in round-robin order
     #[arg(
         long,
         value_name = "N",
@@ -36,15 +36,12 @@ pub struct Arguments {
     /// Measure a bare gRPC echo first, with the same load, and print the ratio
     #[arg(long)]
     compare_echo: bool,
-    /// Publish to two topics by turns, one of which enforces a schema, and print the ratio
+    /// Alternate between a plain topic and one that enforces a schema, and print the ratio
     #[arg(long, conflicts_with_all = ["compare_echo", "topic", "count", "pid"])]
     compare_schema: bool,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, extent, load, topics, compare_echo, compare_schema } = arguments;
     if topics > 1 {
@@ -57,7 +54,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     if !compare_echo {
         return measure(&subject, extent, &load).await?.print(load.output);
     }
-    let echo = echo::yardstick(subject.wire, extent, &load).await?;
+    let echo = echo::baseline(subject.wire, extent, &load).await?;
     let publish = measure(&subject, extent, &load).await?;
     let ratio = publish.rate() / echo.rate();
     let text = format!(
@@ -71,22 +68,19 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     output::print(load.output, &document, &text)
 }
 
-/// Measures, after a warm-up.
-///
-/// # Errors
-/// As [`run`].
+/// Warms up, then measures publishing to one topic.
 pub async fn measure(subject: &Subject, extent: Extent, load: &Load) -> Result<Report, Failure> {
     let topic = subject.make_topic().await?;
-    let outlets = outlets(subject, topic.as_str(), load).await?;
+    let outlets = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
     let progress = Progress::new("warming up");
-    drive(&outlets, load, Pace::of_count(load.warm_up), &progress).await?;
+    drive(&outlets, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("publishing");
-    let watch = Watch::start(subject.process())?;
-    let measured = drive(&outlets, load, Pace::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(Watch::end);
+    let watch = UsageMeter::start(subject.process())?;
+    let measured = drive(&outlets, load, RunLimit::starting_now(extent), &progress).await?;
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("{}, to {topic}", echo::setting(load)),

@@ -1,15 +1,13 @@
-//! `danube bench queue`: several producers and several workers at once, on one topic or on many, each message
-//! to one worker.
-//!
-//! The clock stops when every message was received and acknowledged.
+//! `danube bench queue`: concurrent producers and workers on one or many topics, each message going
+//! to one worker. Timing ends when all messages are acknowledged.
 
+use super::consumer::{BenchConsumer, PreparedConsumer};
 use super::drive::{STALL_MAX, drive_from};
-use super::inlet::{Inlet, Prepared};
-use super::load::{Load, Pace, Subject, fresh};
-use super::outlet::{client, outlets};
-use super::process::Watch;
+use super::load::{Load, RunLimit, Subject, unique_name};
+use super::process::UsageMeter;
+use super::producer::{client, open_producers};
 use super::report::{Latencies, Progress, Report};
-use super::source::{STAMP_LEN, Seen, Source, stamp};
+use super::source::{DeliveryTracker, PayloadSource, STAMP_LEN, stamp};
 use super::topics;
 use crate::failure::Failure;
 use crate::wire::Wire;
@@ -20,19 +18,19 @@ use std::time::Instant;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-/// Handfuls of messages that wait to be counted.
+/// Capacity, in batches, of the channel from the workers to the message counter.
 const COUNTED_MAX: usize = 1_024;
-/// Consumers that are opened at a time.
+/// Maximum number of consumers opened concurrently.
 const OPENED_AT_ONCE: usize = 64;
 
-/// Publish and work at the same time, each message to one of several workers
+/// Measure a work queue in which each message goes to one of several workers
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
     load: Load,
-    /// How many messages
+    /// Number of messages
     #[arg(
         long,
         value_name = "N",
@@ -40,7 +38,7 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     count: u64,
-    /// Workers of the subscription
+    /// Number of workers on the subscription
     #[arg(
         long,
         value_name = "N",
@@ -48,7 +46,7 @@ pub struct Arguments {
         value_parser = clap::value_parser!(u32).range(1..=1_000)
     )]
     workers: u32,
-    /// So many new topics: each connection publishes to all of them in turn
+    /// Number of new topics; each connection publishes to all of them in round-robin order
     #[arg(
         long,
         value_name = "N",
@@ -62,10 +60,7 @@ pub struct Arguments {
     consumers_by_pattern: bool,
 }
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, count, workers, topics, consumers_by_pattern } = arguments;
     if topics == 1 {
@@ -76,7 +71,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         .print(load.output)
 }
 
-/// Measures over many topics.
+/// Measures a work queue spread over many topics.
 async fn measure_many(
     subject: &Subject,
     load: &Load,
@@ -87,7 +82,7 @@ async fn measure_many(
     if subject.wire == Wire::Compatible {
         return Err(Failure::usage("--topics needs --wire native"));
     }
-    let (base, subscription) = (fresh("bench"), fresh("bench"));
+    let (base, subscription) = (unique_name("bench"), unique_name("bench"));
     let names = topics::make(subject, &base, topics).await?;
     let mut outlets = Vec::new();
     for index in 0..load.connections {
@@ -97,8 +92,9 @@ async fn measure_many(
     let mut prepared = Vec::new();
     for index in 0..workers {
         let client = client(subject, &pattern).await?;
-        let of =
-            |topic: &String| Prepared::of(&client, topic, &subscription, &format!("bench-{index}"));
+        let of = |topic: &String| {
+            PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"))
+        };
         match by_pattern {
             true => prepared.push(of(&pattern)),
             false => {
@@ -107,11 +103,12 @@ async fn measure_many(
             }
         }
     }
-    let opening = stream::iter(prepared).map(Prepared::open).buffer_unordered(OPENED_AT_ONCE);
+    let opening =
+        stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPENED_AT_ONCE);
     let inlets = opening.try_collect().await?;
-    let publishing = |epoch, pace: Arc<Pace>| async move {
+    let publishing = |epoch, pace: Arc<RunLimit>| async move {
         let publishing = (0..).zip(&outlets).map(|(index, outlets)| {
-            let mut source = Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+            let mut source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
             let in_flight = load.in_flight_of(index);
             async move { topics::publish(outlets, in_flight, &mut source, &Progress::none()).await }
         });
@@ -119,17 +116,14 @@ async fn measure_many(
         try_join_all(publishing).await?.iter().for_each(|each| latencies.add(each));
         Ok(latencies)
     };
-    let report = work_off(subject, count, inlets, publishing).await?;
+    let report = run_queue(subject, count, inlets, publishing).await?;
     let how = if by_pattern { "by pattern" } else { "a consumer for each topic" };
     let setting =
         format!("{topics} topics, {}, {workers} workers, {how}", super::echo::setting(load));
     Ok(Report { setting, size: load.size, ..report })
 }
 
-/// Measures.
-///
-/// # Errors
-/// As [`run`].
+/// Measures a work queue on a single topic.
 pub async fn measure(
     subject: &Subject,
     load: &Load,
@@ -140,30 +134,30 @@ pub async fn measure(
         return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
     }
     let topic = subject.make_topic().await?;
-    let opened = outlets(subject, topic.as_str(), load).await?;
+    let opened = open_producers(subject, topic.as_str(), load).await?;
     let outlets: Vec<_> = opened.into_iter().map(Arc::new).collect();
-    let subscription = fresh("bench");
+    let subscription = unique_name("bench");
     let mut inlets = Vec::new();
     for index in 0..workers {
         let name = format!("bench-{index}");
-        let prepared = Prepared::new(subject, topic.as_str(), &subscription, &name).await?;
+        let prepared = PreparedConsumer::new(subject, topic.as_str(), &subscription, &name).await?;
         inlets.push(prepared.open().await?);
     }
-    let publishing = |epoch, pace: Arc<Pace>| async move {
-        let source = |_| Source::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+    let publishing = |epoch, pace: Arc<RunLimit>| async move {
+        let source = |_| PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
         Ok(drive_from(&outlets, load, source, &Progress::none()).await?.latencies)
     };
-    let report = work_off(subject, count, inlets, publishing).await?;
+    let report = run_queue(subject, count, inlets, publishing).await?;
     let setting = format!("{}, {workers} workers, over {topic}", super::echo::setting(load));
     Ok(Report { setting, size: load.size, ..report })
 }
 
-/// Publishes and works until all `count` messages were received and acknowledged.
-async fn work_off<P>(
+/// Runs the publishers and workers until all `count` messages are received and acknowledged.
+async fn run_queue<P>(
     subject: &Subject,
     count: u64,
-    inlets: Vec<Inlet>,
-    publishing: impl FnOnce(Instant, Arc<Pace>) -> P,
+    inlets: Vec<BenchConsumer>,
+    publishing: impl FnOnce(Instant, Arc<RunLimit>) -> P,
 ) -> Result<Report, Failure>
 where
     P: Future<Output = Result<Latencies, Failure>>,
@@ -177,16 +171,16 @@ where
     drop((count_them, is_over));
 
     let progress = Progress::new("working");
-    let watch = Watch::start(subject.process())?;
+    let watch = UsageMeter::start(subject.process())?;
     let epoch = Instant::now();
-    let publishing = publishing(epoch, Arc::new(Pace::of_count(count)));
+    let publishing = publishing(epoch, Arc::new(RunLimit::of_count(count)));
     let seeing = async {
-        let mut seen = Seen::default();
+        let mut seen = DeliveryTracker::default();
         while seen.unique < count {
             match tokio::time::timeout(STALL_MAX, counted.recv()).await {
                 Ok(Some(numbers)) => numbers.into_iter().for_each(|number| {
                     seen.mark(number);
-                    progress.one_more();
+                    progress.increment();
                 }),
                 _ => break,
             }
@@ -194,14 +188,14 @@ where
         seen
     };
     let (published, seen) = tokio::join!(publishing, seeing);
-    // Nobody listens any more only when all workers have failed.
+    // The send fails only if all workers have already failed.
     let _ = all_came.send(true);
     let mut acked = Latencies::new();
     while let Some(ended) = working.join_next().await {
         acked.add(&ended.expect("a worker does not panic")?);
     }
     let elapsed = epoch.elapsed();
-    let usage = watch.and_then(Watch::end);
+    let usage = watch.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         messages: seen.unique,
@@ -216,7 +210,7 @@ where
 }
 
 async fn work(
-    mut inlet: Inlet,
+    mut inlet: BenchConsumer,
     counted: mpsc::Sender<Vec<u64>>,
     mut is_over: watch::Receiver<bool>,
 ) -> Result<Latencies, Failure> {

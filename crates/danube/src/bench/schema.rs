@@ -1,11 +1,12 @@
-//! What `enforce` costs a publish: two topics of one broker, one of them with a schema, by turns.
+//! Measures the cost of schema enforcement by publishing alternately to a plain and an enforcing
+//! topic.
 //!
-//! Rounds alternate, so that whatever else the machine does falls on both; the median of the ratios
-//! is the answer. Law: the messages of both topics differ in nothing but schema id and version.
+//! The messages differ only in schema id and version. Alternating spreads background load over
+//! both, and the result is the median ratio.
 
 use super::drive::drive;
-use super::load::{Load, Pace, Subject};
-use super::outlet::{Outlet, outlets, outlets_of};
+use super::load::{Load, RunLimit, Subject};
+use super::producer::{BenchProducer, open_producers, open_producers_with_schema};
 use super::report::Progress;
 use crate::channel::{self, Target, call};
 use crate::compat::{self, SchemaTag};
@@ -18,36 +19,35 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Turns of each topic.
+/// Number of measurement rounds per topic.
 const ROUNDS: usize = 10;
 
-/// Runs it and prints the report.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached.
+/// Runs the comparison and prints the report.
 pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Failure> {
     let broker = subject.broker.target()?;
     let name = format!("bench-{}", compat::unix_ms());
     let topic = |kind: &str| format!("/default/{name}-{kind}");
     for kind in ["plain", "enforced"] {
-        subject.made.topic(&TopicName::parse(&topic(kind))?);
+        subject.created.topic(&TopicName::parse(&topic(kind))?);
     }
-    subject.made.subject(&name);
-    let shared = |outlets: Vec<Outlet>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
-    let plain = shared(outlets(subject, &topic("plain"), load).await?);
-    // Its first producers make the topic.
-    drop(outlets(subject, &topic("enforced"), load).await?);
+    subject.created.subject(&name);
+    let shared =
+        |outlets: Vec<BenchProducer>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
+    let plain = shared(open_producers(subject, &topic("plain"), load).await?);
+    // Opening producers creates the topic.
+    drop(open_producers(subject, &topic("enforced"), load).await?);
     let tag = enforce(&broker, &name, &topic("enforced")).await?;
-    let enforced = shared(outlets_of(subject, &topic("enforced"), load, Some(&tag)).await?);
+    let enforced =
+        shared(open_producers_with_schema(subject, &topic("enforced"), load, Some(&tag)).await?);
 
     let progress = Progress::new("publishing, by turns");
     let mut ratios = Vec::with_capacity(ROUNDS);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for each in [&plain, &enforced] {
-        drive(each, load, Pace::of_count(load.warm_up), &progress).await?;
+        drive(each, load, RunLimit::of_count(load.warm_up), &progress).await?;
     }
     for round in 0..ROUNDS {
-        // Which of the two goes first changes too.
+        // Also alternate which topic goes first.
         let (first, second) = match round % 2 {
             0 => (&plain, &enforced),
             _ => (&enforced, &plain),
@@ -74,23 +74,23 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
 }
 
 async fn rate(
-    outlets: &[Arc<Outlet>],
+    outlets: &[Arc<BenchProducer>],
     load: &Load,
     seconds: u64,
     progress: &Progress,
 ) -> Result<f64, Failure> {
     let measured =
-        drive(outlets, load, Pace::for_time(Duration::from_secs(seconds)), progress).await?;
+        drive(outlets, load, RunLimit::for_time(Duration::from_secs(seconds)), progress).await?;
     Ok(measured.latencies.count() as f64 / measured.elapsed.as_secs_f64())
 }
 
-fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    figures.get(middle).copied().unwrap_or_default()
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    let middle = values.len() / 2;
+    values.get(middle).copied().unwrap_or_default()
 }
 
-/// Registers a schema and has the topic enforce it; answers what messages carry.
+/// Registers a schema, makes `topic` enforce it, and returns the tag that messages must carry.
 async fn enforce(broker: &Target, subject: &str, topic: &str) -> Result<SchemaTag, Failure> {
     let mut registry = SchemaRegistryClient::new(broker.connect().await?);
     let doing = format!("topic `{topic}` cannot enforce a schema");

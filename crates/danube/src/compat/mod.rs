@@ -1,10 +1,8 @@
-//! A small client of the compatible wire, as far as the commands of this binary need one.
+//! A minimal client of the compatible API for this binary's commands.
 //!
-//! It does on the wire what the official clients do: lookup, then attach, then messages, one
-//! producer or consumer per partition. It leaves to its callers what a message means.
-//!
-//! Law: a broker that restarts or moves a topic is not an error. UNAVAILABLE and a broken
-//! connection lead to lookup and attach again, with growing pauses, until [`RETRIES_MAX`].
+//! Like the upstream clients, it looks a topic up and attaches one producer or consumer per
+//! partition. After `UNAVAILABLE` or a broken connection it reattaches with backoff, up to
+//! [`RETRIES_MAX`] times.
 
 mod consumer;
 mod producer;
@@ -19,24 +17,21 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::Status;
 
-/// How often in a row an operation is tried again; with the pauses below about half a minute,
-/// which a broker's restart fits in.
+/// Maximum consecutive retries. With the backoff this is about 30 seconds, enough for a broker
+/// restart.
 pub const RETRIES_MAX: u32 = 20;
-/// The pause after the first failure; it grows by this much with each further one.
-const PAUSE_STEP: Duration = Duration::from_millis(200);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// Backoff added for each consecutive failure.
+const BACKOFF_STEP: Duration = Duration::from_millis(200);
+/// Upper limit of the retry backoff.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// How long to wait after the failure number `failures`, counted from 1.
-fn pause(failures: u32) -> Duration {
-    PAUSE_STEP.saturating_mul(failures).min(PAUSE_MAX)
+/// Returns the backoff after `failures` consecutive failures.
+fn backoff(failures: u32) -> Duration {
+    BACKOFF_STEP.saturating_mul(failures).min(BACKOFF_MAX)
 }
 
-/// Tries until it succeeds, is refused for good, or failed [`RETRIES_MAX`] times in a row.
-///
-/// # Errors
-/// The last status.
-async fn persist<T, F: Future<Output = Result<T, Status>>>(
+/// Runs `attempt`, retrying transient errors with backoff up to [`RETRIES_MAX`] times.
+async fn with_retries<T, F: Future<Output = Result<T, Status>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T, Status> {
     let mut failures = 0;
@@ -44,7 +39,7 @@ async fn persist<T, F: Future<Output = Result<T, Status>>>(
         match attempt().await {
             Err(status) if channel::is_retryable(&status) && failures < RETRIES_MAX => {
                 failures += 1;
-                tokio::time::sleep(pause(failures)).await;
+                tokio::time::sleep(backoff(failures)).await;
             }
             ended => return ended,
         }
@@ -57,15 +52,15 @@ mod tests {
     use std::cell::Cell;
 
     #[test]
-    fn pauses_grow_and_stop_growing() {
-        let pauses: Vec<u128> = [1, 2, 9, 10, 11, u32::MAX].map(|n| pause(n).as_millis()).into();
+    fn backoff_grows_to_its_limit() {
+        let pauses: Vec<u128> = [1, 2, 9, 10, 11, u32::MAX].map(|n| backoff(n).as_millis()).into();
         assert_eq!(pauses, [200, 400, 1_800, 2_000, 2_000, 2_000]);
     }
 
     #[tokio::test]
-    async fn a_refusal_is_not_tried_again() {
+    async fn permanent_error_is_not_retried() {
         let attempts = Cell::new(0);
-        let ended: Result<(), Status> = persist(|| {
+        let ended: Result<(), Status> = with_retries(|| {
             attempts.set(attempts.get() + 1);
             async { Err(Status::invalid_argument("no")) }
         })

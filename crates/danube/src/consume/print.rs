@@ -1,6 +1,4 @@
-//! A message as one line: for people, or as JSON.
-//!
-//! Law: a message is exactly one line, whatever its payload, and the JSON line loses nothing.
+//! Formats a message as exactly one line of text or JSON. The JSON form is lossless.
 
 use crate::schema::Decoded;
 use danube_ops::view::{self, base64, one_line};
@@ -10,24 +8,24 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// What is printed of a message, whichever wire it came over.
+/// The printable fields of a message, independent of the client protocol.
 #[derive(Debug, Default)]
-pub struct Printed {
+pub struct PrintableMessage {
     topic: String,
     offset: u64,
     key: Option<String>,
     attributes: BTreeMap<String, String>,
     publish_time: u64,
     producer: String,
-    /// Its schema: id, and version where the producer gave one.
+    /// Schema id, and the schema version if the producer set one.
     pub(super) schema: Option<(u64, Option<u32>)>,
     pub(super) payload: bytes::Bytes,
 }
 
-impl From<&StreamMessage> for Printed {
-    fn from(message: &StreamMessage) -> Printed {
+impl From<&StreamMessage> for PrintableMessage {
+    fn from(message: &StreamMessage) -> PrintableMessage {
         let id = message.msg_id.as_ref();
-        Printed {
+        PrintableMessage {
             topic: id.map(|id| id.topic_name.clone()).unwrap_or_default(),
             offset: id.map_or(0, |id| id.topic_offset),
             key: message.routing_key.clone(),
@@ -40,9 +38,9 @@ impl From<&StreamMessage> for Printed {
     }
 }
 
-impl From<&danube_sdk::Message> for Printed {
-    fn from(message: &danube_sdk::Message) -> Printed {
-        Printed {
+impl From<&danube_sdk::Message> for PrintableMessage {
+    fn from(message: &danube_sdk::Message) -> PrintableMessage {
+        PrintableMessage {
             topic: message.topic().to_owned(),
             offset: message.offset(),
             key: message.key().map(str::to_owned),
@@ -55,9 +53,9 @@ impl From<&danube_sdk::Message> for Printed {
     }
 }
 
-impl From<&PeekedMessage> for Printed {
-    fn from(message: &PeekedMessage) -> Printed {
-        Printed {
+impl From<&PeekedMessage> for PrintableMessage {
+    fn from(message: &PeekedMessage) -> PrintableMessage {
+        PrintableMessage {
             topic: message.topic.clone(),
             offset: message.offset,
             key: message.key.clone(),
@@ -70,9 +68,9 @@ impl From<&PeekedMessage> for Printed {
     }
 }
 
-/// `offset=3 topic=/default/t key=k attributes=a:1,b:2 payload=hello`.
-/// A payload that its schema decodes is JSON.
-pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
+/// Formats a message as `offset=3 topic=/default/t key=k attributes=a:1,b:2 payload=hello`. A
+/// decoded payload is shown as JSON.
+pub fn text(message: &PrintableMessage, decoded: Option<&Decoded>) -> String {
     let mut line = format!("offset={} topic={}", message.offset, message.topic);
     if let Some(key) = &message.key {
         write!(line, " key={}", one_line(key)).expect("a String takes everything");
@@ -92,11 +90,10 @@ pub fn text(message: &Printed, decoded: Option<&Decoded>) -> String {
     }
 }
 
-/// The keys `topic`, `offset`, `routing_key`, `attributes`, `publish_time`, `producer_name`, `payload` and
-/// `encoding`, which is `text` or `base64`, or the type of the schema that decoded it: then `payload`
-/// is no text but what it says. With a schema, `schema_id` and `schema_version` as well. `key` and `producer`
-/// are the earlier names of `routing_key` and `producer_name`.
-pub fn json(message: &Printed, decoded: Option<&Decoded>) -> Value {
+/// Formats a message as a JSON object. `encoding` is `text`, `base64`, or the schema type if
+/// `payload` holds the decoded value. `key` and `producer` are legacy aliases of `routing_key` and
+/// `producer_name`.
+pub fn json(message: &PrintableMessage, decoded: Option<&Decoded>) -> Value {
     let (payload, encoding) = match decoded {
         Some(decoded) => (decoded.value.clone(), decoded.kind.as_str()),
         None => {
@@ -129,8 +126,8 @@ mod tests {
     use danube_wire::proto::danube::MsgId;
     use expect_test::expect;
 
-    fn message(payload: &'static [u8]) -> Printed {
-        Printed::from(&StreamMessage {
+    fn message(payload: &'static [u8]) -> PrintableMessage {
+        PrintableMessage::from(&StreamMessage {
             msg_id: Some(MsgId {
                 producer_id: 1,
                 topic_name: "/default/t-part-0".into(),
@@ -150,7 +147,7 @@ mod tests {
     fn a_message_is_one_line() {
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload=two\nlines é"#]].assert_eq(&text(&message(b"two\nlines \xc3\xa9"), None));
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.base64=/wA="#]].assert_eq(&text(&message(&[0xff, 0x00]), None));
-        let bare = Printed { payload: "hi".into(), ..Printed::default() };
+        let bare = PrintableMessage { payload: "hi".into(), ..PrintableMessage::default() };
         expect!["offset=0 topic= payload=hi"].assert_eq(&text(&bare, None));
     }
 
@@ -161,10 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_schema_decodes_is_shown_decoded() {
+    fn decoded_payload_is_shown_as_json() {
         let decoded =
             Decoded { kind: danube_schema::SchemaType::Avro, value: json!({"a": "x\ny"}) };
-        let tagged = Printed { schema: Some((3, Some(2))), ..message(b"\x06") };
+        let tagged = PrintableMessage { schema: Some((3, Some(2))), ..message(b"\x06") };
         expect![[r#"offset=7 topic=/default/t-part-0 key=user-1 attributes=a:1,b:x\ny payload.avro={"a":"x\ny"}"#]].assert_eq(&text(&tagged, Some(&decoded)));
         expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"avro","key":"user-1","offset":7,"payload":{"a":"x\ny"},"producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","schema_id":3,"schema_version":2,"topic":"/default/t-part-0"}"#]].assert_eq(&json(&tagged, Some(&decoded)).to_string());
     }

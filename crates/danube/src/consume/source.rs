@@ -1,11 +1,12 @@
-//! Where messages come from: a consumer on either wire, or the log itself.
+//! Message sources of `danube consume`: a consumer on either protocol, or a reader without a
+//! subscription.
 //!
-//! Law: an ack or nack is asked for before the next message is printed, and answered before the command
-//! ends; one that fails is told, and changes nothing else.
+//! Each ack or nack is issued before the next message is printed and awaited before the command
+//! exits. A failed one only causes a warning.
 
 use super::Arguments;
-use super::print::Printed;
-use super::reader::Reader;
+use super::print::PrintableMessage;
+use super::reader::PollingReader;
 use crate::channel::Target;
 use crate::compat::{self, Cluster, ConsumerSpec, SubscriptionType};
 use crate::failure::Failure;
@@ -16,39 +17,34 @@ use danube_wire::proto::control::PeekedMessage;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Acks that are not answered; beyond them the oldest is waited for.
+/// Maximum number of unconfirmed acks before the oldest is awaited.
 const ACKS_MAX: usize = 1_000;
-/// Messages that may wait for being printed.
+/// Maximum number of messages prefetched for printing.
 const PREFETCH_MAX: u64 = 1_000;
 
-/// A consumer on either wire.
-pub enum Source {
-    /// Over `danube.stream.v1`.
+/// The source of the messages that `danube consume` prints.
+pub enum MessageSource {
+    /// A consumer on the native protocol.
     Native {
-        /// The consumer.
         consumer: danube_sdk::Consumer,
-        /// Asked for and not known to be answered, oldest first.
+        /// Acks and nacks that the broker has not confirmed, oldest first.
         acks: VecDeque<Ack>,
     },
-    /// As the published clients do it.
+    /// A consumer on the compatible API.
     Compatible(compat::Consumer),
-    /// Where they lie, without a subscription.
-    Log(Reader),
+    /// A reader without a subscription.
+    Log(PollingReader),
 }
 
-/// A message that is not settled yet.
+/// A received message that has not been acked or nacked.
 pub enum Received {
-    /// From [`Source::Native`].
     Native(danube_sdk::Message),
-    /// From [`Source::Compatible`].
     Compatible(compat::Received),
-    /// From [`Source::Log`].
     Log(PeekedMessage),
 }
 
 impl Received {
-    /// What is printed of it.
-    pub fn printed(&self) -> Printed {
+    pub fn printed(&self) -> PrintableMessage {
         match self {
             Received::Native(message) => message.into(),
             Received::Compatible(received) => (&received.message).into(),
@@ -57,20 +53,17 @@ impl Received {
     }
 }
 
-impl Source {
-    /// Subscribes as the flags say.
-    ///
-    /// # Errors
-    /// Why nothing can be received.
+impl MessageSource {
+    /// Subscribes with the protocol and options selected by the flags.
     pub async fn subscribe(
         arguments: &Arguments,
         broker: &Target,
         topic: &TopicPattern,
         subscription: &SubscriptionName,
-    ) -> Result<Source, Failure> {
+    ) -> Result<MessageSource, Failure> {
         if arguments.wire == Wire::Compatible {
             let is_native = arguments.in_flight_max.is_some() || arguments.from.is_some();
-            if topic.only().is_none() || is_native {
+            if topic.as_literal().is_none() || is_native {
                 let why = "a pattern of topics, --in-flight-max and --from need --wire native";
                 return Err(Failure::usage(why));
             }
@@ -82,7 +75,9 @@ impl Source {
                 kind: arguments.subscription_type,
                 key_filters: arguments.key_filter.clone(),
             };
-            return Ok(Source::Compatible(compat::Consumer::subscribe(&cluster, spec).await?));
+            return Ok(MessageSource::Compatible(
+                compat::Consumer::subscribe(&cluster, spec).await?,
+            ));
         }
         let doing = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
         let failed = |error| wire::failure(&doing, &error);
@@ -94,8 +89,8 @@ impl Source {
             SubscriptionType::Failover => builder.failover(),
             SubscriptionType::KeyShared => builder.key_shared(arguments.key_filter.iter()),
         };
-        // What will not be printed stays with the broker, for other consumers.
-        let prefetch = arguments.wanted(0).min(PREFETCH_MAX);
+        // Prefetch no more than `--count`, leaving the rest to other consumers.
+        let prefetch = arguments.remaining(0).min(PREFETCH_MAX);
         let builder = builder.name(&arguments.consumer).prefetch(prefetch as u32);
         let builder = builder.in_flight_max(arguments.in_flight_max.unwrap_or_default());
         let builder = match arguments.from {
@@ -103,21 +98,18 @@ impl Source {
             None => builder,
         };
         let consumer = builder.subscribe().await.map_err(failed)?;
-        Ok(Source::Native { consumer, acks: VecDeque::new() })
+        Ok(MessageSource::Native { consumer, acks: VecDeque::new() })
     }
 
-    /// Reads from a place on, as nobody.
-    ///
-    /// # Errors
-    /// Why nothing can be read, or a flag that is about a subscription.
+    /// Opens a reader at `from` without a subscription. Rejects flags that need one.
     pub async fn read(
         arguments: &Arguments,
         broker: &Target,
         topic: &TopicPattern,
         from: Position,
-    ) -> Result<Source, Failure> {
+    ) -> Result<MessageSource, Failure> {
         let of_subscriptions = [
-            (topic.only().is_none(), "a pattern of topics"),
+            (topic.as_literal().is_none(), "a pattern of topics"),
             (arguments.nack.is_some(), "--nack"),
             (!arguments.key_filter.is_empty(), "--key-filter"),
             (arguments.in_flight_max.is_some(), "--in-flight-max"),
@@ -125,46 +117,43 @@ impl Source {
         if let Some((_, what)) = of_subscriptions.into_iter().find(|(is_given, _)| *is_given) {
             return Err(Failure::usage(format!("{what} needs --subscription")));
         }
-        Reader::open(broker, topic.as_str(), from).await.map(Source::Log)
+        PollingReader::open(broker, topic.as_str(), from).await.map(MessageSource::Log)
     }
 
-    /// Waits for the next message.
-    ///
-    /// # Errors
-    /// That nothing can be received any more, and why.
+    /// Waits for the next message. An error is permanent.
     pub async fn next(&mut self) -> Result<Received, Failure> {
         match self {
-            Source::Compatible(consumer) => consumer.next().await.map(Received::Compatible),
-            Source::Log(reader) => reader.next().await.map(Received::Log),
-            Source::Native { consumer, .. } => {
+            MessageSource::Compatible(consumer) => consumer.next().await.map(Received::Compatible),
+            MessageSource::Log(reader) => reader.next().await.map(Received::Log),
+            MessageSource::Native { consumer, .. } => {
                 let next = consumer.next().await.map(Received::Native);
                 next.map_err(|error| wire::failure("nothing can be received any more", &error))
             }
         }
     }
 
-    /// Finishes a message.
+    /// Acknowledges a message.
     pub async fn ack(&mut self, received: &Received) {
         match (self, received) {
-            (Source::Native { consumer, acks }, Received::Native(message)) => {
-                asked(acks, consumer.ack(message)).await;
+            (MessageSource::Native { consumer, acks }, Received::Native(message)) => {
+                track_ack(acks, consumer.ack(message)).await;
             }
-            (Source::Compatible(consumer), Received::Compatible(received)) => {
+            (MessageSource::Compatible(consumer), Received::Compatible(received)) => {
                 let acked = consumer.ack(received).await;
                 warn_if_failed(acked.map_err(|status| status.message().to_owned()));
             }
-            // It belongs to nobody.
+            // Without a subscription there is nothing to acknowledge.
             _ => {}
         }
     }
 
-    /// Gives a message back as failed.
+    /// Nacks a message with the failure `reason`.
     pub async fn nack(&mut self, received: &Received, reason: &str) {
         match (self, received) {
-            (Source::Native { consumer, acks }, Received::Native(message)) => {
-                asked(acks, consumer.nack(message, Duration::ZERO, reason)).await;
+            (MessageSource::Native { consumer, acks }, Received::Native(message)) => {
+                track_ack(acks, consumer.nack(message, Duration::ZERO, reason)).await;
             }
-            (Source::Compatible(consumer), Received::Compatible(received)) => {
+            (MessageSource::Compatible(consumer), Received::Compatible(received)) => {
                 let nacked = consumer.nack(received, reason).await;
                 warn_if_failed(nacked.map_err(|status| status.message().to_owned()));
             }
@@ -172,9 +161,10 @@ impl Source {
         }
     }
 
-    /// Waits for what is not answered, and gives back what is not acknowledged.
+    /// Waits for pending acks, then closes the consumer, which releases its unacknowledged
+    /// messages.
     pub async fn close(self) {
-        if let Source::Native { consumer, acks } = self {
+        if let MessageSource::Native { consumer, acks } = self {
             for ack in acks {
                 warn_if_failed(ack.await.map_err(|error| error.to_string()));
             }
@@ -183,8 +173,8 @@ impl Source {
     }
 }
 
-/// Remembers what was asked for, and waits for the oldest if that is too much.
-async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
+/// Tracks a pending ack, and awaits the oldest once there are more than [`ACKS_MAX`].
+async fn track_ack(acks: &mut VecDeque<Ack>, ack: Ack) {
     acks.push_back(ack);
     if acks.len() > ACKS_MAX
         && let Some(oldest) = acks.pop_front()
@@ -193,14 +183,14 @@ async fn asked(acks: &mut VecDeque<Ack>, ack: Ack) {
     }
 }
 
-/// It comes again, once the broker is back; that is what at least once means.
+/// Warns about a failed ack or nack. The broker will redeliver the message.
 fn warn_if_failed(settled: Result<(), String>) {
     if let Err(why) = settled {
-        tell!("warning: the broker did not hear what became of a message: {why}");
+        eprint_line!("warning: the broker did not hear what became of a message: {why}");
     }
 }
 
-/// The same place, as the client library has it.
+/// Converts a start position to the SDK's type.
 fn start(from: Position) -> danube_sdk::Position {
     match from {
         Position::Earliest => danube_sdk::Position::Earliest,

@@ -1,11 +1,9 @@
-//! `danube ctl`: the operators' tool. A thin shell around the operations:
-//! where the broker is, how the result is printed, and the exit code.
+//! `danube ctl`: selects a broker, runs an admin operation, and prints its result.
 //!
-//! Law: no verb is known here by name; all of them come from [`danube_ops::OPS`], but for
-//! `context` and `security tokens create` and `validate`, which are about this machine and ask nobody, and for
-//! `produce` and `consume`, which are the commands of these names.
+//! Subcommands come from [`danube_ops::OPS`], except `produce`, `consume` and the offline commands
+//! `context` and `security tokens create` and `validate`.
 
-mod ask;
+mod confirm;
 mod context;
 mod tokens;
 mod watch;
@@ -13,7 +11,7 @@ mod watch;
 use crate::channel::{Broker, DEFAULT_ADDRESS, Target};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::security::{Administration, Security};
+use crate::security::{AdminSecurity, Security};
 use crate::{consume, produce};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -22,19 +20,19 @@ use danube_ops::{Reply, Session};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// What every verb takes.
+/// Flags shared by all `ctl` subcommands.
 #[derive(Debug, Args)]
 struct Common {
     /// The broker's address [default: that of the context, else 127.0.0.1:6650]
     #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
     endpoint: Option<String>,
-    /// The cluster to talk to, by its name in the context file
+    /// The cluster to connect to, by its name in the context file
     #[arg(long, value_name = "NAME", env = "DANUBE_CONTEXT", global = true)]
     context: Option<String>,
     /// How to print the result
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "text", global = true)]
     output: Format,
-    /// Print it again each time it has changed, looking every SECONDS
+    /// Poll every SECONDS and print the result whenever it changes
     #[arg(
         long,
         value_name = "SECONDS",
@@ -45,16 +43,16 @@ struct Common {
         global = true
     )]
     watch: Option<u64>,
-    /// Where the result is written instead; see [`official_words`].
+    /// File to write the result to instead of stdout
     #[arg(long, hide = true, global = true, conflicts_with = "watch")]
     output_file: Option<PathBuf>,
     #[command(flatten)]
-    security: Administration,
+    security: AdminSecurity,
 }
 
-/// The words of a command line, in which `--output` of `cluster export-config` may name a file, as the official command has it.
-/// Everywhere else it names a format.
-pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+/// Rewrites `cluster export-config --output FILE`, which the upstream CLI accepts, to
+/// `--output-file`. Everywhere else `--output` names a format.
+pub fn normalize_upstream_args(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.collect();
     let verb = words.windows(2).position(|pair| pair[0] == "cluster" && pair[1] == "export-config");
     let is_file = |value: &str| <Format as clap::ValueEnum>::from_str(value, false).is_err();
@@ -71,28 +69,28 @@ pub fn official_words(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
     words
 }
 
-/// What was typed, and is not from the environment.
+/// Connection settings given on the command line rather than by environment variables.
 #[derive(Debug)]
-struct Typed {
+struct ExplicitFlags {
     endpoint: bool,
     security: Security,
 }
 
-/// One verb with its arguments.
+/// A parsed `ctl` subcommand with its flags.
 #[derive(Debug)]
 pub struct Arguments {
     common: Common,
-    typed: Typed,
-    what: What,
+    typed: ExplicitFlags,
+    action: CtlAction,
 }
 
 #[derive(Debug)]
-enum What {
-    /// An operation. It is parsed each time it runs, which with `--watch` is more than once.
+enum CtlAction {
+    /// An admin operation, kept unparsed because `--watch` parses it again for each run.
     Operation(ArgMatches),
-    /// Something about the context file.
+    /// A `context` subcommand.
     Context(context::Arguments),
-    /// A token that no broker is asked for.
+    /// An offline `security tokens` subcommand.
     Tokens(tokens::Tokens),
     /// `danube produce`.
     Produce(Box<produce::Arguments>),
@@ -104,24 +102,24 @@ impl FromArgMatches for Arguments {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Arguments, clap::Error> {
         let common = Common::from_arg_matches(matches)?;
         let what = match matches.subcommand() {
-            _ if let Some(tokens) = tokens::asked(matches) => What::Tokens(tokens?),
+            _ if let Some(tokens) = tokens::parse_subcommand(matches) => CtlAction::Tokens(tokens?),
             Some(("context", of_context)) => {
-                What::Context(context::Arguments::from_arg_matches(of_context)?)
+                CtlAction::Context(context::Arguments::from_arg_matches(of_context)?)
             }
             Some(("produce", of_produce)) => {
-                What::Produce(Box::new(produce::Arguments::from_arg_matches(of_produce)?))
+                CtlAction::Produce(Box::new(produce::Arguments::from_arg_matches(of_produce)?))
             }
             Some(("consume", of_consume)) => {
-                What::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
+                CtlAction::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
             }
             _ => {
-                // What is wrong with it is told now.
+                // Report invalid arguments at parse time.
                 danube_ops::find(matches)?;
-                What::Operation(matches.clone())
+                CtlAction::Operation(matches.clone())
             }
         };
         let typed = common.typed(matches);
-        Ok(Arguments { common, typed, what })
+        Ok(Arguments { common, typed, action: what })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -146,14 +144,15 @@ impl Args for Arguments {
 }
 
 impl Common {
-    fn typed(&self, matches: &ArgMatches) -> Typed {
+    fn typed(&self, matches: &ArgMatches) -> ExplicitFlags {
         let endpoint = matches.value_source("endpoint") == Some(ValueSource::CommandLine);
-        Typed { endpoint, security: self.security.0.clone().typed(matches) }
+        ExplicitFlags { endpoint, security: self.security.0.clone().command_line_only(matches) }
     }
 
-    /// Flag before flag, then a context that is named, then the environment, then the current context.
-    fn broker(self, typed: Typed) -> Result<Broker, Failure> {
-        let Administration(security) = self.security;
+    /// Selects the broker by precedence: `--endpoint`, a named context, the environment, the
+    /// current context.
+    fn broker(self, typed: ExplicitFlags) -> Result<Broker, Failure> {
+        let AdminSecurity(security) = self.security;
         match (self.endpoint, self.context) {
             (Some(endpoint), _) if typed.endpoint => {
                 Ok(Broker { service_addr: Some(endpoint), security })
@@ -168,10 +167,7 @@ impl Common {
     }
 }
 
-/// The broker that a command line of `danube ctl` is about.
-///
-/// # Errors
-/// What is wrong with the context file or the files of the credentials.
+/// Returns the broker that a `danube ctl` command line selects.
 pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
     let common = Common::from_arg_matches(matches);
     let common = common.map_err(|error| Failure::usage(error.to_string()))?;
@@ -179,10 +175,8 @@ pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
     common.broker(typed)?.target()
 }
 
-/// The broker at `endpoint`, or that of the current context; `security` before the context's.
-///
-/// # Errors
-/// What is wrong with the context file.
+/// Returns the broker at `endpoint`, or else the current context's. `security` overrides the
+/// context's credentials.
 pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Failure> {
     let current = if endpoint.is_none() { Contexts::read()?.current()? } else { None };
     Ok(match current.map(Context::broker) {
@@ -191,51 +185,46 @@ pub fn broker(endpoint: Option<String>, security: Security) -> Result<Broker, Fa
     })
 }
 
-/// The brokers' histories say who changed what.
-fn acting(target: &Target) -> Session {
+/// Opens a session labelled with the OS user name, which brokers record in their change history.
+fn user_session(target: &Target) -> Session {
     let user = ["USER", "LOGNAME"].iter().find_map(|name| std::env::var(name).ok());
     target.session().acting_as(&user.unwrap_or_default())
 }
 
-/// Runs one verb.
-///
-/// # Errors
-/// What the broker said, or that it cannot be reached;
-/// [`Exit::Partial`](crate::failure::Exit::Partial) when some of it was done, which is printed;
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the answer that is printed is a no;
-/// [`Exit::Pending`](crate::failure::Exit::Pending) after a dry run that found something to do.
+/// Runs one `ctl` subcommand and prints its result. Partial success, a refusal and a dry run with
+/// pending changes each have their own exit code.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
-    if arguments.common.watch.is_some() && !matches!(arguments.what, What::Operation(_)) {
+    if arguments.common.watch.is_some() && !matches!(arguments.action, CtlAction::Operation(_)) {
         return Err(watch::refused());
     }
-    let Arguments { common, typed, what } = arguments;
+    let Arguments { common, typed, action: what } = arguments;
     let (format, watch, file) = (common.output, common.watch, common.output_file.clone());
     let matches = match what {
-        What::Context(context) => return context::run(context, typed.security, format),
-        What::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
-        What::Produce(mut produce) => {
+        CtlAction::Context(context) => return context::run(context, typed.security, format),
+        CtlAction::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
+        CtlAction::Produce(mut produce) => {
             if produce.broker.service_addr.is_none() {
                 produce.broker = common.broker(typed)?;
             }
             return produce::run(*produce).await;
         }
-        What::Consume(mut consume) => {
+        CtlAction::Consume(mut consume) => {
             if consume.broker.service_addr.is_none() {
                 consume.broker = common.broker(typed)?;
             }
             return consume::run(*consume).await;
         }
-        What::Operation(matches) => matches,
+        CtlAction::Operation(matches) => matches,
     };
     let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
-    let session = acting(&common.broker(typed)?.target()?);
+    let session = user_session(&common.broker(typed)?.target()?);
     if let Some(seconds) = watch {
         return watch::run(&matches, &session, format, seconds).await;
     }
-    call.warning().as_deref().map_or(Ok(()), ask::agree)?;
+    call.warning().as_deref().map_or(Ok(()), confirm::prompt)?;
     let reply = call.run(&session).await;
     if let Some(address) = session.fallback_in_use() {
-        tell!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
+        eprint_line!("note: {DEFAULT_ADDRESS} does not serve administration; used {address}");
     }
     let Reply { data, text, notes, partial, refused, pending, .. } = reply?;
     match file {
@@ -245,7 +234,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
         None => output::print(format, &data, &text)?,
     }
     for note in notes {
-        tell!("note: {note}");
+        eprint_line!("note: {note}");
     }
     match (refused, partial) {
         (Some(why), _) => Err(Failure::refused(why)),

@@ -1,8 +1,6 @@
-//! `danube mcp`: the operations as tools for AI agents and assistants, by the Model Context
-//! Protocol, over stdio or over HTTP.
+//! `danube mcp`: serves the admin operations as Model Context Protocol tools over stdio or HTTP.
 //!
-//! Law: no tool is known here by name; all of them come from [`danube_ops::tools`], and what a
-//! caller may do is told at the handshake and decided there.
+//! The tools, and which of them each access level allows, come from [`danube_ops::tools`].
 
 mod audit;
 mod prompts;
@@ -12,7 +10,7 @@ mod server;
 use crate::ctl;
 use crate::failure::Failure;
 use crate::output;
-use crate::security::Administration;
+use crate::security::AdminSecurity;
 use crate::signals::Signals;
 use audit::Audit;
 use axum::Router;
@@ -21,7 +19,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use danube_broker::BrowserGuard;
-use danube_ops::tools::Level;
+use danube_ops::tools::ToolAccess;
 use rmcp::ServiceExt;
 use rmcp::transport::streamable_http_server::session::local::LocalSessionManager;
 use rmcp::transport::streamable_http_server::{StreamableHttpServerConfig, StreamableHttpService};
@@ -42,31 +40,31 @@ pub struct Arguments {
         env = "DANUBE_ADMIN_ENDPOINT"
     )]
     endpoint: Option<String>,
-    /// Offer no tool that changes anything
+    /// Offer only read-only tools
     #[arg(long, conflicts_with = "allow_destructive")]
     read_only: bool,
-    /// Offer tools that destroy or move data too; each call of one must be confirmed
+    /// Also offer tools that delete or move data; each call must be confirmed
     #[arg(long)]
     allow_destructive: bool,
     /// Serve HTTP at this address, under /mcp, instead of stdio; port 0 takes a free one
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
-    /// What HTTP callers must send as their bearer token
+    /// Bearer token that HTTP clients must send
     #[arg(long, value_name = "TOKEN", env = "DANUBE_MCP_TOKEN", hide_env_values = true)]
     http_token: Option<String>,
-    /// Refuse longer answers of reading tools; 0 is no limit
-    #[arg(long, value_name = "BYTES", default_value_t = server::ANSWER_LEN_MAX)]
+    /// Maximum response size of read-only tools; 0 is no limit
+    #[arg(long, value_name = "BYTES", default_value_t = server::RESPONSE_LEN_MAX)]
     max_answer_bytes: usize,
     /// Append a line for each call to this file instead of stderr
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     #[command(flatten)]
-    security: Administration,
+    security: AdminSecurity,
 }
 
 impl Arguments {
-    /// Gives `--token` the meaning that it had in the first release, the token of HTTP callers, if it cannot
-    /// be meant for the broker: a broker accepts only a JWT.
+    /// Treats `--token` as `--http-token`, its meaning in the first release, if it is not a JWT and
+    /// so cannot be a broker token.
     fn reassign_token(&mut self) {
         let is_jwt = |token: &str| token.starts_with("eyJ") && token.split('.').count() == 3;
         if self.http.is_none() || self.http_token.is_some() {
@@ -77,20 +75,16 @@ impl Arguments {
         self.http_token = for_http.map(|token| token.expose().to_owned());
     }
 
-    fn level(&self) -> Level {
+    fn level(&self) -> ToolAccess {
         match (self.read_only, self.allow_destructive) {
-            (true, _) => Level::ReadOnly,
-            (false, true) => Level::Destructive,
-            (false, false) => Level::Default,
+            (true, _) => ToolAccess::ReadOnly,
+            (false, true) => ToolAccess::Destructive,
+            (false, false) => ToolAccess::Default,
         }
     }
 }
 
-/// Serves until the client goes away (stdio) or a signal comes.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) for flags that do not go together,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) when the address or the audit log cannot be used.
+/// Serves MCP until a signal arrives or the stdio client disconnects.
 pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     arguments.reassign_token();
     let answer_len_max = arguments.max_answer_bytes;
@@ -146,7 +140,7 @@ async fn http(
     let service = StreamableHttpService::new(move || Ok(server()), sessions, config);
     let router = Router::new()
         .nest_service("/mcp", service)
-        .layer(middleware::from_fn_with_state(token.map(Arc::<str>::from), authorised));
+        .layer(middleware::from_fn_with_state(token.map(Arc::<str>::from), require_bearer_token));
     let router = BrowserGuard::new(bound).protect(router);
     let mut signals = Signals::listen()?;
     output::line(format!("danube mcp ready http=http://{bound}/mcp"))?;
@@ -158,15 +152,17 @@ async fn http(
     served.map_err(|error| Failure::refused(format!("HTTP stopped: {error}")))
 }
 
-/// Lets nobody in without the token, where there is one.
-async fn authorised(
+/// Rejects requests without the bearer token, if one is configured.
+async fn require_bearer_token(
     State(token): State<Option<Arc<str>>>,
     request: Request,
     next: Next,
 ) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = given.and_then(|value| value.strip_prefix("Bearer "));
-    let is_in = token.as_deref().is_none_or(|token| given.is_some_and(|given| same(given, token)));
+    let is_in = token
+        .as_deref()
+        .is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
     match is_in {
         true => next.run(request).await,
         false => (
@@ -178,8 +174,8 @@ async fn authorised(
     }
 }
 
-/// Whether two texts are the same, in a time that does not tell where they differ.
-fn same(given: &str, wanted: &str) -> bool {
+/// Compares two tokens in constant time.
+fn constant_time_eq(given: &str, wanted: &str) -> bool {
     let differing = given.bytes().zip(wanted.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
     given.len() == wanted.len() && differing == 0
 }

@@ -1,6 +1,4 @@
-//! A producer on either wire, with messages under way.
-//!
-//! Law: each message has a receipt when it is acknowledged, in the order in which they were sent.
+//! A producer for either client protocol that reports acknowledgements in send order.
 
 use super::Arguments;
 use crate::channel::Target;
@@ -14,13 +12,13 @@ use serde::Serialize;
 use std::collections::VecDeque;
 use std::fmt::{self, Display, Formatter};
 
-/// What is told of a message that was acknowledged.
+/// The output record of one acknowledged message.
 #[derive(Debug, Serialize)]
 pub struct Sent {
     topic: String,
-    /// Which one of this command it was, counted from 1.
+    /// Sequence number of the message within this command, starting at 1.
     request: u64,
-    /// The compatible wire does not say it.
+    /// The message's offset; the compatible API does not return one.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
 }
@@ -32,31 +30,26 @@ impl Display for Sent {
     }
 }
 
-/// A producer on either wire.
+/// A producer on the native protocol or the compatible API.
 pub enum Publisher {
-    /// Over `danube.stream.v1`.
+    /// Pipelines messages over the native protocol.
     Native {
-        /// The producer.
         producer: danube_sdk::Producer,
-        /// Sent and not known to be answered, oldest first.
-        under_way: VecDeque<Receipt>,
-        /// How many were answered.
-        answered: u64,
+        /// Receipts of messages awaiting acknowledgement, oldest first.
+        pending: VecDeque<Receipt>,
+        /// Number of messages acknowledged so far.
+        acked: u64,
     },
-    /// As the published clients do it: one at a time.
+    /// Sends one message at a time over the compatible API.
     Compatible {
-        /// The producer.
         producer: compat::Producer,
-        /// Answered and not told.
-        told: Vec<Sent>,
+        /// Acknowledged messages not yet returned to the caller.
+        receipts: Vec<Sent>,
     },
 }
 
 impl Publisher {
-    /// Attaches as the flags say, and makes the topic if it does not exist.
-    ///
-    /// # Errors
-    /// Why nothing can be published.
+    /// Opens a producer as the flags specify, creating the topic if needed.
     pub async fn open(
         arguments: &Arguments,
         broker: &Target,
@@ -73,7 +66,7 @@ impl Publisher {
                 schema,
             };
             let producer = compat::Producer::create(&cluster, spec).await?;
-            return Ok(Publisher::Compatible { producer, told: Vec::new() });
+            return Ok(Publisher::Compatible { producer, receipts: Vec::new() });
         }
         let failed = |error| wire::failure(&format!("no producer on topic `{topic}`"), &error);
         let client = broker.client().connect().await.map_err(failed)?;
@@ -87,7 +80,7 @@ impl Publisher {
             None => builder,
         };
         let builder = match schema {
-            // The input has checked each payload, and can name its line.
+            // Payloads were validated on input, where errors can name the line.
             Some(tag) => builder
                 .schema(SchemaChoice::version(tag.subject, tag.version))
                 .validate_payloads(false),
@@ -95,30 +88,26 @@ impl Publisher {
         };
         let producer = builder.open().await.map_err(failed)?;
         if let Some(warning) = producer.warning() {
-            tell!("warning: {warning}");
+            eprint_line!("warning: {warning}");
         }
-        Ok(Publisher::Native { producer, under_way: VecDeque::new(), answered: 0 })
+        Ok(Publisher::Native { producer, pending: VecDeque::new(), acked: 0 })
     }
 
-    /// How many messages were sent and are not told of.
-    pub fn under_way(&self) -> usize {
+    /// Returns the number of sent messages whose acknowledgement has not been returned yet.
+    pub fn pending(&self) -> usize {
         match self {
-            Publisher::Native { under_way, .. } => under_way.len(),
-            Publisher::Compatible { told, .. } => told.len(),
+            Publisher::Native { pending: under_way, .. } => under_way.len(),
+            Publisher::Compatible { receipts: told, .. } => told.len(),
         }
     }
 
-    /// Sends a message.
-    ///
-    /// # Errors
-    /// Why it is not taken.
     pub async fn send(&mut self, message: compat::Message) -> Result<(), Failure> {
         match self {
-            Publisher::Compatible { producer, told } => {
+            Publisher::Compatible { producer, receipts: told } => {
                 let sent = producer.send(&message).await?;
                 told.push(Sent { topic: sent.topic, request: sent.request_id, offset: None });
             }
-            Publisher::Native { producer, under_way, .. } => {
+            Publisher::Native { producer, pending: under_way, .. } => {
                 let content = NewMessage::new(message.payload).attributes(message.attributes);
                 let content = match &message.key {
                     Some(key) => content.key(key),
@@ -131,39 +120,37 @@ impl Publisher {
         Ok(())
     }
 
-    /// Waits for an answer, and tells of all messages that are answered by then. Nothing is lost when this is
-    /// not waited for.
-    ///
-    /// # Errors
-    /// Why the oldest message that was not told of was refused.
-    pub async fn answered(&mut self) -> Result<Vec<Sent>, Failure> {
+    /// Waits for the oldest pending acknowledgement and returns all that are ready. Cancel safe.
+    /// Fails if the oldest message was rejected.
+    pub async fn next_acks(&mut self) -> Result<Vec<Sent>, Failure> {
         let (producer, under_way, answered) = match self {
-            Publisher::Compatible { told, .. } => return Ok(std::mem::take(told)),
-            Publisher::Native { producer, under_way, answered } => (producer, under_way, answered),
+            Publisher::Compatible { receipts: told, .. } => return Ok(std::mem::take(told)),
+            Publisher::Native { producer, pending: under_way, acked: answered } => {
+                (producer, under_way, answered)
+            }
         };
-        let mut told = Vec::new();
+        let mut receipts = Vec::new();
         while let Some(oldest) = under_way.front_mut() {
-            let answer = match told.is_empty() {
+            let answer = match receipts.is_empty() {
                 true => oldest.await,
                 false => match oldest.now_or_never() {
                     Some(Ok(sent)) => Ok(sent),
-                    // A refusal is told in its turn.
+                    // The next call reports a rejection, after the earlier acks are printed.
                     _ => break,
                 },
             };
             let sent = answer.map_err(|error| refused(producer, &error))?;
             under_way.pop_front();
             *answered += 1;
-            told.push(Sent {
+            receipts.push(Sent {
                 topic: sent.topic().to_owned(),
                 request: *answered,
                 offset: Some(sent.offset()),
             });
         }
-        Ok(told)
+        Ok(receipts)
     }
 
-    /// How many partitions it publishes to.
     pub fn partition_count(&self) -> usize {
         match self {
             Publisher::Native { producer, .. } => producer.partition_count(),
@@ -171,10 +158,7 @@ impl Publisher {
         }
     }
 
-    /// Lets the broker know that it is gone.
-    ///
-    /// # Errors
-    /// What the broker said; everything is answered already.
+    /// Closes the producer. Call it after all messages are acknowledged.
     pub async fn close(self) -> Result<(), Failure> {
         match self {
             Publisher::Native { producer, .. } => producer

@@ -1,52 +1,52 @@
-//! What a broker in mode `auto-tls` makes by itself, and where: `docs/formats/tls.md`.
+//! Generates the certificates, keys and admin token of mode `auto-tls`; see `docs/formats/tls.md`.
 //!
-//! Everything follows from the cluster's secret. Files are outputs, for clients and people, and made anew
-//! at a start that finds them missing, old or of another secret.
+//! Everything derives from the cluster secret. Files that are missing, about to expire or from
+//! another secret are regenerated at startup.
 //!
-//! Law: a secret that was there is never replaced by a made one.
+//! Invariant: an existing secret is never replaced by a generated one.
 
-use super::files::{self, For};
+use super::files::{self, FileReaders};
 use crate::failure::Failure;
 use danube_broker::BrokerOptions;
 use danube_catalog::security::{Principal, PrincipalKind};
 use danube_core::WallMs;
 use danube_core::name::PrincipalName;
-use danube_keys::{Authority, Certificate, ClusterSecret, ServerName, TokenKey, expiry};
+use danube_keys::{Certificate, ClusterCa, ClusterSecret, ServerName, TokenKey, expiry};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use zeroize::Zeroizing;
 
 const DAY_MS: u64 = 86_400_000;
-/// What has less time left is made anew.
-pub const LEFT_MS: u64 = 30 * DAY_MS;
-/// The same of the authority's certificate, which must outlive those of brokers.
-const AUTHORITY_LEFT_MS: u64 = 400 * DAY_MS;
-/// How long the first administrator's token is good.
-const TOKEN_MS: u64 = 365 * DAY_MS;
+/// The broker certificate and admin token are renewed when less validity than this remains.
+pub const RENEW_BEFORE_MS: u64 = 30 * DAY_MS;
+/// The CA certificate is renewed when less validity than this remains; it must outlive broker
+/// certificates.
+const CA_RENEW_BEFORE_MS: u64 = 400 * DAY_MS;
+/// Lifetime of the bootstrap admin's token.
+const ADMIN_TOKEN_TTL_MS: u64 = 365 * DAY_MS;
 
-/// Whose token every start has ready.
-pub fn first_admin() -> PrincipalName {
+/// Returns the name of the bootstrap admin, for whom startup writes a token.
+pub fn bootstrap_admin() -> PrincipalName {
     PrincipalName::parse("bootstrap-admin").expect("a name")
 }
 
-/// Where the files are, and under which names this broker is reached.
+/// The `auto-tls` directory and the host names for the broker's certificate.
 #[derive(Debug)]
-pub struct Home {
+pub struct AutoTlsFiles {
     dir: PathBuf,
     names: Vec<ServerName<'static>>,
 }
 
-/// Makes the broker's certificate.
+/// Issues the broker's certificate from the cluster's CA.
 #[derive(Debug)]
-pub struct Maker {
-    /// Where it puts it.
-    pub home: Home,
-    authority: Authority,
+pub struct CertificateIssuer {
+    pub tls_files: AutoTlsFiles,
+    authority: ClusterCa,
 }
 
-impl Home {
-    /// That of a broker with these options, which has `more` names.
-    pub fn of(options: &BrokerOptions, more: &[String]) -> Home {
+impl AutoTlsFiles {
+    /// Collects the broker's host names and addresses from `options`, plus the names in `more`.
+    pub fn of(options: &BrokerOptions, more: &[String]) -> AutoTlsFiles {
         let advertised = options
             .advertised_addr
             .iter()
@@ -56,7 +56,7 @@ impl Home {
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let named =
             ["localhost".to_owned(), machine].into_iter().chain(advertised).chain(more.to_vec());
-        // A machine may be called what no certificate can have; nobody connects to that.
+        // Skip host names that are not valid in a certificate.
         let named = named.filter_map(|name| ServerName::try_from(name).ok());
         let raft_addr = options.cluster.as_ref().map(|cluster| cluster.raft_addr);
         let bound = [options.broker_addr, options.http_addr].into_iter().chain(raft_addr);
@@ -71,42 +71,43 @@ impl Home {
                 true
             }
         });
-        Home { dir: options.data_dir.join("tls"), names }
+        AutoTlsFiles { dir: options.data_dir.join("tls"), names }
     }
 
-    /// The certificate that clients need.
+    /// Returns the path of the CA certificate, which clients need.
     pub fn authority(&self) -> PathBuf {
         self.dir.join("ca.pem")
     }
 
-    /// The certificate of this broker.
+    /// Returns the path of the broker's certificate.
     pub fn certificate(&self) -> PathBuf {
         self.dir.join("cert.pem")
     }
 
-    /// Its key.
+    /// Returns the path of the broker's private key.
     pub fn key(&self) -> PathBuf {
         self.dir.join("key.pem")
     }
 
-    /// The first administrator's token.
+    /// Returns the path of the bootstrap admin's token.
     pub fn token(&self) -> PathBuf {
         self.dir.join("bootstrap_admin.token")
     }
 
-    /// Makes what is not there or no longer good.
-    ///
-    /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) for a secret that cannot be used, and where one is
-    /// missing that was there; [`Exit::Refused`](crate::failure::Exit::Refused) for a file.
-    pub fn open(self, given: Option<&str>, now: WallMs) -> Result<(TokenKey, Maker), Failure> {
+    /// Creates or renews the TLS files and the admin token. Fails if the cluster secret is invalid,
+    /// or is missing although a CA certificate exists.
+    pub fn open(
+        self,
+        given: Option<&str>,
+        now: WallMs,
+    ) -> Result<(TokenKey, CertificateIssuer), Failure> {
         std::fs::create_dir_all(&self.dir).map_err(|error| {
             Failure::refused(format!("cannot make {}: {error}", self.dir.display()))
         })?;
         let secret = self.secret(given)?;
         let authority = secret.authority();
-        let found = files::find(&self.authority())?;
-        let is_ours = found.as_ref().is_some_and(|pem| authority.made(pem));
+        let found = files::read_if_exists(&self.authority())?;
+        let is_ours = found.as_ref().is_some_and(|pem| authority.owns_certificate(pem));
         if found.is_some() && !is_ours {
             tracing::warn!(
                 authority = %self.authority().display(),
@@ -114,30 +115,31 @@ impl Home {
                  the authority, and new tokens"
             );
         }
-        if !is_ours || found.is_none_or(|pem| is_old(&pem, now, AUTHORITY_LEFT_MS)) {
-            files::write(&self.authority(), &authority.certificate(now), For::Everybody)?;
+        if !is_ours || found.is_none_or(|pem| expires_soon(&pem, now, CA_RENEW_BEFORE_MS)) {
+            files::write(&self.authority(), &authority.certificate(now), FileReaders::All)?;
         }
 
         let text = secret.token_secret();
         let path = self.dir.join("jwt.secret");
-        if files::find(&path)?.as_deref() != Some(text.as_bytes()) {
-            files::write(&path, &text, For::Owner)?;
+        if files::read_if_exists(&path)?.as_deref() != Some(text.as_bytes()) {
+            files::write(&path, &text, FileReaders::Owner)?;
         }
         let tokens = TokenKey::new(&Zeroizing::new(text.as_bytes().to_vec()));
         let tokens = tokens.expect("a derived secret is long enough");
-        let found = files::find(&self.token())?.and_then(|token| String::from_utf8(token).ok());
-        let later = WallMs(now.0 + LEFT_MS);
+        let found =
+            files::read_if_exists(&self.token())?.and_then(|token| String::from_utf8(token).ok());
+        let later = WallMs(now.0 + RENEW_BEFORE_MS);
         if found.is_none_or(|token| tokens.verify(token.trim_end(), later).is_err()) {
-            let admin = Principal { kind: PrincipalKind::User, name: first_admin() };
-            let issued = tokens.issue(admin, now, TOKEN_MS, true);
-            files::write(&self.token(), &issued.token, For::Owner)?;
+            let admin = Principal { kind: PrincipalKind::User, name: bootstrap_admin() };
+            let issued = tokens.issue(admin, now, ADMIN_TOKEN_TTL_MS, true);
+            files::write(&self.token(), &issued.token, FileReaders::Owner)?;
         }
-        let maker = Maker { home: self, authority };
+        let maker = CertificateIssuer { tls_files: self, authority };
         maker.make_certificate(now)?;
         Ok((tokens, maker))
     }
 
-    /// The cluster's secret: as given, else as kept, else a new one.
+    /// Returns the configured cluster secret, else the stored one, else a newly generated one.
     fn secret(&self, given: Option<&str>) -> Result<ClusterSecret, Failure> {
         let path = self.dir.join("cluster_ca.secret");
         let read = |text: &str, source: &str| {
@@ -149,10 +151,10 @@ impl Home {
         if let Some(given) = given {
             return read(given, "DANUBE_CLUSTER_SECRET (cluster_secret)");
         }
-        if let Some(kept) = files::find(&path)? {
+        if let Some(kept) = files::read_if_exists(&path)? {
             return read(&String::from_utf8_lossy(&kept), &path.display().to_string());
         }
-        if files::find(&self.authority())?.is_some() {
+        if files::read_if_exists(&self.authority())?.is_some() {
             return Err(Failure::usage(format!(
                 "{} was made from a cluster's secret that is not given now",
                 self.authority().display()
@@ -163,23 +165,21 @@ impl Home {
             )));
         }
         let made = ClusterSecret::generate();
-        files::write(&path, made.expose(), For::Owner)?;
+        files::write(&path, made.expose(), FileReaders::Owner)?;
         Ok(made)
     }
 }
 
-impl Maker {
-    /// Makes the broker's certificate anew if clients would refuse it soon, or under one of its names.
-    ///
-    /// # Errors
-    /// [`Exit::Refused`](crate::failure::Exit::Refused) for a file.
+impl CertificateIssuer {
+    /// Reissues the broker's certificate if it is invalid, expires soon or lacks one of the
+    /// broker's names.
     pub fn make_certificate(&self, now: WallMs) -> Result<(), Failure> {
-        let Maker { home, authority } = self;
+        let CertificateIssuer { tls_files: home, authority } = self;
         let (certificate, key) = (home.certificate(), home.key());
-        let found = files::find(&certificate)?.zip(files::find(&key)?);
+        let found = files::read_if_exists(&certificate)?.zip(files::read_if_exists(&key)?);
         let found = found.and_then(|(certificate, key)| Certificate::read(&certificate, &key).ok());
-        let ca = files::find(&home.authority())?.unwrap_or_default();
-        let later = WallMs(now.0 + LEFT_MS);
+        let ca = files::read_if_exists(&home.authority())?.unwrap_or_default();
+        let later = WallMs(now.0 + RENEW_BEFORE_MS);
         let is_good = found.is_some_and(|found| {
             found.check(&ca, later).is_ok() && home.names.iter().all(|name| found.is_for(name))
         });
@@ -187,11 +187,11 @@ impl Maker {
             return Ok(());
         }
         let made = authority.issue(&home.names, now);
-        files::write(&key, &made.key, For::Owner)?;
-        files::write(&certificate, &made.certificate, For::Everybody)
+        files::write(&key, &made.key, FileReaders::Owner)?;
+        files::write(&certificate, &made.certificate, FileReaders::All)
     }
 }
 
-fn is_old(pem: &[u8], now: WallMs, left_ms: u64) -> bool {
+fn expires_soon(pem: &[u8], now: WallMs, left_ms: u64) -> bool {
     expiry(pem).is_ok_and(|expiry| expiry.0 < now.0 + left_ms)
 }

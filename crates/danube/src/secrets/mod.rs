@@ -1,15 +1,14 @@
-//! What a broker needs to know before it lets anybody in: its certificate, and what tokens are signed with.
+//! Loads or generates the broker's TLS certificate and token signing secret, and reloads the
+//! certificate when it changes.
 //!
-//! The configuration says where that comes from; it is read here, or made ([`auto`]), and read again when it
-//! changes ([`follow`]). `danube_keys` does the cryptography.
-//!
-//! Law: a secret that is missing or wrong ends the start; there is no way back to an open broker.
+//! Invariant: a missing or invalid secret fails startup; the broker never falls back to no
+//! authentication.
 
 mod auto;
 mod files;
-mod follow;
+mod reload;
 
-pub use follow::Follow;
+pub use reload::CertificateReloader;
 
 use crate::config::{Auth, Hidden, TokenSecret};
 use crate::failure::Failure;
@@ -19,12 +18,12 @@ use danube_keys::TokenKey;
 use std::time::SystemTime;
 use zeroize::Zeroizing;
 
-/// Reads or makes what `auth` asks for, and puts it into the options of the broker.
-///
-/// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage) for a given file that cannot be used,
-/// [`Exit::Refused`](crate::failure::Exit::Refused) where none can be written.
-pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, Failure> {
+/// Loads or generates the credentials for `auth` and stores them in `options`. Returns the
+/// certificate reloader if TLS is on.
+pub fn open(
+    auth: &Auth,
+    options: &mut BrokerOptions,
+) -> Result<Option<CertificateReloader>, Failure> {
     let (follow, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {
             let mut reached =
@@ -42,18 +41,24 @@ pub fn open(auth: &Auth, options: &mut BrokerOptions) -> Result<Option<Follow>, 
             return Ok(None);
         }
         Auth::AutoTls { cluster_secret, names, super_admins } => {
-            let home = auto::Home::of(options, names);
+            let home = auto::AutoTlsFiles::of(options, names);
             let (certificate, key) = (home.certificate(), home.key());
             let authority = home.authority();
             let (tokens, maker) = home.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
-            let super_admins = super_admins.iter().cloned().chain([auto::first_admin()]).collect();
-            (Follow::new(certificate, key, Some(maker))?, tokens, super_admins, Some(authority))
+            let super_admins =
+                super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
+            (
+                CertificateReloader::new(certificate, key, Some(maker))?,
+                tokens,
+                super_admins,
+                Some(authority),
+            )
         }
         Auth::Tls { cert, key, ca, secret, super_admins } => {
-            let follow = Follow::new(cert.clone(), key.clone(), None)?;
+            let follow = CertificateReloader::new(cert.clone(), key.clone(), None)?;
             if let Some(ca) = ca {
                 let pem = files::read(ca)?;
-                follow.tls().shown().check(&pem, now()).map_err(|error| {
+                follow.tls().certificate().check(&pem, now()).map_err(|error| {
                     let (cert, ca) = (cert.display(), ca.display());
                     Failure::usage(format!("{cert} does not go with {ca}: {error}"))
                 })?;

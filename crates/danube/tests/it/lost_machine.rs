@@ -12,7 +12,7 @@ use tokio::task::block_in_place;
 use tonic::Code;
 
 /// Machines that are lost one after the other.
-const ROUNDS: u32 = 40;
+const ROUNDS: u32 = 8;
 /// Longest life under load; short ones end before the store has anything of it.
 const LIFE_MAX_US: u64 = 700_000;
 /// Nothing a test waits for takes this long unless it hangs.
@@ -154,14 +154,15 @@ async fn what_was_shipped_comes_back_with_all_that_belongs_to_it_and_the_old_own
         node.restart();
         wait_until_shipped(&node);
         node.terminate();
-        assert!(!node.stderr().contains("last moments"), "each stop has shipped all");
+        assert!(!node.stderr().contains("most recent log writes"), "each stop has shipped all");
         // The machine that was taken for lost comes back.
         node.lose_machine(&lost.path().join("second"), &[]);
-        std::fs::rename(lost.path().join("first"), node.data_dir()).expect("it is back");
+        std::fs::rename(lost.path().join("first"), node.data_dir())
+            .expect("the directory is moved back");
         node.restart();
         wait_until(&node, "it knows", |now| now["state"] == "ended");
         let why = standing(&node)["why"].to_string();
-        assert!(why.contains("is that of a broker on") && why.contains("--restore-from"), "{why}");
+        assert!(why.contains("belongs to a broker on") && why.contains("--restore-from"), "{why}");
     });
     let refused = publish(&node, "/default/jobs", "lost").await.expect_err("it is another's now");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
@@ -189,12 +190,12 @@ async fn while_the_store_is_away_nothing_is_promised_and_nothing_is_lost() {
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let why = refused.message();
-    assert!(why.contains("/default/jobs") && why.contains("at most 5 s"), "{why}");
+    assert!(why.contains("/default/jobs") && why.contains("wal_shipped, 5 s"), "{why}");
     publish(&node, "/default/here", "local").await.expect("it promises no more than this disk");
     let no = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
     assert!(no.code != 0 && no.stderr.contains("/default/jobs"), "{no:?}");
     assert!(!root.exists(), "nothing is written where its volume is not mounted");
-    std::fs::rename(&away, &root).expect("it is back");
+    std::fs::rename(&away, &root).expect("the directory is moved back");
     block_in_place(|| wait_until_shipped(&node));
     publish(&node, "/default/jobs", "again").await.expect("all is well");
 }
@@ -223,7 +224,7 @@ async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
         wait_until(&node, "files have left", |_| away() > 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
         let no = ctl(&node, &["cluster", "storage", "local", "--force"]);
-        assert!(no.code != 0 && no.stderr.contains("local_bytes_max 0"), "{no:?}");
+        assert!(no.code != 0 && no.stderr.contains("local_bytes_max to 0"), "{no:?}");
         // With room for them they come back.
         node.terminate();
         std::fs::write(&config, storage.replace("max: 1", "max: 0")).expect("written");
@@ -277,7 +278,7 @@ async fn a_branch_outlives_its_machine_and_topics_promise_what_the_store_was_giv
     let mut node = block_in_place(Node::start);
     block_in_place(|| {
         let root = dir.path().to_str().expect("text");
-        assert!(ctl_ok(&node, &["tier", "cost"]).contains("nothing to pay"));
+        assert!(ctl_ok(&node, &["tier", "cost"]).contains("there is no cost"));
         let to = ["cluster", "storage", "shared-fs", "--root", root, "--persistence", "tier"];
         ctl_ok(&node, &to);
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);

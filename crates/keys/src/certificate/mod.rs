@@ -1,16 +1,16 @@
-//! Certificates: made by a cluster, read from files, shown to who connects.
+//! Issues, loads, verifies and serves TLS certificates.
 //!
-//! Law: a certificate is shown only together with the key that belongs to it.
+//! Invariant: a [`Certificate`] always holds the private key that matches it.
 
 mod authority;
 mod broker;
-mod shown;
+mod server;
 #[cfg(test)]
 mod tests;
 
-pub use authority::{Authority, Pem};
-pub use broker::{BrokerTrust, NoBroker};
-pub use shown::TlsServer;
+pub use authority::{ClusterCa, PemKeyPair};
+pub use broker::{BrokerTrust, PeerAuthError};
+pub use server::TlsServer;
 
 use danube_core::ids::WallMs;
 use rustls::crypto::CryptoProvider;
@@ -22,40 +22,36 @@ use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage};
 use zeroize::Zeroizing;
 
-/// Why a certificate cannot be shown.
+/// Why a TLS certificate cannot be loaded or fails verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// There is no certificate.
-    #[error("the certificate's file has no certificate in PEM form")]
+    #[error("the certificate file has no certificate in PEM form")]
     NoCertificate,
-    /// There is no key.
-    #[error("the key's file has no private key in PEM form")]
+    #[error("the key file has no private key in PEM form")]
     NoKey,
-    /// Half a file, or a kind that is unknown.
-    #[error("the certificate is damaged, or of a kind that cannot be used")]
+    #[error("the certificate is damaged or of an unsupported type")]
     Malformed,
-    /// They are not a pair.
     #[error("the key does not belong to the certificate")]
-    Apart,
-    /// Somebody else issued it.
+    KeyMismatch,
     #[error("the certificate was not issued by the given authority")]
-    Authority,
-    /// Brokers are both to each other.
-    #[error("the certificate is not for both servers and clients (its extended key usage)")]
+    UntrustedIssuer,
+    /// The certificate lacks a required extended key usage. Brokers act as both TLS servers and
+    /// clients to each other.
+    #[error(
+        "the certificate's extended key usage must allow both server and client authentication"
+    )]
     Usage,
-    /// It is somebody else's.
-    #[error("the certificate is for other names")]
+    #[error("the certificate is not valid for this host name")]
     Name,
-    /// Its time is over, or has not come.
-    #[error("the certificate is not valid now")]
+    #[error("the certificate has expired or is not valid yet")]
     Time,
 }
 
-/// A certificate with its key.
+/// A TLS certificate chain with its matching private key.
 #[derive(Clone)]
 pub struct Certificate {
     pem: (Vec<u8>, Zeroizing<Vec<u8>>),
-    shown: Arc<CertifiedKey>,
+    certified_key: Arc<CertifiedKey>,
     expires_at: WallMs,
 }
 
@@ -66,67 +62,71 @@ impl std::fmt::Debug for Certificate {
 }
 
 impl Certificate {
-    /// Reads a certificate, those of whoever stands between it and its authority, and its key.
+    /// Parses a PEM certificate chain (leaf first, then intermediates) and its PEM private key.
     ///
     /// # Errors
-    /// [`CertificateError`] unless all of it can be shown.
+    /// Fails if either is missing or malformed, or if the key does not match the leaf certificate.
     pub fn read(certificate: &[u8], key: &[u8]) -> Result<Certificate, CertificateError> {
         let chain = chain(certificate)?;
         let pem = (certificate.to_vec(), Zeroizing::new(key.to_vec()));
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;
         let expires_at = expires_at(&chain[0])?;
-        let shown =
-            CertifiedKey::from_der(chain, key, &cryptography()).map_err(|error| match error {
-                rustls::Error::InconsistentKeys(_) => CertificateError::Apart,
+        let certified_key = CertifiedKey::from_der(chain, key, &crypto_provider()).map_err(
+            |error| match error {
+                rustls::Error::InconsistentKeys(_) => CertificateError::KeyMismatch,
                 _ => CertificateError::Malformed,
-            })?;
-        Ok(Certificate { pem, shown: Arc::new(shown), expires_at })
+            },
+        )?;
+        Ok(Certificate { pem, certified_key: Arc::new(certified_key), expires_at })
     }
 
-    /// It and its key as PEM, for a connection that shows it.
+    /// Returns the certificate chain and private key as PEM, for use as a TLS client identity.
     pub fn identity(&self) -> (Vec<u8>, Vec<u8>) {
         (self.pem.0.clone(), self.pem.1.to_vec())
     }
 
-    /// When clients begin to refuse it.
+    /// Returns the certificate's expiry time (`notAfter`).
     pub fn expires_at(&self) -> WallMs {
         self.expires_at
     }
 
-    /// Whether clients accept it for `name`.
+    /// Returns whether the certificate is valid for the host name or IP address `name`.
     pub fn is_for(&self, name: &ServerName<'_>) -> bool {
-        self.read_again().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
+        self.parse_leaf().is_ok_and(|read| read.verify_is_valid_for_subject_name(name).is_ok())
     }
 
-    /// Whether clients that trust `authority` accept it at `now`.
+    /// Verifies the certificate as a TLS client would at `now`, trusting the PEM CA certificates in
+    /// `authority`. Does not check the host name.
     ///
     /// # Errors
-    /// [`CertificateError`] with the reason why they do not.
+    /// Returns the reason why a client would reject the certificate.
     pub fn check(&self, authority: &[u8], now: WallMs) -> Result<(), CertificateError> {
-        verify(&self.shown.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
+        verify(&self.certified_key.cert, &chain(authority)?, KeyUsage::server_auth(), now).map(drop)
     }
 
-    fn read_again(&self) -> Result<EndEntityCert<'_>, CertificateError> {
-        EndEntityCert::try_from(&self.shown.cert[0]).map_err(|_| CertificateError::Malformed)
+    fn parse_leaf(&self) -> Result<EndEntityCert<'_>, CertificateError> {
+        EndEntityCert::try_from(&self.certified_key.cert[0])
+            .map_err(|_| CertificateError::Malformed)
     }
 }
 
-/// The first of `shown`, if it comes from one of `trusted` and is good for `usage` at `now`.
+/// Verifies that the chain `presented` leads to a `trusted` CA and is valid for `usage` at `now`.
+/// Returns its leaf certificate.
 fn verify<'a>(
-    shown: &'a [CertificateDer<'a>],
+    presented: &'a [CertificateDer<'a>],
     trusted: &[CertificateDer<'_>],
     usage: KeyUsage,
     now: WallMs,
 ) -> Result<EndEntityCert<'a>, CertificateError> {
     let anchors: Vec<_> =
         trusted.iter().filter_map(|one| webpki::anchor_from_trusted_cert(one).ok()).collect();
-    let (first, between) = shown.split_first().ok_or(CertificateError::Malformed)?;
+    let (first, intermediates) = presented.split_first().ok_or(CertificateError::Malformed)?;
     let read = EndEntityCert::try_from(first).map_err(|_| CertificateError::Malformed)?;
     let time = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
     let checked = read.verify_for_usage(
         webpki::ALL_VERIFICATION_ALGS,
         &anchors,
-        between,
+        intermediates,
         time,
         usage,
         None,
@@ -138,25 +138,25 @@ fn verify<'a>(
             Err(CertificateError::Time)
         }
         Err(webpki::Error::RequiredEkuNotFoundContext(_)) => Err(CertificateError::Usage),
-        Err(_) => Err(CertificateError::Authority),
+        Err(_) => Err(CertificateError::UntrustedIssuer),
     }
 }
 
-/// What TLS computes with.
-#[expect(deprecated, reason = "the other provider wants a C build, which deny.toml forbids")]
-fn cryptography() -> CryptoProvider {
+/// Returns the rustls crypto provider, which is `ring`.
+#[expect(deprecated, reason = "aws-lc-rs needs a C build, which deny.toml forbids")]
+fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-/// When the first certificate in `pem` ends.
+/// Returns the expiry time of the first certificate in `pem`.
 ///
 /// # Errors
-/// [`CertificateError`] if there is none that can be read.
+/// Fails if `pem` contains no valid certificate.
 pub fn expiry(pem: &[u8]) -> Result<WallMs, CertificateError> {
     expires_at(&chain(pem)?[0])
 }
 
-/// At least one.
+/// Parses the certificates in `pem`. The result is never empty.
 fn chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     match chain {
@@ -165,7 +165,8 @@ fn chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
     }
 }
 
-/// The library keeps this to itself, but names it when it refuses a certificate for its age.
+/// Returns a certificate's `notAfter` time. webpki has no accessor for it, so this verifies at a
+/// far-future time and reads it from the expiry error.
 fn expires_at(certificate: &CertificateDer<'_>) -> Result<WallMs, CertificateError> {
     let read = EndEntityCert::try_from(certificate).map_err(|_| CertificateError::Malformed)?;
     let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));

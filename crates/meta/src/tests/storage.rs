@@ -1,4 +1,4 @@
-//! The storage as the consensus library judges it, and the stored form of its records.
+//! Runs openraft's storage test suite, and pins the stored format of Raft records.
 
 use super::*;
 use crate::types::{Entry, LogId, Membership, SnapshotMeta, Vote};
@@ -12,19 +12,21 @@ use tempfile::TempDir;
 
 struct Builder;
 
-impl StoreBuilder<crate::types::Types, Log, Machine, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Machine), crate::types::StorageError> {
+impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDir> for Builder {
+    async fn build(
+        &self,
+    ) -> Result<(TempDir, RaftLogStore, CatalogStateMachine), crate::types::StorageError> {
         let dir = tempfile::tempdir().expect("a directory");
-        let file = Arc::new(File::open(dir.path(), 0).expect("the file opens"));
-        let machine = Machine::load(Arc::clone(&file), Arc::new(Published::new()))
+        let file = Arc::new(CatalogFile::open(dir.path(), 0).expect("the file opens"));
+        let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::new(PublishedState::new()))
             .expect("the file is sound")
             .expect("there is no snapshot");
-        Ok((dir, Log::new(file), machine))
+        Ok((dir, RaftLogStore::new(file), machine))
     }
 }
 
 #[test]
-fn the_storage_does_what_the_consensus_library_expects() {
+fn storage_passes_the_openraft_suite() {
     Suite::test_all(Builder).expect("every case of its suite holds");
 }
 
@@ -37,8 +39,8 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(pinned: &str, reco
     assert_eq!(&serde_json::from_str::<T>(pinned).expect("our own JSON"), record);
 }
 
-/// The form of these records is the consensus library's; a changed line means that an update of it
-/// can no longer read the files of the last release.
+/// openraft defines the format of these records. A failure means that an openraft upgrade can no
+/// longer read the files of the last release.
 #[test]
 fn the_stored_form_of_the_records_is_pinned() {
     let pinned = include_str!("../../../../docs/formats/golden/raft-records.jsonl");
@@ -50,7 +52,7 @@ fn the_stored_form_of_the_records_is_pinned() {
     check(blank, &Entry { log_id: id(2, 7), payload: EntryPayload::Blank });
     let command =
         danube_catalog::change::Command::new(StartIncarnation {}.into(), WallMs(5)).encode();
-    let batch = Batch { commands: vec![command] };
+    let batch = CommandBatch { commands: vec![command] };
     check(commands, &Entry { log_id: id(2, 8), payload: EntryPayload::Normal(batch) });
     let alone =
         openraft::Membership::new(vec![[1].into()], BTreeMap::from([(1, BasicNode::default())]));

@@ -1,4 +1,4 @@
-//! `brokers connections`.
+//! `brokers connections`: lists the clients connected to a broker.
 
 use crate::args::topic_name;
 use crate::channel::{self, call};
@@ -13,58 +13,59 @@ use serde::Serialize;
 
 const LIMIT_DEFAULT: u32 = 100;
 
-/// Print who is connected to this broker, and what they do: who holds messages first
+/// List the clients connected to this broker, those with the most messages in flight first
 #[derive(Debug, clap::Args)]
 pub struct Connections {
-    /// Only who publishes to this topic or consumes from it
+    /// Show only clients that publish to or consume from this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
-    /// How many at most
+    /// Maximum number of connections to show
     #[arg(long, value_name = "COUNT", default_value_t = LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     limit: u32,
 }
 
-/// Who is connected.
+/// The client connections of a broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Connected {
-    /// Those that hold the most messages first, then those that came first.
-    connections: Vec<One>,
-    /// How many there are, told or not.
+pub struct ConnectionList {
+    /// Sorted by messages in flight (most first), then by connection time (oldest first).
+    connections: Vec<ClientConnection>,
+    /// Number of matching connections, including those beyond the limit.
     total: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct One {
-    /// Where it comes from, with the port.
+struct ClientConnection {
+    /// Remote address and port.
     address: String,
-    /// What the client calls itself; empty if it does not.
+    /// The name that the client reports for itself; empty if it reports none.
     client: String,
-    /// `native`, `compatible`, `administration` or `http`; empty before its first call.
+    /// Protocol in use: `native`, `compatible`, `administration` or `http`. Empty before the first
+    /// call.
     wire: String,
-    /// Whom its token names; empty where nobody is asked for one.
+    /// The principal in the client's token; empty if authentication is off.
     principal: String,
-    /// In milliseconds since 1970.
+    /// When the client connected, in milliseconds since the Unix epoch.
     since: u64,
-    /// Messages that it was given and has not settled; at most about a second old.
+    /// Messages delivered to the client and not yet acknowledged. Up to about a second out of date.
     in_flight: u64,
-    /// Some of the topics that it publishes to.
+    /// Topics that the client publishes to; may be truncated.
     publishes: Vec<String>,
-    /// How many there are.
+    /// Total number of topics that the client publishes to.
     publishes_total: u64,
-    /// Some of the subscriptions that it consumes.
-    consumes: Vec<Consumed>,
-    /// How many there are.
+    /// Subscriptions that the client consumes; may be truncated.
+    consumes: Vec<ConsumedSubscription>,
+    /// Total number of subscriptions that the client consumes.
     consumes_total: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Consumed {
+struct ConsumedSubscription {
     topic: String,
     subscription: String,
 }
 
 impl Operation for Connections {
-    type Output = Connected;
+    type Output = ConnectionList;
     const SPEC: Spec = Spec {
         path: ("brokers", "connections"),
         access: access::of("/danube.control.v1.Control/ListConnections"),
@@ -72,25 +73,27 @@ impl Operation for Connections {
         example: "--topic /default/jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Connected, OpError> {
+    async fn run(self, session: &Session) -> Result<ConnectionList, OpError> {
         let topic = self.topic.as_deref().map(topic_name).transpose()?;
         let topic = topic.map(|topic| topic.to_string());
         let request = ListConnectionsRequest { topic, limit: self.limit };
         let mut control = session.control().await?;
-        let answer = call(control.list_connections(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("cannot tell who is connected", &status))?;
-        let connections = answer.connections.into_iter().map(One::from).collect();
-        Ok(Connected { connections, total: answer.total })
+        let response = call(control.list_connections(request)).await;
+        let response =
+            response.map_err(|status| channel::error("failed to list connections", &status))?;
+        let connections = response.connections.into_iter().map(ClientConnection::from).collect();
+        Ok(ConnectionList { connections, total: response.total })
     }
 }
 
-impl From<Connection> for One {
-    fn from(wire: Connection) -> One {
+impl From<Connection> for ClientConnection {
+    fn from(wire: Connection) -> ClientConnection {
         let consumes = wire.consumes.into_iter();
-        let consumes =
-            consumes.map(|known| Consumed { topic: known.topic, subscription: known.subscription });
-        One {
+        let consumes = consumes.map(|consumed| ConsumedSubscription {
+            topic: consumed.topic,
+            subscription: consumed.subscription,
+        });
+        ClientConnection {
             address: wire.address,
             client: wire.client,
             wire: wire.wire,
@@ -105,50 +108,50 @@ impl From<Connection> for One {
     }
 }
 
-impl Output for Connected {
+impl Output for ConnectionList {
     fn text(&self) -> String {
         let mut table = Table::new(&[
             "FROM",
-            "AS",
+            "PRINCIPAL",
             "SINCE",
-            "WIRE",
+            "PROTOCOL",
             "CLIENT",
-            "HOLDS",
+            "IN FLIGHT",
             "PUBLISHES TO",
             "CONSUMES",
         ]);
-        for one in &self.connections {
-            let consumes = one.consumes.iter();
+        for connection in &self.connections {
+            let consumes = connection.consumes.iter();
             let consumes =
-                consumes.map(|known| format!("{} of {}", known.subscription, known.topic));
+                consumes.map(|consumed| format!("{} of {}", consumed.subscription, consumed.topic));
             table.row([
-                one.address.clone(),
-                or_none(&one.principal),
-                time(one.since),
-                or_none(&one.wire),
-                or_none(&one_line(&one.client)),
-                one.in_flight.to_string(),
-                some_of(one.publishes.clone(), one.publishes_total),
-                some_of(consumes.collect(), one.consumes_total),
+                connection.address.clone(),
+                or_dash(&connection.principal),
+                time(connection.since),
+                or_dash(&connection.wire),
+                or_dash(&one_line(&connection.client)),
+                connection.in_flight.to_string(),
+                join_truncated(connection.publishes.clone(), connection.publishes_total),
+                join_truncated(consumes.collect(), connection.consumes_total),
             ]);
         }
         table.render()
     }
 
     fn notes(&self) -> Vec<String> {
-        let (told, total) = (self.connections.len() as u64, self.total);
-        let more = format!("{told} of {total} connections are shown; --limit shows more");
-        (told < total).then_some(more).into_iter().collect()
+        let (shown, total) = (self.connections.len() as u64, self.total);
+        let more = format!("{shown} of {total} connections are shown; --limit shows more");
+        (shown < total).then_some(more).into_iter().collect()
     }
 }
 
-fn or_none(text: &str) -> String {
+fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
-fn some_of(named: Vec<String>, total: u64) -> String {
+fn join_truncated(named: Vec<String>, total: u64) -> String {
     match total.saturating_sub(named.len() as u64) {
-        0 => or_none(&named.join(", ")),
+        0 => or_dash(&named.join(", ")),
         more => format!("{} and {more} more", named.join(", ")),
     }
 }
@@ -160,8 +163,8 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_is_not_named_is_counted() {
-        let worker = One::from(Connection {
+    fn truncated_lists_show_the_remaining_count() {
+        let worker = ClientConnection::from(Connection {
             address: "10.0.0.7:4711".into(),
             client: "tonic/0.14\n".into(),
             wire: "native".into(),
@@ -175,13 +178,15 @@ mod tests {
             consumes_total: 3,
             ..Connection::default()
         });
-        let silent =
-            One::from(Connection { address: "10.0.0.8:1".into(), ..Connection::default() });
-        let connected = Connected { connections: vec![worker, silent], total: 9 };
+        let silent = ClientConnection::from(Connection {
+            address: "10.0.0.8:1".into(),
+            ..Connection::default()
+        });
+        let connected = ConnectionList { connections: vec![worker, silent], total: 9 };
         expect![[r#"
-            FROM           AS      SINCE                     WIRE    CLIENT        HOLDS  PUBLISHES TO  CONSUMES
-            10.0.0.7:4711  worker  2026-11-30T12:00:00.250Z  native  tonic/0.14\n  12     -             workers of /default/jobs and 2 more
-            10.0.0.8:1     -       1970-01-01T00:00:00.000Z  -       -             0      -             -"#]].assert_eq(&connected.text());
+            FROM           PRINCIPAL  SINCE                     PROTOCOL  CLIENT        IN FLIGHT  PUBLISHES TO  CONSUMES
+            10.0.0.7:4711  worker     2026-11-30T12:00:00.250Z  native    tonic/0.14\n  12         -             workers of /default/jobs and 2 more
+            10.0.0.8:1     -          1970-01-01T00:00:00.000Z  -         -             0          -             -"#]].assert_eq(&connected.text());
         expect!["2 of 9 connections are shown; --limit shows more"]
             .assert_eq(&connected.notes().join("\n"));
     }

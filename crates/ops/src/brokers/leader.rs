@@ -1,4 +1,4 @@
-//! `brokers leader-broker`.
+//! `brokers leader-broker`: shows the cluster leader.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,18 +9,18 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print which broker leads
+/// Show which broker is the cluster leader
 #[derive(Debug, clap::Args)]
 pub struct Leader {}
 
-/// The broker that leads.
+/// The current leader of the cluster.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Leading {
+pub struct LeaderInfo {
     leader: String,
 }
 
 impl Operation for Leader {
-    type Output = Leading;
+    type Output = LeaderInfo;
     const SPEC: Spec = Spec {
         path: ("brokers", "leader-broker"),
         access: access::of("/danube_admin.BrokerAdmin/GetLeaderBroker"),
@@ -28,15 +28,16 @@ impl Operation for Leader {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Leading, OpError> {
+    async fn run(self, session: &Session) -> Result<LeaderInfo, OpError> {
         let mut brokers = session.brokers().await?;
-        let answer = call(brokers.get_leader_broker(Empty {})).await;
-        let answer = answer.map_err(|status| channel::error("no leader is known", &status))?;
-        Ok(Leading { leader: answer.leader })
+        let response = call(brokers.get_leader_broker(Empty {})).await;
+        let response =
+            response.map_err(|status| channel::error("failed to find the leader", &status))?;
+        Ok(LeaderInfo { leader: response.leader })
     }
 }
 
-impl Output for Leading {
+impl Output for LeaderInfo {
     fn text(&self) -> String {
         format!("Leader: {}", self.leader)
     }

@@ -1,6 +1,6 @@
-//! `brokers moves`.
+//! `brokers moves`: lists topic moves in progress.
 
-use crate::cluster::describe;
+use crate::describe_cluster::describe;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
@@ -12,20 +12,20 @@ use danube_wire::proto::control::TopicMove;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the topics that are on their way to another broker, and what each waits for
+/// List the topics that are moving to another broker, and what each move is waiting for
 #[derive(Debug, clap::Args)]
 pub struct Moves {}
 
-/// Topics that are on their way.
+/// Topic moves in progress.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Moving {
+pub struct MovesInProgress {
     total: u64,
-    /// The first hundred.
-    moves: Vec<Move>,
+    /// The first 100 moves.
+    moves: Vec<PendingMove>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Move {
+struct PendingMove {
     topic: String,
     from: u64,
     to: u64,
@@ -34,7 +34,7 @@ struct Move {
 }
 
 impl Operation for Moves {
-    type Output = Moving;
+    type Output = MovesInProgress;
     const SPEC: Spec = Spec {
         path: ("brokers", "moves"),
         access: access::of("/danube.control.v1.Control/DescribeCluster"),
@@ -42,23 +42,26 @@ impl Operation for Moves {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Moving, OpError> {
-        let told = describe(session).await?;
-        let one = |TopicMove { topic, from, to, waits_for, since_ms }| Move {
+    async fn run(self, session: &Session) -> Result<MovesInProgress, OpError> {
+        let cluster = describe(session).await?;
+        let convert = |TopicMove { topic, from, to, waits_for, since_ms }| PendingMove {
             topic,
             from,
             to,
             waits_for,
             since: since_ms.map(|ms| Rfc3339(WallMs(ms)).to_string()),
         };
-        Ok(Moving { total: told.moves_total, moves: told.moves.into_iter().map(one).collect() })
+        Ok(MovesInProgress {
+            total: cluster.moves_total,
+            moves: cluster.moves.into_iter().map(convert).collect(),
+        })
     }
 }
 
-impl Output for Moving {
+impl Output for MovesInProgress {
     fn text(&self) -> String {
         let mut table = Table::new(&["TOPIC", "FROM", "TO", "SINCE", "WAITS FOR"]);
-        for Move { topic, from, to, waits_for, since } in &self.moves {
+        for PendingMove { topic, from, to, waits_for, since } in &self.moves {
             table.row([
                 topic.clone(),
                 from.to_string(),
@@ -68,8 +71,8 @@ impl Output for Moving {
             ]);
         }
         match self.total {
-            0 => "no topic moves".to_owned(),
-            total => format!("{}\n{total} on their way", table.render()),
+            0 => "no topics are moving".to_owned(),
+            total => format!("{}\n{total} moves in progress", table.render()),
         }
     }
 }

@@ -1,18 +1,18 @@
-//! `diff`: what an apply would change.
+//! `diff`: shows what `apply` would change.
 
 use super::files::ManifestArgs;
-use super::plan::{How, Plan, ask};
+use super::plan::{ApplyOptions, Plan, submit_manifest};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
-/// Print what differs from a manifest; exit code 1 when something does
+/// Show how the cluster differs from a manifest; exits with code 1 if it differs
 #[derive(Debug, clap::Args)]
 pub struct Diff {
     #[command(flatten)]
     manifest: ManifestArgs,
-    /// Count what the same owner declared before and declares no longer
+    /// Include objects that the same owner declared earlier and no longer declares
     #[arg(long)]
     prune: bool,
 }
@@ -27,8 +27,8 @@ impl Operation for Diff {
     };
 
     async fn run(self, session: &Session) -> Result<Plan, OpError> {
-        let how = How { dry_run: true, prune: self.prune, ..How::default() };
-        let mut plan = ask(&self.manifest, how, session).await?;
+        let options = ApplyOptions { dry_run: true, prune: self.prune, ..ApplyOptions::default() };
+        let mut plan = submit_manifest(&self.manifest, options, session).await?;
         plan.is_diff = true;
         Ok(plan)
     }

@@ -1,4 +1,4 @@
-//! `namespaces list`.
+//! `namespaces list`: lists namespace names.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,17 +9,17 @@ use danube_wire::proto::danube_admin::Empty;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the names of all namespaces
+/// List the names of all namespaces
 #[derive(Debug, clap::Args)]
 pub struct List {}
 
-/// Names, in order.
+/// Namespace names, sorted.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Names(Vec<String>);
+pub struct NamespaceNames(Vec<String>);
 
 impl Operation for List {
-    type Output = Names;
+    type Output = NamespaceNames;
     const SPEC: Spec = Spec {
         path: ("namespaces", "list"),
         access: access::of("/danube_admin.BrokerAdmin/ListNamespaces"),
@@ -27,24 +27,25 @@ impl Operation for List {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Names, OpError> {
-        names(session).await.map(Names)
+    async fn run(self, session: &Session) -> Result<NamespaceNames, OpError> {
+        names(session).await.map(NamespaceNames)
     }
 }
 
-impl Output for Names {
+impl Output for NamespaceNames {
     fn text(&self) -> String {
         self.0.join("\n")
     }
 }
 
-/// The names of all namespaces.
+/// Fetches the names of all namespaces.
 ///
 /// # Errors
-/// What the broker said, or that it cannot be reached.
+/// If the broker rejects the request or cannot be reached.
 pub async fn names(session: &Session) -> Result<Vec<String>, OpError> {
     let mut brokers = session.brokers().await?;
-    let answer = call(brokers.list_namespaces(Empty {})).await;
-    let answer = answer.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
-    Ok(answer.namespaces)
+    let response = call(brokers.list_namespaces(Empty {})).await;
+    let response =
+        response.map_err(|status| channel::error("namespaces cannot be listed", &status))?;
+    Ok(response.namespaces)
 }

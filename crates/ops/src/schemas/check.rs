@@ -1,12 +1,12 @@
-//! `schemas check`: would this version be taken, and if not, what breaks for whom?
+//! `schemas check`: tests a definition for compatibility without registering it.
 
 use super::definition::{DefinitionArg, SubjectArg};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
 use crate::view;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_core::Compatibility;
 use danube_core::schema::{JsonLevel, ProtobufLevel};
@@ -15,48 +15,48 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Say whether a definition may follow the versions of a subject, and what it would break; nothing
-/// is registered, and the exit code is 1 when it may not
+/// Check whether a definition is compatible with a subject's versions and show what it would break,
+/// without registering it; exits with code 1 if it is incompatible
 #[derive(Debug, clap::Args)]
 pub struct Check {
     #[command(flatten)]
     subject: SubjectArg,
     #[command(flatten)]
     definition: DefinitionArg,
-    /// Under this mode instead of the subject's
-    #[arg(long, value_name = "MODE", value_parser = words::compatibility())]
+    /// Compatibility mode to use instead of the subject's
+    #[arg(long, value_name = "MODE", value_parser = choices::compatibility())]
     mode: Option<String>,
-    /// At this level instead of the subject's
-    #[arg(long, value_name = "LEVEL", value_parser = words::json_level())]
+    /// JSON Schema strictness level to use instead of the subject's
+    #[arg(long, value_name = "LEVEL", value_parser = choices::json_level())]
     json_level: Option<String>,
-    /// At this level instead of the subject's
-    #[arg(long, value_name = "LEVEL", value_parser = words::protobuf_level())]
+    /// Protobuf strictness level to use instead of the subject's
+    #[arg(long, value_name = "LEVEL", value_parser = choices::protobuf_level())]
     protobuf_level: Option<String>,
 }
 
-/// The verdict.
+/// The result of a schema compatibility check.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Verdict {
+pub struct CompatibilityReport {
     subject: String,
     compatible: bool,
     mode: String,
     json_level: String,
     protobuf_level: String,
-    /// The versions it was held against.
+    /// The versions that the definition was checked against.
     versions: Vec<u32>,
-    /// It is this version already.
+    /// The existing version that the definition is equivalent to, if any.
     same_as: Option<u32>,
-    breaks: Vec<Break>,
-    warnings: Vec<Warning>,
-    /// There are more than are listed.
+    breaks: Vec<Incompatibility>,
+    warnings: Vec<CompatibilityWarning>,
+    /// Whether more problems were found than are listed.
     truncated: bool,
     fingerprint: String,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Break {
+struct Incompatibility {
     version: u32,
-    /// `new_reads_old` or `old_reads_new`.
+    /// The direction that fails: `new_reads_old` (backward) or `old_reads_new` (forward).
     direction: String,
     path: String,
     rule: String,
@@ -67,7 +67,7 @@ struct Break {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Warning {
+struct CompatibilityWarning {
     version: u32,
     path: String,
     rule: String,
@@ -75,7 +75,7 @@ struct Warning {
 }
 
 impl Operation for Check {
-    type Output = Verdict;
+    type Output = CompatibilityReport;
     const SPEC: Spec = Spec {
         path: ("schemas", "check"),
         access: access::of("/danube.control.v1.Control/CheckSchema"),
@@ -83,7 +83,7 @@ impl Operation for Check {
         example: "order-events --schema-type avro --file order.avsc --mode full",
     };
 
-    async fn run(self, session: &Session) -> Result<Verdict, OpError> {
+    async fn run(self, session: &Session) -> Result<CompatibilityReport, OpError> {
         let subject = self.subject.name()?;
         let (schema_type, definition) = self.definition.read()?;
         let mode: Option<Compatibility> = self.mode.as_deref().map(str::parse).transpose()?;
@@ -99,19 +99,19 @@ impl Operation for Check {
             protobuf_level: protobuf.map(|level| level.to_string()),
         };
         let mut control = session.control().await?;
-        let answer = call(control.check_schema(request)).await.map_err(|status| {
+        let response = call(control.check_schema(request)).await.map_err(|status| {
             channel::error(
                 &format!("subject `{subject}`: the definition cannot be checked"),
                 &status,
             )
         })?;
-        Ok(Verdict::of(subject.to_string(), answer))
+        Ok(CompatibilityReport::from_proto(subject.to_string(), response))
     }
 }
 
-impl Verdict {
-    fn of(subject: String, wire: CheckSchemaResponse) -> Verdict {
-        Verdict {
+impl CompatibilityReport {
+    fn from_proto(subject: String, wire: CheckSchemaResponse) -> CompatibilityReport {
+        CompatibilityReport {
             subject,
             compatible: wire.compatible,
             mode: wire.compatibility_mode,
@@ -119,11 +119,11 @@ impl Verdict {
             protobuf_level: wire.protobuf_level,
             versions: wire.versions,
             same_as: wire.same_as,
-            breaks: wire.breaks.into_iter().map(Break::from).collect(),
+            breaks: wire.breaks.into_iter().map(Incompatibility::from).collect(),
             warnings: wire
                 .warnings
                 .into_iter()
-                .map(|wire| Warning {
+                .map(|wire| CompatibilityWarning {
                     version: wire.version,
                     path: wire.path,
                     rule: wire.rule,
@@ -138,7 +138,7 @@ impl Verdict {
     fn headline(&self) -> String {
         let subject = &self.subject;
         if let Some(version) = self.same_as {
-            return format!("compatible: it means the same as version {version} of {subject}");
+            return format!("compatible: equivalent to version {version} of {subject}");
         }
         let against = match self.versions.as_slice() {
             [] => "which has no versions yet".to_owned(),
@@ -150,9 +150,9 @@ impl Verdict {
     }
 }
 
-impl From<SchemaBreak> for Break {
-    fn from(wire: SchemaBreak) -> Break {
-        Break {
+impl From<SchemaBreak> for Incompatibility {
+    fn from(wire: SchemaBreak) -> Incompatibility {
+        Incompatibility {
             version: wire.version,
             direction: wire.direction,
             path: wire.path,
@@ -165,8 +165,8 @@ impl From<SchemaBreak> for Break {
     }
 }
 
-/// Who cannot read whom, as a heading.
-fn for_whom(direction: &str) -> &str {
+/// Returns the heading that says which readers cannot read which data.
+fn direction_heading(direction: &str) -> &str {
     match direction {
         "new_reads_old" => "readers of the new schema cannot read what was written with",
         "old_reads_new" => "what is written with the new schema cannot be read by readers of",
@@ -174,7 +174,7 @@ fn for_whom(direction: &str) -> &str {
     }
 }
 
-impl Output for Verdict {
+impl Output for CompatibilityReport {
     fn text(&self) -> String {
         let mut lines = vec![self.headline()];
         let mut heading = None;
@@ -183,9 +183,13 @@ impl Output for Verdict {
             if heading != Some(own) {
                 heading = Some(own);
                 lines.push(String::new());
-                lines.push(format!("{} version {}:", for_whom(&found.direction), found.version));
+                lines.push(format!(
+                    "{} version {}:",
+                    direction_heading(&found.direction),
+                    found.version
+                ));
             }
-            let path = if found.path.is_empty() { "(the top)" } else { &found.path };
+            let path = if found.path.is_empty() { "(root)" } else { &found.path };
             lines.push(format!("  {path}  [{}]", found.rule));
             if !(found.old.is_empty() && found.new.is_empty()) {
                 for (sign, text) in [("-", &found.old), ("+", &found.new)] {
@@ -211,7 +215,7 @@ impl Output for Verdict {
 
     fn notes(&self) -> Vec<String> {
         match self.truncated {
-            true => vec!["there is more than is listed; mend these first".to_owned()],
+            true => vec!["more problems were found than are listed; fix these first".to_owned()],
             false => Vec::new(),
         }
     }
@@ -220,9 +224,9 @@ impl Output for Verdict {
         let count = self.breaks.len();
         (!self.compatible).then(|| {
             format!(
-                "subject `{}` would not take it: {count} {}",
+                "subject `{}` would reject the definition: {count} {}",
                 self.subject,
-                if count == 1 { "break" } else { "breaks" }
+                if count == 1 { "incompatibility" } else { "incompatibilities" }
             )
         })
     }
@@ -235,7 +239,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_verdict_reads_like_a_diff() {
+    fn the_report_is_rendered_as_a_diff() {
         let found = |version: u32, direction: &str, path: &str, old: &str, new: &str| SchemaBreak {
             version,
             direction: direction.into(),
@@ -264,7 +268,7 @@ mod tests {
             versions: vec![1, 2],
             ..Default::default()
         };
-        let verdict = Verdict::of("orders".into(), wire);
+        let verdict = CompatibilityReport::from_proto("orders".into(), wire);
         expect![[r#"
             INCOMPATIBLE: orders (2 versions, 1 to 2), mode full
 
@@ -273,7 +277,7 @@ mod tests {
                 - long
                 + int
                 a long does not fit an int
-              (the top)  [type_changed]
+              (root)  [type_changed]
                 - (absent)
                 + int
                 a long does not fit an int
@@ -290,11 +294,11 @@ mod tests {
         .assert_eq(&verdict.text());
         assert_eq!(
             verdict.refused().as_deref(),
-            Some("subject `orders` would not take it: 3 breaks")
+            Some("subject `orders` would reject the definition: 3 incompatibilities")
         );
         let fine = CheckSchemaResponse { compatible: true, same_as: Some(3), ..Default::default() };
-        let fine = Verdict::of("orders".into(), fine);
-        assert_eq!(fine.text(), "compatible: it means the same as version 3 of orders");
+        let fine = CompatibilityReport::from_proto("orders".into(), fine);
+        assert_eq!(fine.text(), "compatible: equivalent to version 3 of orders");
         assert_eq!(fine.refused(), None);
     }
 }

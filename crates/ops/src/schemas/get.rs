@@ -1,4 +1,4 @@
-//! `schemas get`.
+//! `schemas get`: prints one schema version.
 
 use super::at_seconds;
 use crate::channel::{self, call};
@@ -14,28 +14,28 @@ use danube_wire::proto::danube_schema::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print a version of a schema: the latest, or the one with that number
+/// Print the latest or a specific version of a schema
 #[derive(Debug, clap::Args)]
 pub struct Get {
     #[command(flatten)]
-    which: Which,
-    /// The version [default: the latest]
+    which: SchemaSelector,
+    /// Version number [default: the latest]
     #[arg(long, value_name = "N")]
     version: Option<u32>,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Which {
-    /// The subject
+struct SchemaSelector {
+    /// Subject name
     #[arg(long, value_name = "SUBJECT")]
     subject: Option<String>,
-    /// The id that messages carry
+    /// Schema ID, as carried by messages
     #[arg(long, value_name = "ID")]
     id: Option<u64>,
 }
 
-/// One version of a subject.
+/// One version of a schema subject.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Version {
     subject: String,
@@ -45,11 +45,11 @@ pub struct Version {
     compatibility_mode: String,
     fingerprint: String,
     created_by: String,
-    /// In seconds since 1970.
+    /// Registration time, in seconds since the Unix epoch.
     created_at: u64,
     description: String,
     tags: Vec<String>,
-    /// Exactly as it was registered.
+    /// The definition, exactly as it was registered.
     definition: String,
 }
 
@@ -64,14 +64,14 @@ impl Operation for Get {
 
     async fn run(self, session: &Session) -> Result<Version, OpError> {
         let mut schemas = session.schemas().await?;
-        let doing = match (&self.which.subject, self.which.id) {
+        let description = match (&self.which.subject, self.which.id) {
             (Some(subject), None) => {
                 format!("schema of subject `{}`", SubjectName::parse(subject)?)
             }
             (None, Some(id)) => format!("schema with id `{id}`"),
             _ => return Err(OpError::usage("give either --subject or --id")),
         };
-        let failed = |status| channel::error(&format!("{doing} cannot be read"), &status);
+        let failed = |status| channel::error(&format!("{description} cannot be read"), &status);
         let latest = match (self.which.subject, self.which.id) {
             (Some(subject), _) => {
                 let request = GetLatestSchemaRequest { subject };

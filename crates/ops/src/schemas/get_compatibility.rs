@@ -1,4 +1,4 @@
-//! `schemas get-compatibility`.
+//! `schemas get-compatibility`: shows a subject's compatibility settings.
 
 use super::definition::SubjectArg;
 use crate::channel::{self, call};
@@ -10,16 +10,16 @@ use danube_wire::proto::control::DescribeSubjectRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a subject promises about its versions, and which topics depend on it
+/// Show a subject's compatibility mode and versions, and the topics that use it
 #[derive(Debug, clap::Args)]
 pub struct GetCompatibility {
     #[command(flatten)]
     subject: SubjectArg,
 }
 
-/// The promise.
+/// A subject's compatibility settings, its versions and the topics that use it.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Promise {
+pub struct SubjectCompatibility {
     subject: String,
     schema_id: u64,
     schema_type: String,
@@ -31,7 +31,7 @@ pub struct Promise {
 }
 
 impl Operation for GetCompatibility {
-    type Output = Promise;
+    type Output = SubjectCompatibility;
     const SPEC: Spec = Spec {
         path: ("schemas", "get-compatibility"),
         access: access::of("/danube.control.v1.Control/DescribeSubject"),
@@ -39,14 +39,14 @@ impl Operation for GetCompatibility {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<Promise, OpError> {
+    async fn run(self, session: &Session) -> Result<SubjectCompatibility, OpError> {
         let subject = self.subject.name()?;
         let mut control = session.control().await?;
         let request = DescribeSubjectRequest { subject: subject.to_string() };
         let wire = call(control.describe_subject(request)).await.map_err(|status| {
             channel::error(&format!("subject `{subject}` cannot be described"), &status)
         })?;
-        Ok(Promise {
+        Ok(SubjectCompatibility {
             subject: wire.subject,
             schema_id: wire.schema_id,
             schema_type: wire.schema_type,
@@ -59,7 +59,7 @@ impl Operation for GetCompatibility {
     }
 }
 
-/// The mode, with the level where the language has one.
+/// Formats a compatibility mode, with the strictness level if the schema language has one.
 pub(super) fn with_level(
     mode: &str,
     schema_type: Option<&str>,
@@ -74,7 +74,7 @@ pub(super) fn with_level(
     }
 }
 
-impl Output for Promise {
+impl Output for SubjectCompatibility {
     fn text(&self) -> String {
         let versions: Vec<String> = self.versions.iter().map(u32::to_string).collect();
         let mode = with_level(

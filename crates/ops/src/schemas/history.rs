@@ -1,4 +1,4 @@
-//! `schemas history`: who changed what, and when.
+//! `schemas history`: shows the change history of a subject or of a topic's schema settings.
 
 use super::or_dash;
 use crate::channel::{self, call};
@@ -14,25 +14,26 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Print who changed a subject, or how a topic validates: when, and from what to what
+/// Show the change history of a subject, or of a topic's schema settings: who changed what and
+/// when, with old and new values
 #[derive(Debug, clap::Args)]
 pub struct History {
-    /// The subject, also one that was deleted
+    /// Subject name; a deleted subject also has a history
     #[arg(value_name = "SUBJECT", required_unless_present = "topic")]
     subject: Option<String>,
-    /// A topic instead: who changed its subject and its validation
+    /// Show changes to this topic's subject and validation policy instead
     #[arg(long, value_name = "TOPIC", conflicts_with = "subject")]
     topic: Option<String>,
 }
 
-/// Oldest first; the latest 200.
+/// The latest 200 schema changes, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Entries(Vec<Entry>);
+pub struct SchemaChanges(Vec<SchemaChange>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Entry {
-    /// In milliseconds since 1970.
+struct SchemaChange {
+    /// Time of the change, in milliseconds since the Unix epoch.
     at: u64,
     by: String,
     event: String,
@@ -43,7 +44,7 @@ struct Entry {
 }
 
 impl Operation for History {
-    type Output = Entries;
+    type Output = SchemaChanges;
     const SPEC: Spec = Spec {
         path: ("schemas", "history"),
         access: access::of("/danube.control.v1.Control/ListSchemaHistory"),
@@ -51,7 +52,7 @@ impl Operation for History {
         example: "order-events",
     };
 
-    async fn run(self, session: &Session) -> Result<Entries, OpError> {
+    async fn run(self, session: &Session) -> Result<SchemaChanges, OpError> {
         let subject = self.subject.as_deref().map(SubjectName::parse).transpose()?;
         let topic = self.topic.as_deref().map(TopicName::parse).transpose()?;
         let request = ListSchemaHistoryRequest {
@@ -59,20 +60,20 @@ impl Operation for History {
             topic: topic.map(|name| name.to_string()),
         };
         let mut control = session.control().await?;
-        let answer = call(control.list_schema_history(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the history cannot be read", &status))?;
-        Ok(Entries(answer.entries.into_iter().map(Entry::from).collect()))
+        let response = call(control.list_schema_history(request)).await;
+        let response =
+            response.map_err(|status| channel::error("the history cannot be read", &status))?;
+        Ok(SchemaChanges(response.entries.into_iter().map(SchemaChange::from).collect()))
     }
 }
 
-impl From<SchemaHistoryEntry> for Entry {
-    fn from(wire: SchemaHistoryEntry) -> Entry {
+impl From<SchemaHistoryEntry> for SchemaChange {
+    fn from(wire: SchemaHistoryEntry) -> SchemaChange {
         let value = |text: String| match text.is_empty() {
             true => Value::Null,
             false => serde_json::from_str(&text).unwrap_or(Value::String(text)),
         };
-        Entry {
+        SchemaChange {
             at: wire.at,
             by: wire.by,
             event: wire.event,
@@ -84,8 +85,8 @@ impl From<SchemaHistoryEntry> for Entry {
     }
 }
 
-/// A document on one line, without its punctuation.
-fn shown(value: &Value) -> String {
+/// Formats a JSON value on one line, with object fields as `key=value`.
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => one_line(text),
@@ -100,7 +101,7 @@ fn shown(value: &Value) -> String {
     }
 }
 
-impl Output for Entries {
+impl Output for SchemaChanges {
     fn text(&self) -> String {
         let mut table = Table::new(&["WHEN", "BY", "EVENT", "WHAT", "FROM", "TO"]);
         for entry in &self.0 {
@@ -114,8 +115,8 @@ impl Output for Entries {
                 or_dash(&entry.by),
                 entry.event.clone(),
                 or_dash(&what),
-                or_dash(&shown(&entry.from)),
-                or_dash(&shown(&entry.to)),
+                or_dash(&format_value(&entry.from)),
+                or_dash(&format_value(&entry.to)),
             ]);
         }
         table.render()
@@ -130,7 +131,7 @@ mod tests {
     #[test]
     fn a_history_is_a_table() {
         let wire = |event: &str, version, topic: Option<&str>, from: &str, to: &str| {
-            Entry::from(SchemaHistoryEntry {
+            SchemaChange::from(SchemaHistoryEntry {
                 at: 1_796_040_000_250,
                 by: "ann from 10.0.0.7".into(),
                 event: event.into(),
@@ -140,7 +141,7 @@ mod tests {
                 topic: topic.map(Into::into),
             })
         };
-        let entries = Entries(vec![
+        let entries = SchemaChanges(vec![
             wire("registered", Some(1), None, "", "\"sha256:ab\""),
             wire("compatibility_set", None, None, r#"{"mode":"backward"}"#, r#"{"mode":"full"}"#),
             wire(

@@ -1,51 +1,52 @@
-//! `security check`.
+//! `security check`: explains an authorization decision.
 
-use super::{Grant, place};
+use super::{Grant, format_scope};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::control::CheckAccessRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Tell whether somebody may do something, and which binding says so or what would
+/// Check whether a principal has a permission, and show the binding that grants it or the roles
+/// that would
 #[derive(Debug, clap::Args)]
 pub struct Check {
-    /// Who: `user:ann` or `service_account:shop`
+    /// Principal to check: `user:ann` or `service_account:shop`
     #[arg(long, value_name = "PRINCIPAL")]
     principal: String,
-    /// What it takes
-    #[arg(long, value_name = "PERMISSION", value_parser = words::permission())]
+    /// Permission to check
+    #[arg(long, value_name = "PERMISSION", value_parser = choices::permission())]
     permission: String,
-    /// A topic, `/agents/tasks`, or a namespace, `agents`; the cluster where it is left out
+    /// Topic (`/agents/tasks`) or namespace (`agents`) to check on; the cluster if omitted
     #[arg(long, value_name = "RESOURCE", default_value = "")]
     resource: String,
 }
 
-/// Whether somebody may do something.
+/// The result of checking whether a principal has a permission.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Verdict {
-    /// Who.
+pub struct AccessDecision {
+    /// The principal that was checked.
     principal: String,
-    /// What it takes.
+    /// The permission that was checked.
     permission: String,
-    /// On what; empty for the cluster.
+    /// The topic or namespace that was checked; empty for the cluster.
     resource: String,
-    /// Whether they may.
+    /// Whether the principal has the permission.
     allowed: bool,
-    /// Whether the broker's configuration allows them everything.
+    /// Whether the broker's configuration gives the principal full access.
     by_configuration: bool,
-    /// The bindings that allow it.
+    /// The bindings that grant the permission.
     grants: Vec<Grant>,
-    /// Roles that would, if a binding gave one there.
+    /// Roles that would grant the permission if they were bound on this resource.
     roles: Vec<String>,
 }
 
 impl Operation for Check {
-    type Output = Verdict;
+    type Output = AccessDecision;
     const SPEC: Spec = Spec {
         path: ("security", "check"),
         access: access::of("/danube.control.v1.Control/CheckAccess"),
@@ -53,7 +54,7 @@ impl Operation for Check {
         example: "--principal user:ann --permission Produce --resource /agents/tasks",
     };
 
-    async fn run(self, session: &Session) -> Result<Verdict, OpError> {
+    async fn run(self, session: &Session) -> Result<AccessDecision, OpError> {
         let Check { principal, permission, resource } = self;
         let request = CheckAccessRequest {
             principal: principal.clone(),
@@ -61,47 +62,50 @@ impl Operation for Check {
             resource: resource.clone(),
         };
         let mut control = session.control().await?;
-        let answer =
+        let response =
             call(control.check_access(session.request(request))).await.map_err(|status| {
-                channel::error(&format!("what `{principal}` may do cannot be told"), &status)
+                channel::error(
+                    &format!("failed to check the permissions of `{principal}`"),
+                    &status,
+                )
             })?;
-        Ok(Verdict {
+        Ok(AccessDecision {
             principal,
             permission,
             resource,
-            allowed: answer.allowed,
-            by_configuration: answer.by_configuration,
-            grants: answer.grants.into_iter().map(Grant::from).collect(),
-            roles: answer.roles,
+            allowed: response.allowed,
+            by_configuration: response.by_configuration,
+            grants: response.grants.into_iter().map(Grant::from).collect(),
+            roles: response.roles,
         })
     }
 }
 
-impl Verdict {
-    fn on(&self) -> &str {
+impl AccessDecision {
+    fn resource_label(&self) -> &str {
         if self.resource.is_empty() { "the cluster" } else { &self.resource }
     }
 }
 
-impl Output for Verdict {
+impl Output for AccessDecision {
     fn text(&self) -> String {
         if self.by_configuration {
-            return "yes: the broker's configuration allows them everything".to_owned();
+            return "yes: the broker's configuration gives this principal full access".to_owned();
         }
         let by = self.grants.iter().map(|grant| {
-            let place = place(&grant.scope, &grant.resource);
+            let place = format_scope(&grant.scope, &grant.resource);
             format!("yes: binding {} gives {} on {place}", grant.binding, grant.roles.join(", "))
         });
         by.collect::<Vec<_>>().join("\n")
     }
 
     fn refused(&self) -> Option<String> {
-        let Verdict { principal, permission, .. } = self;
+        let AccessDecision { principal, permission, .. } = self;
         (!self.allowed).then(|| {
             format!(
-                "no binding gives `{principal}` {permission} on {}; one with a role of {} would: \
-                 `danube ctl security bindings create`",
-                self.on(),
+                "no binding gives `{principal}` {permission} on {}; to allow it, bind one of \
+                 the roles {}: `danube ctl security bindings create`",
+                self.resource_label(),
                 self.roles.join(", ")
             )
         })

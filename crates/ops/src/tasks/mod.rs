@@ -33,10 +33,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// The task a verb is about.
+/// The task that an operation acts on.
 #[derive(Debug, clap::Args)]
 struct TaskArg {
-    /// The task: its topic and its offset, such as /default/jobs@17
+    /// Task ID: its topic and offset, such as /default/jobs@17
     #[arg(value_name = "TASK")]
     task: String,
 }
@@ -51,15 +51,15 @@ impl TaskArg {
     }
 }
 
-/// Where tasks are looked for.
+/// The topics in which to search for tasks.
 #[derive(Debug, clap::Args)]
-struct Within {
-    /// A topic, or a pattern such as /agents/** [default: all task queues]
+struct TopicScopeArg {
+    /// Topic to search, or a pattern such as /agents/** [default: all task queues]
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
 }
 
-impl Within {
+impl TopicScopeArg {
     fn request(&self) -> Result<ListTasksRequest, OpError> {
         let topic = match self.topic.as_deref() {
             Some(name) if !name.contains('*') => topic_name(name)?.to_string(),
@@ -69,40 +69,41 @@ impl Within {
     }
 }
 
-/// A task with one subscription. Times are milliseconds since 1970.
+/// The state of a task in one subscription. Times are in milliseconds since the Unix epoch.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Task {
     id: String,
     subscription: Option<String>,
-    /// running, parked, blocked, retrying, waiting, delayed; dead_lettered, dropped, cancelled, duplicate, done.
+    /// Task state. Unfinished: running, parked, blocked, retrying, waiting or delayed. Finished:
+    /// dead_lettered, dropped, cancelled, duplicate or done.
     state: String,
-    /// What it waits for, or why it has ended.
+    /// What the task is waiting for, or why it ended.
     detail: Option<String>,
-    /// Who runs it.
+    /// The worker that is running the task.
     worker: Option<String>,
-    /// Since when it is in this state.
+    /// When the task entered its current state.
     since: Option<u64>,
-    /// When its lease or its wait ends.
+    /// When the task's lease expires or its wait ends.
     until: Option<u64>,
     attempts: u32,
-    /// What its worker said last.
+    /// The latest progress status that the worker reported.
     status: Option<String>,
-    /// When that was.
+    /// When the worker last reported progress.
     reported: Option<u64>,
     checkpoint_bytes: u32,
     root: Option<String>,
     parent: Option<String>,
-    /// Its fairness key, or else its routing key.
+    /// The task's fairness key, or its routing key if it has none.
     key: Option<String>,
     priority: Option<String>,
     published: Option<u64>,
-    /// In a tree: how many are above it.
+    /// Number of ancestors above the task, in a tree listing.
     depth: usize,
 }
 
 impl From<wire::Task> for Task {
     fn from(task: wire::Task) -> Task {
-        let text = |text: String| Some(text).filter(|it| !it.is_empty());
+        let text = |text: String| Some(text).filter(|text| !text.is_empty());
         let at = |ms: u64| Some(ms).filter(|ms| *ms > 0);
         Task {
             id: task.id,
@@ -126,24 +127,24 @@ impl From<wire::Task> for Task {
     }
 }
 
-/// Tasks, and how many there are.
+/// A list of tasks with counts by state.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Tasks {
+pub struct TaskList {
     tasks: Vec<Task>,
-    /// How many of those that were looked at are in which state.
+    /// Number of scanned tasks in each state.
     states: BTreeMap<String, u64>,
-    /// What was not looked at.
+    /// Descriptions of what could not be searched, so the list may be incomplete.
     gaps: Vec<String>,
 }
 
-impl From<ListTasksResponse> for Tasks {
-    fn from(found: ListTasksResponse) -> Tasks {
+impl From<ListTasksResponse> for TaskList {
+    fn from(found: ListTasksResponse) -> TaskList {
         let tasks = found.tasks.into_iter().map(Task::from).collect();
-        Tasks { tasks, states: found.states.into_iter().collect(), gaps: found.gaps }
+        TaskList { tasks, states: found.states.into_iter().collect(), gaps: found.gaps }
     }
 }
 
-impl Output for Tasks {
+impl Output for TaskList {
     fn text(&self) -> String {
         let mut table = Table::new(&[
             "TASK",
@@ -182,7 +183,7 @@ impl Output for Tasks {
             STATES.iter().filter_map(|state| Some(format!("{} {state}", self.states.get(*state)?)));
         let mut lines =
             vec![if self.tasks.is_empty() { "no such tasks".to_owned() } else { table.render() }];
-        lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty()));
+        lines.extend(Some(counts.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty()));
         lines.extend(self.gaps.iter().cloned());
         lines.join("\n")
     }
@@ -190,15 +191,15 @@ impl Output for Tasks {
 
 /// A task that was parked or resumed.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Changed {
+pub struct TaskStateChange {
     task: String,
-    /// parked or resumed.
+    /// The change that was made: parked or resumed.
     change: &'static str,
-    /// With which it was.
+    /// The subscriptions in which the task was parked or resumed.
     subscriptions: Vec<String>,
 }
 
-impl Output for Changed {
+impl Output for TaskStateChange {
     fn text(&self) -> String {
         format!("{} {} for {}", self.change, self.task, self.subscriptions.join(", "))
     }

@@ -1,6 +1,6 @@
-//! `tasks park`.
+//! `tasks park`: suspends a task.
 
-use super::{Changed, TaskArg};
+use super::{TaskArg, TaskStateChange};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -9,27 +9,28 @@ use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_wire::proto::task::ParkTaskRequest;
 
-/// Have a task wait until it is resumed; whoever runs it loses it, and no attempt is used
+/// Suspend a task until it is resumed; a worker that is running it loses its lease, and no attempt
+/// is used up
 #[derive(Debug, clap::Args)]
 pub struct Park {
     #[command(flatten)]
     task: TaskArg,
-    /// Only for this subscription
+    /// Park the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// What it waits for
+    /// What the task is waiting for
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// After so long it goes on by itself: 30m, 12h, 7d
+    /// Resume the task automatically after this long, such as 30m, 12h or 7d
     #[arg(long, value_name = "DURATION")]
     at_most: Option<String>,
-    /// The answer that it gets then
+    /// Answer that the task receives if --at-most expires
     #[arg(long, value_name = "TEXT", requires = "at_most")]
     default: Option<String>,
 }
 
 impl Operation for Park {
-    type Output = Changed;
+    type Output = TaskStateChange;
     const SPEC: Spec = Spec {
         path: ("tasks", "park"),
         access: access::of("/danube.task.v1.Tasks/ParkTask"),
@@ -37,7 +38,7 @@ impl Operation for Park {
         example: "/default/agent-jobs@0 --reason review --at-most 24h --default no",
     };
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
         let task = self.task.id()?.to_string();
         let request = ParkTaskRequest {
             task: task.clone(),
@@ -46,9 +47,9 @@ impl Operation for Park {
             timeout_ms: self.at_most.as_deref().map_or(Ok(0), duration_ms)?,
             default_answer: self.default.unwrap_or_default().into(),
         };
-        let answer = call(session.tasks().await?.park_task(request)).await;
-        let answer =
-            answer.map_err(|status| channel::error("the task cannot be parked", &status))?;
-        Ok(Changed { task, change: "parked", subscriptions: answer.subscriptions })
+        let response = call(session.tasks().await?.park_task(request)).await;
+        let response =
+            response.map_err(|status| channel::error("the task cannot be parked", &status))?;
+        Ok(TaskStateChange { task, change: "parked", subscriptions: response.subscriptions })
     }
 }

@@ -1,6 +1,6 @@
-//! `tasks resume`.
+//! `tasks resume`: resumes a parked task.
 
-use super::{Changed, TaskArg};
+use super::{TaskArg, TaskStateChange};
 use crate::channel::{self, call};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
@@ -8,21 +8,21 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ResumeTaskRequest;
 
-/// Have a parked task go on
+/// Resume a parked task
 #[derive(Debug, clap::Args)]
 pub struct Resume {
     #[command(flatten)]
     task: TaskArg,
-    /// What its worker is told
+    /// Answer to pass to the worker that continues the task
     #[arg(long, value_name = "TEXT")]
     answer: Option<String>,
-    /// Only for this subscription
+    /// Resume the task only in this subscription
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }
 
 impl Operation for Resume {
-    type Output = Changed;
+    type Output = TaskStateChange;
     const SPEC: Spec = Spec {
         path: ("tasks", "resume"),
         access: access::of("/danube.task.v1.Tasks/ResumeTask"),
@@ -30,7 +30,7 @@ impl Operation for Resume {
         example: "/default/agent-jobs@0 --answer yes",
     };
 
-    async fn run(self, session: &Session) -> Result<Changed, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskStateChange, OpError> {
         let task = self.task.id()?.to_string();
         let request = ResumeTaskRequest {
             task: task.clone(),
@@ -40,6 +40,6 @@ impl Operation for Resume {
         let answer = call(session.tasks().await?.resume_task(request)).await;
         let answer =
             answer.map_err(|status| channel::error("the task cannot be resumed", &status))?;
-        Ok(Changed { task, change: "resumed", subscriptions: answer.subscriptions })
+        Ok(TaskStateChange { task, change: "resumed", subscriptions: answer.subscriptions })
     }
 }

@@ -1,6 +1,6 @@
-//! `tasks tree`.
+//! `tasks tree`: shows a task tree.
 
-use super::{Task, Tasks, Within, find};
+use super::{Task, TaskList, TopicScopeArg, find};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
@@ -9,18 +9,19 @@ use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ListTasksRequest;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Print the tasks of a tree across topics, each below its parent
+/// Show a tree of tasks across topics, each task indented below its parent
 #[derive(Debug, clap::Args)]
 pub struct Tree {
-    /// The tree: what its messages have as x-danube-root-msg-id, or a task such as /default/jobs@17
+    /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
+    /// /default/jobs@17
     #[arg(value_name = "ROOT", value_parser = NonEmptyStringValueParser::new())]
     root: String,
     #[command(flatten)]
-    within: Within,
+    within: TopicScopeArg,
 }
 
 impl Operation for Tree {
-    type Output = Tasks;
+    type Output = TaskList;
     const SPEC: Spec = Spec {
         path: ("tasks", "tree"),
         access: access::of("/danube.task.v1.Tasks/ListTasks"),
@@ -28,21 +29,25 @@ impl Operation for Tree {
         example: "run-7",
     };
 
-    async fn run(self, session: &Session) -> Result<Tasks, OpError> {
+    async fn run(self, session: &Session) -> Result<TaskList, OpError> {
         let request =
             ListTasksRequest { root: self.root, limit: u32::MAX, ..self.within.request()? };
-        let found = Tasks::from(find(session, request).await?);
-        Ok(Tasks { tasks: below_parents(found.tasks), ..found })
+        let found = TaskList::from(find(session, request).await?);
+        Ok(TaskList { tasks: order_as_tree(found.tasks), ..found })
     }
 }
 
-/// Parents are free text: one that is not there, or a circle of them, loses no task.
-fn below_parents(mut tasks: Vec<Task>) -> Vec<Task> {
+/// Orders tasks depth-first below their parents and sets their depth. Parent IDs are free text, so
+/// tasks with a missing parent or in a cycle are still included.
+fn order_as_tree(mut tasks: Vec<Task>) -> Vec<Task> {
     tasks.sort_by_key(|task| (task.published, task.id.len(), task.id.clone()));
     let ids: BTreeSet<String> = tasks.iter().map(|task| task.id.clone()).collect();
     let mut children: BTreeMap<Option<String>, Vec<Task>> = BTreeMap::new();
     for task in tasks.into_iter().rev() {
-        children.entry(task.parent.clone().filter(|it| ids.contains(it))).or_default().push(task);
+        children
+            .entry(task.parent.clone().filter(|parent| ids.contains(parent)))
+            .or_default()
+            .push(task);
     }
     let mut ordered = Vec::new();
     while let Some((_, mut stack)) = children.pop_first() {
@@ -61,14 +66,16 @@ mod tests {
     use danube_wire::proto::task as wire;
 
     #[test]
-    fn children_stand_below_their_parents_and_a_circle_is_shown_too() {
-        let told =
+    fn children_follow_their_parents_and_cycles_are_kept() {
+        let edges =
             [("a", ""), ("b", "a"), ("c", "a"), ("d", "b"), ("e", "gone"), ("x", "y"), ("y", "x")];
-        let tasks = told.map(|(id, parent)| {
+        let tasks = edges.map(|(id, parent)| {
             wire::Task { id: id.into(), parent: parent.into(), ..Default::default() }.into()
         });
-        let shown: Vec<_> =
-            below_parents(tasks.into()).iter().map(|it| format!("{}{}", it.id, it.depth)).collect();
+        let shown: Vec<_> = order_as_tree(tasks.into())
+            .iter()
+            .map(|task| format!("{}{}", task.id, task.depth))
+            .collect();
         assert_eq!(shown.join(" "), "a0 b1 d2 c1 e0 y0 x1");
     }
 }

@@ -1,18 +1,18 @@
-//! `tasks unschedule`.
+//! `tasks unschedule`: removes a schedule.
 
-use super::schedule::{Scheduled, set};
+use super::schedule::{Scheduled, set_schedule};
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 
-/// Remove a schedule; what it has published stays
+/// Remove a schedule; messages that it has already published are kept
 #[derive(Debug, clap::Args)]
 pub struct Unschedule {
     #[command(flatten)]
     topic: TopicArg,
-    /// The name of the schedule
+    /// Schedule name
     #[arg(value_name = "NAME")]
     name: String,
 }
@@ -27,6 +27,6 @@ impl Operation for Unschedule {
     };
 
     async fn run(self, session: &Session) -> Result<Scheduled, OpError> {
-        set(session, &self.topic, self.name, None).await
+        set_schedule(session, &self.topic, self.name, None).await
     }
 }

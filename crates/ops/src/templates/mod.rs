@@ -1,4 +1,5 @@
-//! Operations on templates: one file per verb. `apply` makes and changes them.
+//! Operations on topic templates: one file per verb. Templates are created and changed with
+//! `apply`.
 
 mod delete;
 mod get;
@@ -18,14 +19,14 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// What topics are that nobody made before their first use.
+/// Settings for topics that are created automatically on first use.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Template {
-    /// Which topics.
+    /// The pattern of topic names that the template matches.
     pattern: String,
-    /// What they are, in the names that plans have for the fields.
+    /// The settings for new topics, under the field names that manifest plans use.
     settings: BTreeMap<String, Value>,
-    /// Topics and topic partitions that are there and that it made.
+    /// Number of existing topics and topic partitions that were created from the template.
     topics: u32,
 }
 
@@ -38,8 +39,8 @@ impl From<control::Template> for Template {
 }
 
 impl Template {
-    /// A setting as a word; `-` where it is not set.
-    fn word(&self, name: &str) -> String {
+    /// Returns a setting as text, or `-` if it is not set.
+    fn setting_text(&self, name: &str) -> String {
         match self.settings.get(name) {
             Some(Value::String(word)) => word.clone(),
             Some(value) => value.to_string(),
@@ -48,14 +49,15 @@ impl Template {
     }
 }
 
-/// The templates, or the one with this pattern.
+/// Fetches all templates, or only the one with `pattern`.
 async fn templates(
     session: &Session,
     pattern: Option<&TopicPattern>,
 ) -> Result<Vec<Template>, OpError> {
     let mut control = session.control().await?;
     let request = ListTemplatesRequest { pattern: pattern.map(ToString::to_string) };
-    let answer = call(control.list_templates(request)).await;
-    let answer = answer.map_err(|status| channel::error("templates cannot be read", &status))?;
-    Ok(answer.templates.into_iter().map(Template::from).collect())
+    let response = call(control.list_templates(request)).await;
+    let response =
+        response.map_err(|status| channel::error("templates cannot be read", &status))?;
+    Ok(response.templates.into_iter().map(Template::from).collect())
 }

@@ -1,4 +1,4 @@
-//! `tier cost`.
+//! `tier cost`: estimates the daily use of remote storage.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,37 +12,37 @@ use serde::Serialize;
 
 const DAY_MS: f64 = 86_400_000.0;
 
-/// Print what the log costs in the shared store a day: requests and bytes, by topic
+/// Estimate the daily remote storage usage in requests and bytes, by topic
 #[derive(Debug, clap::Args)]
 pub struct Cost {
-    /// How many topics to tell of, those that cost the most first
+    /// Maximum number of topics to show, most expensive first
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
 }
 
-/// A day at the rate of the time that was measured.
+/// Remote storage usage, extrapolated from the measurement period to one day.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Daily {
-    /// How long was measured, in milliseconds; absent where no log is shipped to a shared store.
+pub struct DailyStorageCost {
+    /// Length of the measurement period in milliseconds; absent if there is no remote storage.
     measured_ms: Option<u64>,
-    /// All together: states and files that a restore needs, too.
+    /// Total write requests per day, including the checkpoints and segments that a restore needs.
     writes: u64,
     reads: u64,
     bytes: u64,
-    /// Those that cost the most first.
-    topics: Vec<Topic>,
+    /// Usage by topic, most expensive first.
+    topics: Vec<TopicStorageCost>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Topic {
+struct TopicStorageCost {
     topic: String,
-    /// Writes that are made for it. Several topics share most of them.
+    /// The topic's share of the write requests per day. Most requests carry data of several topics.
     writes: f64,
     bytes: u64,
 }
 
 impl Operation for Cost {
-    type Output = Daily;
+    type Output = DailyStorageCost;
     const SPEC: Spec = Spec {
         path: ("tier", "cost"),
         access: access::of("/danube.control.v1.Control/DescribeStorage"),
@@ -50,47 +50,47 @@ impl Operation for Cost {
         example: "--limit 5",
     };
 
-    async fn run(self, session: &Session) -> Result<Daily, OpError> {
+    async fn run(self, session: &Session) -> Result<DailyStorageCost, OpError> {
         let mut control = session.control().await?;
         let request = DescribeStorageRequest { costs: self.limit };
-        let answer = call(control.describe_storage(request)).await;
-        let answer = answer
+        let response = call(control.describe_storage(request)).await;
+        let response = response
             .map_err(|status| channel::error("storage of the cluster cannot be read", &status))?;
-        Ok(Daily::new(answer))
+        Ok(DailyStorageCost::new(response))
     }
 }
 
-impl Daily {
-    fn new(answer: DescribeStorageResponse) -> Daily {
-        let rate = DAY_MS / answer.measured_ms.unwrap_or(1).max(1) as f64;
+impl DailyStorageCost {
+    fn new(response: DescribeStorageResponse) -> DailyStorageCost {
+        let rate = DAY_MS / response.measured_ms.unwrap_or(1).max(1) as f64;
         let daily = |count: u64| (count as f64 * rate).round() as u64;
-        let topics = answer.costs.into_iter().map(|cost| Topic {
+        let topics = response.costs.into_iter().map(|cost| TopicStorageCost {
             topic: cost.topic,
             writes: (cost.writes * rate * 10.0).round() / 10.0,
             bytes: daily(cost.bytes),
         });
-        Daily {
-            measured_ms: answer.measured_ms,
-            writes: daily(answer.writes),
-            reads: daily(answer.reads),
-            bytes: daily(answer.bytes),
+        DailyStorageCost {
+            measured_ms: response.measured_ms,
+            writes: daily(response.writes),
+            reads: daily(response.reads),
+            bytes: daily(response.bytes),
             topics: topics.collect(),
         }
     }
 }
 
-impl Output for Daily {
+impl Output for DailyStorageCost {
     fn text(&self) -> String {
         let Some(measured_ms) = self.measured_ms else {
-            return "no log is shipped to a shared store, so there is nothing to pay".to_owned();
+            return "the log is not uploaded to remote storage, so there is no cost".to_owned();
         };
         let megabytes = |bytes: u64| format!("{:.1}", bytes as f64 / 1e6);
         let mut table = Table::new(&["TOPIC", "WRITES A DAY", "MB A DAY"]);
-        for Topic { topic, writes, bytes } in &self.topics {
+        for TopicStorageCost { topic, writes, bytes } in &self.topics {
             table.row([topic.clone(), format!("{writes:.0}"), megabytes(*bytes)]);
         }
         format!(
-            "{}\nAll together: {} writes, {} reads and {} MB a day, at the rate of the last {} s",
+            "{}\nTotal: {} writes, {} reads and {} MB a day, at the rate of the last {} s",
             table.render(),
             self.writes,
             self.reads,
@@ -107,10 +107,10 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_day_is_told_at_the_rate_of_what_was_measured() {
+    fn usage_is_extrapolated_to_a_day() {
         let cost = StorageCost { topic: "/default/jobs".into(), writes: 12.5, bytes: 300_000 };
         let costs = vec![cost];
-        let answer = DescribeStorageResponse {
+        let response = DescribeStorageResponse {
             writes: 30,
             reads: 2,
             bytes: 450_000,
@@ -121,7 +121,7 @@ mod tests {
         expect![[r#"
             TOPIC          WRITES A DAY  MB A DAY
             /default/jobs  18000         432.0
-            All together: 43200 writes, 2880 reads and 648.0 MB a day, at the rate of the last 60 s"#]]
-        .assert_eq(&Daily::new(answer).text());
+            Total: 43200 writes, 2880 reads and 648.0 MB a day, at the rate of the last 60 s"#]]
+        .assert_eq(&DailyStorageCost::new(response).text());
     }
 }

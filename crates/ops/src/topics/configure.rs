@@ -1,67 +1,70 @@
-//! `topics configure`: durability, retention, limits and labels of one topic.
+//! `topics configure`: changes the durability, retention, limits and labels of a topic.
 
-use crate::args::{Pair, TopicArg, limits, pairs};
+use crate::args::{KeyValueArg, TopicArg, limits, pairs};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_catalog::manifest::{duration_ms, size};
 use danube_wire::proto::control::ConfigureTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Set what a topic has beside its intent; what is not given stays
+/// Change a topic's settings, overriding the defaults of its intent; omitted options stay unchanged
 #[derive(Debug, clap::Args)]
 pub struct Configure {
     #[command(flatten)]
     topic: TopicArg,
     #[command(flatten)]
-    change: Change,
+    change: TopicSettingChanges,
 }
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-struct Change {
-    /// What an acknowledged publish survives: nothing, a crash of the broker, or a power loss
-    #[arg(long, value_name = "MODE", value_parser = words::wal_sync_mode())]
+struct TopicSettingChanges {
+    /// Local sync mode, which decides what an acknowledged publish survives: nothing, a broker
+    /// crash, or a power loss
+    #[arg(long, value_name = "MODE", value_parser = choices::wal_sync_mode())]
     wal_sync_mode: Option<String>,
-    /// Whether that is this broker's disk, a shared store a moment later as well, or the store first
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    /// Where a publish is stored before it is acknowledged: on the broker's disk, on disk with an
+    /// upload shortly after, or in remote storage
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
-    /// Age from which on messages may go: 7d, 12h, 30m, 45s, 500ms, or forever
+    /// Delete messages older than this: 7d, 12h, 30m, 45s, 500ms, or forever
     #[arg(long, value_name = "DURATION")]
     retention_time: Option<String>,
-    /// Size above which the oldest messages may go: 10GiB, 500MB, 1048576, or unlimited
+    /// Delete the oldest messages above this size: 10GiB, 500MB, 1048576, or unlimited
     #[arg(long, value_name = "SIZE")]
     retention_bytes: Option<String>,
-    /// Where its dead letters go, instead of where the intent sends them; made when it is not there
+    /// Dead-letter topic to use instead of the intent's default; created if it does not exist
     #[arg(long, value_name = "TOPIC")]
     dead_letter_topic: Option<String>,
-    /// A limit, such as max_publish_rate=500; 0 is no limit
+    /// Limit to set, such as max_publish_rate=500; 0 means unlimited
     #[arg(long, value_name = "NAME=N")]
-    limit: Vec<Pair>,
-    /// How its tasks are handed out, such as concurrency_per_key=2, rate_per_key=10/s or priorities=weighted
+    limit: Vec<KeyValueArg>,
+    /// Task dispatch setting, such as concurrency_per_key=2, rate_per_key=10/s or
+    /// priorities=weighted
     #[arg(long, value_name = "SETTING=VALUE")]
-    queue: Vec<Pair>,
-    /// A label
+    queue: Vec<KeyValueArg>,
+    /// Label to set on the topic
     #[arg(long, value_name = "KEY=VALUE")]
-    label: Vec<Pair>,
-    /// Leave this setting to the intent, the namespace and the broker again
+    label: Vec<KeyValueArg>,
+    /// Setting to reset, so that it is inherited from the intent, the namespace or the broker again
     #[arg(long, value_name = "NAME")]
     unset: Vec<String>,
 }
 
-/// What was configured.
+/// The topics whose settings were changed.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
-    /// The topic, or its partitions.
+pub struct TopicConfigured {
+    /// The name of the topic, or the names of its partitions.
     configured: Vec<String>,
 }
 
 impl Operation for Configure {
-    type Output = Configured;
+    type Output = TopicConfigured;
     const SPEC: Spec = Spec {
         path: ("topics", "configure"),
         access: access::of("/danube.control.v1.Control/ConfigureTopic"),
@@ -69,7 +72,7 @@ impl Operation for Configure {
         example: "/default/agent-jobs --retention-time 7d --limit max_publish_rate=500",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<TopicConfigured, OpError> {
         let topic = self.topic.name()?;
         let change = self.change;
         let request = ConfigureTopicRequest {
@@ -85,15 +88,15 @@ impl Operation for Configure {
             clear: change.unset,
         };
         let mut control = session.control().await?;
-        let answer = call(control.configure_topic(session.request(request))).await;
-        let answer = answer.map_err(|status| {
+        let response = call(control.configure_topic(session.request(request))).await;
+        let response = response.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be configured"), &status)
         })?;
-        Ok(Configured { configured: answer.topics })
+        Ok(TopicConfigured { configured: response.topics })
     }
 }
 
-impl Output for Configured {
+impl Output for TopicConfigured {
     fn text(&self) -> String {
         let lines = self.configured.iter().map(|topic| format!("configured topic {topic}"));
         lines.collect::<Vec<_>>().join("\n")

@@ -1,6 +1,6 @@
-//! `topics delete`.
+//! `topics delete`: deletes a topic.
 
-use super::description;
+use super::describe_topic;
 use crate::args::TopicArg;
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -20,12 +20,12 @@ pub struct Delete {
     topic: TopicArg,
 }
 
-/// What was deleted.
+/// The topic that was deleted.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Deleted {
     #[schemars(with = "String")]
     deleted: TopicName,
-    /// The topic with its dead letters, where there are some: they stay.
+    /// The topic's dead-letter topic, if it still holds messages. It is not deleted.
     dead_letters: Option<String>,
 }
 
@@ -40,7 +40,7 @@ impl Operation for Delete {
 
     fn warning(&self) -> Option<String> {
         let topic = self.topic.name().ok()?;
-        Some(format!("topic `{topic}` will be gone, with all its messages and subscriptions"))
+        Some(format!("topic `{topic}` will be deleted, with all its messages and subscriptions"))
     }
 
     async fn run(self, session: &Session) -> Result<Deleted, OpError> {
@@ -50,15 +50,15 @@ impl Operation for Delete {
         call(topics.delete_topic(session.request(request))).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be deleted"), &status)
         })?;
-        // One that is gone as well has nothing to say.
+        // Ignore errors: the dead-letter topic may not exist.
         let left = match topic.dead_letter() {
-            Ok(letters) => description(&letters, session).await.ok(),
+            Ok(dlq) => describe_topic(&dlq, session).await.ok(),
             Err(_) => None,
         };
-        let has_some = |known: &DescribeTopicResponse| {
-            known.partitions.iter().any(|part| part.next_offset > part.start_offset)
+        let has_messages = |described: &DescribeTopicResponse| {
+            described.partitions.iter().any(|part| part.next_offset > part.start_offset)
         };
-        let dead_letters = left.filter(has_some).map(|known| known.name);
+        let dead_letters = left.filter(has_messages).map(|described| described.name);
         Ok(Deleted { deleted: topic, dead_letters })
     }
 }
@@ -69,9 +69,10 @@ impl Output for Deleted {
     }
 
     fn notes(&self) -> Vec<String> {
-        let note = |letters: &String| {
+        let note = |dlq: &String| {
             format!(
-                "its dead letters are still there, in `{letters}`; delete that too if nobody needs them"
+                "its dead letters are kept in `{dlq}`; delete that topic too if they are \
+                 not needed"
             )
         };
         self.dead_letters.iter().map(note).collect()

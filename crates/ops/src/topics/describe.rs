@@ -1,7 +1,7 @@
-//! `topics describe`: the lines of the product's documentation first, then schema, partitions and
-//! subscriptions.
+//! `topics describe`: shows a topic's settings, schema, partitions and subscriptions. The first
+//! lines of the text follow the upstream Danube project's documentation.
 
-use super::description;
+use super::describe_topic;
 use crate::args::TopicArg;
 use crate::error::OpError;
 use crate::operation::{self, Operation, Spec};
@@ -13,7 +13,7 @@ use danube_wire::proto::control;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print what a topic is, and where its subscriptions stand
+/// Show a topic's settings and partitions, and the progress of its subscriptions
 #[derive(Debug, clap::Args)]
 pub struct Describe {
     #[command(flatten)]
@@ -21,7 +21,7 @@ pub struct Describe {
 }
 
 impl Operation for Describe {
-    type Output = Topic;
+    type Output = DescribedTopic;
     const SPEC: Spec = Spec {
         path: ("topics", "describe"),
         access: access::of("/danube.control.v1.Control/DescribeTopic"),
@@ -29,20 +29,21 @@ impl Operation for Describe {
         example: "/default/agent-jobs",
     };
 
-    async fn run(self, session: &Session) -> Result<Topic, OpError> {
-        Ok(description(&self.topic.name()?, session).await?.into())
+    async fn run(self, session: &Session) -> Result<DescribedTopic, OpError> {
+        Ok(describe_topic(&self.topic.name()?, session).await?.into())
     }
 }
 
-/// A topic, or all partitions of one.
+/// The settings and state of a topic, including all its partitions.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Topic {
+pub struct DescribedTopic {
     topic: String,
     broker_id: String,
     delivery: String,
-    intent: Option<Intent>,
+    intent: Option<DescribedIntent>,
     wal_sync_mode: String,
-    /// What an acknowledged publish waits for: `none`, `wal`, `wal_shipped` or `tier`.
+    /// Persistence level that a publish reaches before it is acknowledged: `none`, `wal`,
+    /// `wal_shipped` or `tier`.
     persistence: String,
     schema_subject: Option<String>,
     schema_id: Option<u64>,
@@ -51,19 +52,20 @@ pub struct Topic {
     compatibility_mode: Option<String>,
     validation_policy: Option<String>,
     payload_validation: bool,
-    /// The pattern of the template that made it.
+    /// The pattern of the template that the topic was created from.
     template: Option<String>,
-    /// What it shares with the topic that it is a branch of.
+    /// For a branch, its source topic and the messages that they share.
     branch_of: Option<String>,
-    /// What becomes of messages while nobody is subscribed; absent with a subscription.
+    /// What happens to published messages while the topic has no subscription; absent if it has
+    /// one.
     unheard: Option<String>,
-    partitions: Vec<Partition>,
-    subscriptions: Vec<Subscription>,
+    partitions: Vec<DescribedPartition>,
+    subscriptions: Vec<DescribedSubscription>,
 }
 
-/// As it is stored, with a summary for people.
+/// The topic's intent and the settings that were stored with it.
 #[derive(Debug, Serialize, JsonSchema)]
-struct Intent {
+struct DescribedIntent {
     #[serde(skip)]
     summary: String,
     intent: String,
@@ -78,19 +80,20 @@ struct Intent {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct DescribedPartition {
     name: String,
     topic_id: u32,
     broker_id: String,
     start_offset: u64,
-    /// Offsets that no message has, as a failover or a power loss left them out: the first, and one past the last.
+    /// Offset ranges that hold no messages because of a failover or power loss, each as the first
+    /// offset and one past the last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     gaps: Vec<[u64; 2]>,
     next_offset: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Subscription {
+struct DescribedSubscription {
     name: String,
     topic: String,
     r#type: String,
@@ -103,27 +106,27 @@ struct Subscription {
     dropped: u64,
     max_unacked_messages: u32,
     why: String,
-    /// The reason as a word, such as `key_blocked`.
+    /// Machine-readable reason why delivery is stalled, such as `key_blocked`.
     why_code: String,
-    /// Messages that failed and are not finished, those that block first; the first 20.
-    failing: Vec<Failing>,
+    /// Up to 20 messages that have failed and are still unacknowledged, blocking ones first.
+    failing: Vec<FailedDelivery>,
     failure_policy: Option<FailurePolicy>,
     consumers: Vec<Consumer>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Failing {
+struct FailedDelivery {
     offset: u64,
     key: Option<String>,
-    /// Deliveries made.
+    /// Number of delivery attempts so far.
     attempts: u32,
-    /// Why the last one failed.
+    /// Why the last delivery attempt failed.
     reason: String,
-    /// It holds its key, or the subscription, until somebody settles it.
+    /// Whether the message blocks its key, or the whole subscription, until it is settled.
     blocked: bool,
-    /// In milliseconds since 1970.
+    /// When the message started to block, in milliseconds since the Unix epoch.
     blocked_since: Option<u64>,
-    /// When its next delivery is due, in milliseconds since 1970.
+    /// When the next delivery attempt is due, in milliseconds since the Unix epoch.
     due_at: Option<u64>,
 }
 
@@ -145,13 +148,14 @@ struct Consumer {
     connected: bool,
     in_flight: u64,
     key_filters: Vec<String>,
-    /// Of the topics that it receives from; absent: it named this one.
+    /// The topic pattern that the consumer subscribed to; absent if it subscribed to this topic by
+    /// name.
     pattern: Option<String>,
 }
 
-impl From<control::DescribeTopicResponse> for Topic {
-    fn from(wire: control::DescribeTopicResponse) -> Topic {
-        Topic {
+impl From<control::DescribeTopicResponse> for DescribedTopic {
+    fn from(wire: control::DescribeTopicResponse) -> DescribedTopic {
+        DescribedTopic {
             topic: wire.name,
             intent: wire.intent.map(Into::into),
             partitions: wire.partitions.into_iter().map(Into::into).collect(),
@@ -174,9 +178,9 @@ impl From<control::DescribeTopicResponse> for Topic {
     }
 }
 
-impl From<control::IntentSettings> for Intent {
-    fn from(wire: control::IntentSettings) -> Intent {
-        Intent {
+impl From<control::IntentSettings> for DescribedIntent {
+    fn from(wire: control::IntentSettings) -> DescribedIntent {
+        DescribedIntent {
             summary: wire.summary,
             intent: wire.intent,
             delivery: wire.delivery,
@@ -191,9 +195,9 @@ impl From<control::IntentSettings> for Intent {
     }
 }
 
-impl From<control::Partition> for Partition {
-    fn from(wire: control::Partition) -> Partition {
-        Partition {
+impl From<control::Partition> for DescribedPartition {
+    fn from(wire: control::Partition) -> DescribedPartition {
+        DescribedPartition {
             name: wire.name,
             topic_id: wire.topic_id,
             broker_id: wire.broker_id,
@@ -204,9 +208,9 @@ impl From<control::Partition> for Partition {
     }
 }
 
-impl From<control::Subscription> for Subscription {
-    fn from(wire: control::Subscription) -> Subscription {
-        Subscription {
+impl From<control::Subscription> for DescribedSubscription {
+    fn from(wire: control::Subscription) -> DescribedSubscription {
+        DescribedSubscription {
             failure_policy: wire.failure_policy.map(Into::into),
             consumers: wire.consumers.into_iter().map(Into::into).collect(),
             name: wire.name,
@@ -227,9 +231,9 @@ impl From<control::Subscription> for Subscription {
     }
 }
 
-impl From<control::FailingMessage> for Failing {
-    fn from(wire: control::FailingMessage) -> Failing {
-        Failing {
+impl From<control::FailingMessage> for FailedDelivery {
+    fn from(wire: control::FailingMessage) -> FailedDelivery {
+        FailedDelivery {
             offset: wire.offset,
             key: wire.key,
             attempts: wire.attempts,
@@ -268,55 +272,55 @@ impl From<control::Consumer> for Consumer {
     }
 }
 
-impl operation::Output for Topic {
+impl operation::Output for DescribedTopic {
     fn text(&self) -> String {
         text(self)
     }
 }
 
-fn text(answer: &Topic) -> String {
+fn text(topic: &DescribedTopic) -> String {
     let mut lines = vec![
-        format!("Topic: {}", answer.topic),
-        format!("Broker ID: {}", answer.broker_id),
-        format!("Delivery: {}", answer.delivery),
+        format!("Topic: {}", topic.topic),
+        format!("Broker ID: {}", topic.broker_id),
+        format!("Delivery: {}", topic.delivery),
     ];
-    match &answer.intent {
+    match &topic.intent {
         Some(intent) => lines.push(format!("Intent: {}", intent.summary)),
-        None => lines.push(format!("WAL Sync: {}", answer.wal_sync_mode)),
+        None => lines.push(format!("WAL Sync: {}", topic.wal_sync_mode)),
     }
-    if let Ok(level) = Persistence::parse(&answer.persistence)
-        && level.needs_store()
+    if let Ok(level) = Persistence::parse(&topic.persistence)
+        && level.needs_object_store()
     {
         lines.push(format!("Persistence: {}", level.as_str()));
     }
-    lines.extend(answer.template.iter().map(|pattern| format!("Template: {pattern}")));
-    lines.extend(answer.branch_of.iter().map(|source| format!("Branch of: {source}")));
-    lines.extend(schema(answer));
-    lines.push(format!("Partitions: {}", answer.partitions.len()));
-    lines.push(indented(&partitions(&answer.partitions)));
-    if answer.subscriptions.is_empty() {
+    lines.extend(topic.template.iter().map(|pattern| format!("Template: {pattern}")));
+    lines.extend(topic.branch_of.iter().map(|source| format!("Branch of: {source}")));
+    lines.extend(schema(topic));
+    lines.push(format!("Partitions: {}", topic.partitions.len()));
+    lines.push(indented(&partitions(&topic.partitions)));
+    if topic.subscriptions.is_empty() {
         lines.push("Subscriptions: None".into());
-        lines.extend(answer.unheard.iter().map(|unheard| format!("  {unheard}")));
+        lines.extend(topic.unheard.iter().map(|unheard| format!("  {unheard}")));
     } else {
-        lines.push(format!("Subscriptions: {}", answer.subscriptions.len()));
-        lines.push(indented(&subscriptions(&answer.subscriptions)));
-        lines.extend(answer.subscriptions.iter().flat_map(remarks));
+        lines.push(format!("Subscriptions: {}", topic.subscriptions.len()));
+        lines.push(indented(&subscriptions(&topic.subscriptions)));
+        lines.extend(topic.subscriptions.iter().flat_map(remarks));
     }
     lines.join("\n")
 }
 
-fn schema(answer: &Topic) -> Vec<String> {
-    let Some(subject) = &answer.schema_subject else { return vec!["Schema: None".into()] };
+fn schema(topic: &DescribedTopic) -> Vec<String> {
+    let Some(subject) = &topic.schema_subject else { return vec!["Schema: None".into()] };
     let mut lines = vec![format!("Schema: {subject}")];
-    if let Some(id) = answer.schema_id {
+    if let Some(id) = topic.schema_id {
         let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "unknown".into());
         lines.push(format!("Schema ID: {id}"));
-        lines.push(format!("Schema Version: {}", answer.schema_version.unwrap_or_default()));
-        lines.push(format!("Schema Type: {}", text(&answer.schema_type)));
-        lines.push(format!("Compatibility: {}", text(&answer.compatibility_mode)));
+        lines.push(format!("Schema Version: {}", topic.schema_version.unwrap_or_default()));
+        lines.push(format!("Schema Type: {}", text(&topic.schema_type)));
+        lines.push(format!("Compatibility: {}", text(&topic.compatibility_mode)));
     }
-    if let Some(policy) = &answer.validation_policy {
-        let payload = if answer.payload_validation { "on" } else { "off" };
+    if let Some(policy) = &topic.validation_policy {
+        let payload = if topic.payload_validation { "on" } else { "off" };
         lines.push(format!("Validation: {policy}, payload validation {payload}"));
     }
     lines
@@ -326,7 +330,7 @@ fn indented(table: &Table) -> String {
     format!("  {}", table.render().replace('\n', "\n  "))
 }
 
-fn partitions(partitions: &[Partition]) -> Table {
+fn partitions(partitions: &[DescribedPartition]) -> Table {
     let mut table = Table::new(&["PARTITION", "BROKER", "FIRST OFFSET", "NEXT OFFSET"]);
     for partition in partitions {
         table.row([
@@ -339,7 +343,7 @@ fn partitions(partitions: &[Partition]) -> Table {
     table
 }
 
-fn subscriptions(subscriptions: &[Subscription]) -> Table {
+fn subscriptions(subscriptions: &[DescribedSubscription]) -> Table {
     let mut table = Table::new(&[
         "SUBSCRIPTION",
         "PARTITION",
@@ -368,24 +372,28 @@ fn subscriptions(subscriptions: &[Subscription]) -> Table {
     table
 }
 
-/// What must not stay silent: messages nobody got, and a subscription that does not move.
-fn remarks(subscription: &Subscription) -> Vec<String> {
+/// Returns notes on a subscription: skipped or dropped messages, why it is stalled, and its pattern
+/// consumers.
+fn remarks(subscription: &DescribedSubscription) -> Vec<String> {
     let mut remarks = Vec::new();
-    let mut say = |remark: String| {
+    let mut add_remark = |remark: String| {
         remarks.push(format!("  {} on {}: {remark}", subscription.name, subscription.topic));
     };
     if subscription.unmatched > 0 {
-        say(format!("{} skipped, no key filter takes their key", subscription.unmatched));
+        add_remark(format!("{} skipped, no key filter matches their key", subscription.unmatched));
     }
     if subscription.dropped > 0 {
-        say(format!("{} dropped, a consumer was too slow", subscription.dropped));
+        add_remark(format!("{} dropped, a consumer was too slow", subscription.dropped));
     }
     if !subscription.why.is_empty() {
-        say(subscription.why.clone());
+        add_remark(subscription.why.clone());
     }
     for consumer in subscription.consumers.iter().filter(|consumer| consumer.connected) {
         if let Some(pattern) = &consumer.pattern {
-            say(format!("consumer {} works for all of {pattern}", consumer.name));
+            add_remark(format!(
+                "consumer {} is subscribed to the pattern {pattern}",
+                consumer.name
+            ));
         }
     }
     remarks
@@ -451,13 +459,13 @@ mod tests {
             Subscriptions: 1
               SUBSCRIPTION  PARTITION            TYPE    CURSOR  BACKLOG  IN FLIGHT  WAITING  BLOCKED  CONSUMERS
               workers       /default/agent-jobs  shared  4       8        2          0        0        1
-              workers on /default/agent-jobs: 3 skipped, no key filter takes their key
+              workers on /default/agent-jobs: 3 skipped, no key filter matches their key
               workers on /default/agent-jobs: the window is full: 2 unacknowledged messages
-              workers on /default/agent-jobs: consumer w1 works for all of /default/*"#]].assert_eq(&text(&jobs().into()));
+              workers on /default/agent-jobs: consumer w1 is subscribed to the pattern /default/*"#]].assert_eq(&text(&jobs().into()));
     }
 
     #[test]
-    fn a_topic_without_intent_says_how_it_syncs() {
+    fn a_topic_without_intent_shows_its_sync_mode() {
         let plain =
             control::DescribeTopicResponse { intent: None, subscriptions: Vec::new(), ..jobs() };
         expect![[r#"
@@ -475,7 +483,7 @@ mod tests {
 
     #[test]
     fn json_nests_the_intent() {
-        let document = serde_json::to_value(Topic::from(jobs())).expect("plain data");
+        let document = serde_json::to_value(DescribedTopic::from(jobs())).expect("plain data");
         assert_eq!(document["intent"]["intent"], "task_queue");
         assert_eq!(document["subscriptions"][0]["backlog"], 8);
         assert_eq!(document["schema_subject"], Value::Null);

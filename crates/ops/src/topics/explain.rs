@@ -1,4 +1,4 @@
-//! `topics explain`: every effective setting, where it comes from, and what follows.
+//! `topics explain`: shows every effective setting, its origin and the resulting guarantees.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -12,47 +12,49 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Print every setting that holds for a topic and its subscriptions, and where each comes from
+/// Show every effective setting of a topic and its subscriptions, and where each is set
 #[derive(Debug, clap::Args)]
 pub struct Explain {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// What holds for a topic.
+/// The effective settings and durability guarantees of a topic.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Explanation {
     topic: String,
-    /// How many partitions are set up like that; 0 for a plain topic.
+    /// Number of partitions, which all have these settings; 0 if the topic is not partitioned.
     partitions: u32,
-    /// What an acknowledged publish survives.
+    /// The failures that an acknowledged publish survives.
     publish: String,
-    /// What an answered ack survives.
+    /// The failures that a consumer's ack survives once the broker has confirmed it.
     ack: String,
-    /// What becomes of messages while nobody is subscribed; absent with a subscription.
+    /// What happens to published messages while the topic has no subscription; absent if it has
+    /// one.
     unheard: Option<String>,
     settings: Vec<Setting>,
-    subscriptions: BTreeMap<String, Explained>,
+    subscriptions: BTreeMap<String, SubscriptionExplanation>,
 }
 
-/// What holds for a subscription.
+/// The effective settings of a subscription.
 #[derive(Debug, Default, Serialize, JsonSchema)]
-pub struct Explained {
-    /// Whether it does not exist yet, and its policy waits for it.
+pub struct SubscriptionExplanation {
+    /// True if the subscription does not exist yet and its policy was set in advance.
     is_awaited: bool,
-    /// What becomes of a message that fails.
+    /// What happens to a message whose delivery fails.
     failures: Option<String>,
     settings: Vec<Setting>,
 }
 
-/// One setting.
+/// The effective value of one setting, and where it is set.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Setting {
     pub(crate) name: String,
     pub(crate) value: String,
-    /// What the value counts; empty for words.
+    /// The unit of a numeric value; empty for other values.
     pub(crate) unit: String,
-    /// `broker default`, `namespace policy`, `intent`, `template` or `override`.
+    /// Where the value is set: `broker default`, `namespace policy`, `intent`, `template` or
+    /// `override`.
     pub(crate) origin: String,
 }
 
@@ -75,41 +77,41 @@ impl Operation for Explain {
         let topic = self.topic.name()?;
         let mut control = session.control().await?;
         let request = ExplainTopicRequest { name: topic.to_string() };
-        let answer = call(control.explain_topic(request)).await.map_err(|status| {
+        let response = call(control.explain_topic(request)).await.map_err(|status| {
             channel::error(&format!("topic `{topic}` cannot be explained"), &status)
         })?;
         let mut settings = Vec::new();
-        let mut subscriptions: BTreeMap<String, Explained> = BTreeMap::new();
-        for mut setting in answer.settings {
+        let mut subscriptions: BTreeMap<String, SubscriptionExplanation> = BTreeMap::new();
+        for mut setting in response.settings {
             match setting.subscription.take() {
                 None => settings.push(setting.into()),
                 Some(name) => subscriptions.entry(name).or_default().settings.push(setting.into()),
             }
         }
-        for (name, failures) in answer.failures {
+        for (name, failures) in response.failures {
             subscriptions.entry(name).or_default().failures = Some(failures);
         }
-        for name in answer.awaited {
+        for name in response.awaited {
             subscriptions.entry(name).or_default().is_awaited = true;
         }
         Ok(Explanation {
             topic: topic.to_string(),
-            partitions: answer.partitions,
-            publish: answer.publish,
-            ack: answer.ack,
-            unheard: answer.unheard,
+            partitions: response.partitions,
+            publish: response.publish,
+            ack: response.ack,
+            unheard: response.unheard,
             settings,
             subscriptions,
         })
     }
 }
 
-/// Settings as a table.
-pub(crate) fn table(settings: &[Setting]) -> String {
+/// Renders settings as a table of name, value and origin.
+pub(crate) fn settings_table(settings: &[Setting]) -> String {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for Setting { name, value, unit, origin } in settings {
         let is_number = value.bytes().all(|byte| byte.is_ascii_digit());
-        // The name of a time ends in its unit already.
+        // The names of duration settings already end in `_ms`.
         let shown = match is_number && !unit.is_empty() && unit != "ms" {
             true => format!("{value} {unit}"),
             false => value.clone(),
@@ -125,10 +127,13 @@ impl Output for Explanation {
             0 => String::new(),
             count => format!(" ({count} partitions)"),
         };
-        let mut text = format!("Topic: {}{of}\n\n{}", self.topic, table(&self.settings));
+        let mut text = format!("Topic: {}{of}\n\n{}", self.topic, settings_table(&self.settings));
         for (name, explained) in &self.subscriptions {
             let but = if explained.is_awaited { ", which does not exist yet" } else { "" };
-            text += &format!("\n\nSubscription: {name}{but}\n\n{}", table(&explained.settings));
+            text += &format!(
+                "\n\nSubscription: {name}{but}\n\n{}",
+                settings_table(&explained.settings)
+            );
             if let Some(failures) = &explained.failures {
                 text += &format!("\n\nFailures: {failures}");
             }

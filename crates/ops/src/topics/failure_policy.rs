@@ -1,4 +1,4 @@
-//! A failure policy as it is read and shown.
+//! Fetches and renders a subscription's failure policy, for the get and set operations.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -11,9 +11,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// A policy and whose it is.
+/// The retry and dead-letter policy of a subscription.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Policy {
+pub struct SubscriptionFailurePolicyView {
     #[schemars(with = "String")]
     topic: TopicName,
     #[schemars(with = "String")]
@@ -26,21 +26,22 @@ pub struct Policy {
     #[schemars(with = "Option<String>")]
     dead_letter_topic: Option<TopicName>,
     poison_policy: &'static str,
-    /// Whether the subscription is there; else the policy waits for it.
+    /// Whether the subscription exists. If not, the policy applies once it is created.
     is_there: bool,
-    /// By field: `fallback`, `intent` or `override`; empty where nobody asked.
+    /// The origin of each field: `fallback`, `intent` or `override`. Omitted in the result of
+    /// setting a policy.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     source: BTreeMap<String, String>,
 }
 
-impl Policy {
-    pub(super) fn of(
+impl SubscriptionFailurePolicyView {
+    pub(super) fn new(
         topic: &TopicName,
         subscription: &SubscriptionName,
         policy: FailurePolicy,
         is_there: bool,
-    ) -> Policy {
-        Policy {
+    ) -> SubscriptionFailurePolicyView {
+        SubscriptionFailurePolicyView {
             topic: topic.clone(),
             subscription: subscription.clone(),
             max_redelivery_count: policy.max_redelivery_count,
@@ -58,12 +59,16 @@ impl Policy {
         }
     }
 
-    pub(super) fn from(self, sources: Vec<control::FieldSource>) -> Policy {
-        let source = sources.into_iter().map(|known| (known.field, known.source)).collect();
-        Policy { source, ..self }
+    pub(super) fn with_sources(
+        self,
+        sources: Vec<control::FieldSource>,
+    ) -> SubscriptionFailurePolicyView {
+        let source = sources.into_iter().map(|entry| (entry.field, entry.source)).collect();
+        SubscriptionFailurePolicyView { source, ..self }
     }
 
-    /// For example `intent (poison_policy), fallback (ack_timeout_ms)`.
+    /// Lists the fields grouped by origin, such as `intent (poison_policy), fallback
+    /// (ack_timeout_ms)`.
     fn sources(&self) -> String {
         let mut fields: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (field, source) in &self.source {
@@ -74,7 +79,7 @@ impl Policy {
     }
 }
 
-impl Output for Policy {
+impl Output for SubscriptionFailurePolicyView {
     fn text(&self) -> String {
         let dead_letters = self.dead_letter_topic.as_ref().map(ToString::to_string);
         let mut text = format!(
@@ -105,47 +110,50 @@ impl Output for Policy {
     }
 
     fn notes(&self) -> Vec<String> {
-        let Policy { topic, subscription, is_there, .. } = self;
+        let SubscriptionFailurePolicyView { topic, subscription, is_there, .. } = self;
         let note = format!(
-            "topic `{topic}` has no subscription `{subscription}` yet, and the policy waits for it; \
-             `danube ctl topics subscriptions {topic}` shows what it has"
+            "topic `{topic}` has no subscription `{subscription}` yet; the policy applies \
+             once it is created; `danube ctl topics subscriptions {topic}` lists the existing \
+             ones"
         );
         if *is_there { Vec::new() } else { vec![note] }
     }
 }
 
-/// What the broker says of a policy.
-pub(super) struct Explained {
-    /// What holds, or waits for its subscription.
+/// The broker's response about a subscription's failure policy.
+pub(super) struct PolicyLookup {
+    /// The effective policy, or the one that was set in advance for a subscription that does not
+    /// exist yet.
     pub(super) policy: Option<FailurePolicy>,
-    /// What holds unless somebody sets something else; `None` where nothing can fail.
+    /// The policy that applies without an override; `None` if the topic does not track delivery
+    /// failures.
     pub(super) inherited: Option<FailurePolicy>,
     pub(super) sources: Vec<control::FieldSource>,
-    /// Whether the subscription is there.
-    pub(super) is_there: bool,
+    /// Whether the subscription exists.
+    pub(super) subscription_exists: bool,
 }
 
-/// The policy that holds now; `doing` is what cannot be done if the broker refuses.
+/// Fetches a subscription's current failure policy. `context` is the prefix for error messages.
 pub(super) async fn explain(
     topic: &TopicName,
     subscription: &SubscriptionName,
     session: &Session,
-    doing: &str,
-) -> Result<Explained, OpError> {
+    context: &str,
+) -> Result<PolicyLookup, OpError> {
     let mut control = session.control().await?;
     let request = control::ExplainFailurePolicyRequest {
         topic: topic.to_string(),
         subscription: subscription.to_string(),
     };
-    let answer = call(control.explain_failure_policy(request)).await;
-    let answer = answer.map_err(|status| channel::error(doing, &status))?;
+    let response = call(control.explain_failure_policy(request)).await;
+    let response = response.map_err(|status| channel::error(context, &status))?;
     let read = |wire: Option<control::FailurePolicy>| {
         wire.as_ref().map(convert::control_failure_policy).transpose()
     };
-    Ok(Explained {
-        policy: read(answer.policy)?,
-        inherited: read(answer.inherited)?,
-        sources: answer.sources,
-        is_there: answer.is_there,
+    Ok(PolicyLookup {
+        policy: read(response.policy)?,
+        inherited: read(response.inherited)?,
+        sources: response.sources,
+        subscription_exists: response.is_there,
     })
 }

@@ -1,4 +1,4 @@
-//! `topics force-move`.
+//! `topics force-move`: reassigns the topics of a dead broker, accepting data loss.
 
 use crate::args::topic_name;
 use crate::channel::{self, call};
@@ -10,32 +10,34 @@ use danube_wire::proto::control::ForceMoveRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Have topics of a broker that is away go on elsewhere, without the messages that only its disk has
+/// Move topics from a dead broker to other brokers, giving up the messages that exist only on its
+/// disk
 #[derive(Debug, clap::Args)]
 pub struct ForceMove {
-    /// The topic, which takes its partitions and dead letters along
+    /// Topic to move, together with its partitions and its dead-letter topic
     #[arg(value_name = "TOPIC", required_unless_present = "broker_id")]
     topic: Option<String>,
-    /// All topics of this broker instead
+    /// Move all topics of this broker instead
     #[arg(long, value_name = "ID", conflicts_with = "topic")]
     broker_id: Option<u64>,
-    /// Accept that those messages are missing until that disk is back, and for good if it never is
+    /// Accept that messages stored only on the dead broker's disk are missing until the disk
+    /// returns, and permanently if it does not
     #[arg(long)]
     accept_loss: bool,
 }
 
-/// What was done.
+/// The result of forcing topics off a dead broker.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Forced {
-    /// The broker that is away.
+pub struct ForceMoved {
+    /// The dead broker that owned the topics.
     broker_id: u64,
     topics: u32,
-    /// Its topics that are still on their way.
+    /// Number of the dead broker's topics that are still moving.
     pending: u64,
 }
 
 impl Operation for ForceMove {
-    type Output = Forced;
+    type Output = ForceMoved;
     const SPEC: Spec = Spec {
         path: ("topics", "force-move"),
         access: access::of("/danube.control.v1.Control/ForceMove"),
@@ -47,28 +49,32 @@ impl Operation for ForceMove {
         self.accept_loss.then(|| "messages that only that broker's disk has will be missing".into())
     }
 
-    async fn run(self, session: &Session) -> Result<Forced, OpError> {
+    async fn run(self, session: &Session) -> Result<ForceMoved, OpError> {
         if !self.accept_loss {
             return Err(OpError::usage(
-                "nothing was moved: acknowledged messages may be lost by that",
+                "nothing was moved: a forced move may lose acknowledged messages",
             )
-            .help("bring the broker back if you can; else say --accept-loss"));
+            .help("bring the broker back if you can; otherwise pass --accept-loss"));
         }
-        let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|it| it.to_string());
+        let topic = self.topic.as_deref().map(topic_name).transpose()?.map(|name| name.to_string());
         let request = session.request(ForceMoveRequest { topic, broker_id: self.broker_id });
-        let told = call(session.control().await?.force_move(request)).await;
-        let told = told.map_err(|status| channel::error("nothing was moved", &status))?;
-        Ok(Forced { broker_id: told.broker_id, topics: told.topics, pending: told.pending })
+        let response = call(session.control().await?.force_move(request)).await;
+        let response = response.map_err(|status| channel::error("nothing was moved", &status))?;
+        Ok(ForceMoved {
+            broker_id: response.broker_id,
+            topics: response.topics,
+            pending: response.pending,
+        })
     }
 }
 
-impl Output for Forced {
+impl Output for ForceMoved {
     fn text(&self) -> String {
-        let moved = format!("{} topics go on without broker {}", self.topics, self.broker_id);
+        let moved = format!("{} topics continue without broker {}", self.topics, self.broker_id);
         match self.pending {
             0 => moved,
             pending => {
-                format!("{moved}; {pending} are still on their way: danube ctl brokers moves")
+                format!("{moved}; {pending} are still moving: danube ctl brokers moves")
             }
         }
     }

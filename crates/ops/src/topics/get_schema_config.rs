@@ -1,4 +1,5 @@
-//! `topics get-schema-config`, and what the verbs around it share.
+//! `topics get-schema-config`, and the types that it shares with the operations that change a
+//! topic's schema settings.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,49 +12,49 @@ use danube_wire::proto::danube_schema::GetTopicSchemaConfigRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the schema subject of a topic and how it validates
+/// Show a topic's schema subject and validation policy
 #[derive(Debug, clap::Args)]
 pub struct GetSchemaConfig {
     #[command(flatten)]
     topic: TopicArg,
 }
 
-/// What becomes of a message that does not fit.
+/// How a topic handles a message that does not match its schema.
 #[derive(Debug, Clone, Copy, Default, clap::ValueEnum)]
-pub(super) enum Policy {
-    /// It is taken, and nothing is looked at
+pub(super) enum ValidationPolicyArg {
+    /// Accept the message without validation
     #[default]
     None,
-    /// It is taken, counted, and told in the broker's log
+    /// Accept the message, count it and log a warning
     Warn,
-    /// It is refused
+    /// Reject the message
     Enforce,
 }
 
-impl Policy {
-    /// As the wire has it.
-    pub(super) fn word(self) -> &'static str {
+impl ValidationPolicyArg {
+    /// Returns the policy's name in the gRPC API.
+    pub(super) fn as_str(self) -> &'static str {
         match self {
-            Policy::None => "none",
-            Policy::Warn => "warn",
-            Policy::Enforce => "enforce",
+            ValidationPolicyArg::None => "none",
+            ValidationPolicyArg::Warn => "warn",
+            ValidationPolicyArg::Enforce => "enforce",
         }
     }
 }
 
-/// Subject and validation of a topic.
+/// A topic's schema subject and validation settings.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Config {
+pub struct TopicSchemaSettings {
     topic: String,
     schema_subject: String,
-    /// 0 when nobody has registered the subject.
+    /// The subject's schema ID; 0 if the subject is not registered.
     schema_id: u64,
     validation_policy: String,
     enable_payload_validation: bool,
 }
 
 impl Operation for GetSchemaConfig {
-    type Output = Config;
+    type Output = TopicSchemaSettings;
     const SPEC: Spec = Spec {
         path: ("topics", "get-schema-config"),
         access: access::of("/danube_schema.SchemaRegistry/GetTopicSchemaConfig"),
@@ -61,19 +62,22 @@ impl Operation for GetSchemaConfig {
         example: "/default/orders",
     };
 
-    async fn run(self, session: &Session) -> Result<Config, OpError> {
-        current(&self.topic.name()?, session).await
+    async fn run(self, session: &Session) -> Result<TopicSchemaSettings, OpError> {
+        fetch_schema_settings(&self.topic.name()?, session).await
     }
 }
 
-/// What holds now.
-pub(super) async fn current(topic: &TopicName, session: &Session) -> Result<Config, OpError> {
+/// Fetches a topic's current schema settings.
+pub(super) async fn fetch_schema_settings(
+    topic: &TopicName,
+    session: &Session,
+) -> Result<TopicSchemaSettings, OpError> {
     let mut schemas = session.schemas().await?;
     let request = GetTopicSchemaConfigRequest { topic_name: topic.to_string() };
     let found = call(schemas.get_topic_schema_config(request)).await.map_err(|status| {
         channel::error(&format!("schema of topic `{topic}` cannot be read"), &status)
     })?;
-    Ok(Config {
+    Ok(TopicSchemaSettings {
         topic: topic.to_string(),
         schema_subject: found.schema_subject,
         schema_id: found.schema_id,
@@ -82,7 +86,7 @@ pub(super) async fn current(topic: &TopicName, session: &Session) -> Result<Conf
     })
 }
 
-impl Output for Config {
+impl Output for TopicSchemaSettings {
     fn text(&self) -> String {
         format!(
             "Topic: {}\nSchema Subject: {}\nSchema ID: {}\nValidation Policy: {}\n\

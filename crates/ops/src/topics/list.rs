@@ -1,4 +1,4 @@
-//! `topics list`.
+//! `topics list`: lists topics with their backlog and publish rate.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -11,31 +11,31 @@ use danube_wire::proto::control::ListTopicsRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print the topics of all namespaces, or of one
+/// List the topics of all namespaces, or of one
 #[derive(Debug, clap::Args)]
 pub struct List {
-    /// Only the topics of this namespace
+    /// Show only the topics in this namespace
     #[arg(long, value_name = "NAMESPACE")]
     namespace: Option<String>,
-    /// Only the topics that this broker serves
+    /// Show only the topics that this broker owns
     #[arg(long, value_name = "ID", conflicts_with = "namespace")]
     broker: Option<u64>,
 }
 
-/// All topics and topic partitions, by name.
+/// Topics and topic partitions, sorted by name.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Topics(Vec<Topic>);
+pub struct Topics(Vec<TopicSummary>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Topic {
+struct TopicSummary {
     topic: String,
     broker_id: String,
     delivery: String,
     intent: Option<String>,
-    /// Unfinished messages, over all subscriptions.
+    /// Unacknowledged messages, summed over all subscriptions.
     backlog: u64,
-    /// With an open stream.
+    /// Number of connected consumers.
     consumers: u64,
     /// Messages published per second.
     in_per_s: f64,
@@ -55,21 +55,21 @@ impl Operation for List {
         let namespace = namespace.map(|name| name.to_string()).unwrap_or_default();
         let broker_id = self.broker.map(|id| id.to_string()).unwrap_or_default();
         let mut control = session.control().await?;
-        let mut topics: Vec<Topic> = Vec::new();
+        let mut topics: Vec<TopicSummary> = Vec::new();
         loop {
             let after = topics.last().map(|last| last.topic.clone()).unwrap_or_default();
             let (namespace, broker_id) = (namespace.clone(), broker_id.clone());
             let request = ListTopicsRequest { namespace, after, broker_id };
             let page = call(control.list_topics(request)).await;
             let page = page.map_err(|status| channel::error("topics cannot be listed", &status))?;
-            topics.extend(page.topics.into_iter().map(|known| Topic {
-                topic: known.name,
-                broker_id: known.broker_id,
-                delivery: known.delivery,
-                intent: known.intent,
-                backlog: known.backlog,
-                consumers: known.consumers,
-                in_per_s: known.in_per_s,
+            topics.extend(page.topics.into_iter().map(|listed| TopicSummary {
+                topic: listed.name,
+                broker_id: listed.broker_id,
+                delivery: listed.delivery,
+                intent: listed.intent,
+                backlog: listed.backlog,
+                consumers: listed.consumers,
+                in_per_s: listed.in_per_s,
             }));
             if !page.has_more {
                 return Ok(Topics(topics));

@@ -1,4 +1,4 @@
-//! `topics purge`: its messages go, the topic stays.
+//! `topics purge`: deletes messages and keeps the topic.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
@@ -11,34 +11,34 @@ use danube_wire::proto::control::PurgeTopicRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Remove the messages of a topic, all or up to a place
+/// Delete all messages of a topic, or those before a position; the topic is kept
 #[derive(Debug, clap::Args)]
 pub struct Purge {
     #[command(flatten)]
     topic: TopicArg,
-    /// The first message that is to stay: latest for none, offset:N or time:RFC3339 [default: latest]
+    /// First message to keep: offset:N, time:RFC3339, or latest to keep none [default: latest]
     #[arg(long, value_name = "POSITION")]
     up_to: Option<Position>,
-    /// Print what would be removed and remove nothing
+    /// Show what would be deleted, without deleting it
     #[arg(long)]
     dry_run: bool,
 }
 
-/// What became of each partition.
+/// The result of a purge for each partition.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Purged {
     dry_run: bool,
-    partitions: Vec<Partition>,
+    partitions: Vec<PartitionPurge>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct PartitionPurge {
     topic: String,
-    /// First offset that could be read before.
+    /// The first readable offset before the purge.
     old_start: u64,
-    /// First offset that can be read now, or would be.
+    /// The first readable offset after the purge, or what it would be in a dry run.
     new_start: u64,
-    /// Why nothing was removed.
+    /// Why the partition was not purged.
     error: Option<String>,
 }
 
@@ -55,9 +55,11 @@ impl Operation for Purge {
         let topic = self.topic.name().ok().filter(|_| !self.dry_run)?;
         Some(match self.up_to {
             None | Some(Position::Latest) => {
-                format!("all messages of topic `{topic}` will be gone")
+                format!("all messages of topic `{topic}` will be deleted")
             }
-            Some(place) => format!("the messages of topic `{topic}` before {place} will be gone"),
+            Some(position) => {
+                format!("the messages of topic `{topic}` before {position} will be deleted")
+            }
         })
     }
 
@@ -69,10 +71,10 @@ impl Operation for Purge {
             dry_run: self.dry_run,
         };
         let mut control = session.control().await?;
-        let doing = format!("topic `{topic}` cannot be purged");
-        let answer = call(control.purge_topic(request)).await;
-        let answer = answer.map_err(|status| channel::error(&doing, &status))?;
-        let partitions = answer.partitions.into_iter().map(|wire| Partition {
+        let context = format!("topic `{topic}` cannot be purged");
+        let response = call(control.purge_topic(request)).await;
+        let response = response.map_err(|status| channel::error(&context, &status))?;
+        let partitions = response.partitions.into_iter().map(|wire| PartitionPurge {
             topic: wire.topic,
             old_start: wire.old_start,
             new_start: wire.new_start,
@@ -81,7 +83,7 @@ impl Operation for Purge {
         let purged = Purged { dry_run: self.dry_run, partitions: partitions.collect() };
         match purged.failed().first() {
             Some(first) if purged.failed().len() == purged.partitions.len() => {
-                Err(OpError::refused(format!("{doing}: {first}")))
+                Err(OpError::refused(format!("{context}: {first}")))
             }
             _ => Ok(purged),
         }
@@ -98,11 +100,12 @@ impl Output for Purged {
     fn text(&self) -> String {
         let did = if self.dry_run { "would remove" } else { "removed" };
         let done = self.partitions.iter().filter(|partition| partition.error.is_none());
-        let lines =
-            done.map(|Partition { topic, old_start, new_start, .. }| match new_start - old_start {
+        let lines = done.map(|PartitionPurge { topic, old_start, new_start, .. }| {
+            match new_start - old_start {
                 0 => format!("{did} nothing of {topic}"),
                 _ => format!("{did} offsets {old_start} to {} of {topic}", new_start - 1),
-            });
+            }
+        });
         lines.collect::<Vec<_>>().join("\n")
     }
 
@@ -120,8 +123,8 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn what_was_not_removed_is_said() {
-        let partition = |(index, new_start, error): (u64, u64, Option<&str>)| Partition {
+    fn partitions_that_failed_are_reported() {
+        let partition = |(index, new_start, error): (u64, u64, Option<&str>)| PartitionPurge {
             topic: format!("/default/t-part-{index}"),
             old_start: 7,
             new_start,

@@ -1,4 +1,4 @@
-//! `topics seek`: a subscription goes on from another place.
+//! `topics seek`: moves a subscription's cursor.
 
 use crate::args::SubscriptionArg;
 use crate::channel::{self, call};
@@ -12,67 +12,68 @@ use danube_wire::proto::control::SeekSubscriptionRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Put a subscription's cursor; what was delivered before and is not acknowledged is void
+/// Move a subscription's cursor; unacknowledged deliveries are cancelled
 #[derive(Debug, clap::Args)]
 pub struct Seek {
     #[command(flatten)]
     subscription: SubscriptionArg,
     #[command(flatten)]
-    target: Target,
-    /// Print what would be done and do nothing
+    target: SeekTargetArg,
+    /// Show the new offsets without moving the cursor
     #[arg(long)]
     dry_run: bool,
-    /// Where the position is not kept any more or not there yet, take the nearest that is
+    /// If the position is no longer retained or does not exist yet, use the nearest available one
     #[arg(long)]
     clamp: bool,
 }
 
-/// One place, in one of three ways.
+/// The position to seek to, given in one of three ways.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Target {
-    /// Where to: earliest, latest, offset:N or time:RFC3339
+struct SeekTargetArg {
+    /// Position to move to: earliest, latest, offset:N or time:RFC3339
     #[arg(long, value_name = "POSITION")]
     to: Option<Position>,
-    /// To this offset, as --to offset:N does
+    /// Move to this offset; the same as --to offset:N
     #[arg(long, value_name = "N")]
     to_offset: Option<u64>,
-    /// To the first message that came at this time or later, in nanoseconds since 1970
+    /// Move to the first message that arrived at or after this time, in nanoseconds since the Unix
+    /// epoch
     #[arg(long, value_name = "NS")]
     to_timestamp_ns: Option<u64>,
 }
 
-impl Target {
+impl SeekTargetArg {
     fn position(&self) -> Result<Position, OpError> {
         match (self.to, self.to_offset, self.to_timestamp_ns) {
             (Some(position), None, None) => Ok(position),
             (None, Some(offset), None) => Ok(Position::Offset(Offset(offset))),
-            // Brokers count milliseconds; none that began before it is at this time or later.
+            // Brokers store milliseconds. Round up, so that no earlier message is included.
             (None, None, Some(ns)) => Ok(Position::Time(WallMs(ns.div_ceil(1_000_000)))),
             _ => Err(OpError::usage("give one of to, to_offset and to_timestamp_ns")),
         }
     }
 }
 
-/// What became of each partition.
+/// The old and new cursor of a subscription in each partition.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Sought {
+pub struct SeekReport {
     subscription: String,
     dry_run: bool,
-    partitions: Vec<Partition>,
+    partitions: Vec<PartitionSeek>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Partition {
+struct PartitionSeek {
     topic: String,
     old_offset: u64,
     new_offset: u64,
-    /// Why it was not moved.
+    /// Why the cursor was not moved in this partition.
     error: Option<String>,
 }
 
 impl Operation for Seek {
-    type Output = Sought;
+    type Output = SeekReport;
     const SPEC: Spec = Spec {
         path: ("topics", "seek"),
         access: access::of("/danube.control.v1.Control/SeekSubscription"),
@@ -84,11 +85,12 @@ impl Operation for Seek {
         let (topic, subscription) = self.subscription.names().ok().filter(|_| !self.dry_run)?;
         let to = self.target.position().ok()?;
         Some(format!(
-            "subscription `{subscription}` of topic `{topic}` will go on at {to}, and its place now will be gone"
+            "subscription `{subscription}` of topic `{topic}` will move to {to}, and its \
+             current position will be lost"
         ))
     }
 
-    async fn run(self, session: &Session) -> Result<Sought, OpError> {
+    async fn run(self, session: &Session) -> Result<SeekReport, OpError> {
         let (topic, subscription) = self.subscription.names()?;
         let position = self.target.position()?;
         let request = SeekSubscriptionRequest {
@@ -99,37 +101,37 @@ impl Operation for Seek {
             clamp: self.clamp,
         };
         let mut control = session.control().await?;
-        let doing = format!("subscription `{subscription}` of topic `{topic}` cannot seek");
-        let answer = call(control.seek_subscription(request))
+        let context = format!("subscription `{subscription}` of topic `{topic}` cannot seek");
+        let response = call(control.seek_subscription(request))
             .await
-            .map_err(|status| channel::error(&doing, &status))?;
-        let partitions = answer.partitions.into_iter().map(|wire| Partition {
+            .map_err(|status| channel::error(&context, &status))?;
+        let partitions = response.partitions.into_iter().map(|wire| PartitionSeek {
             topic: wire.topic,
             old_offset: wire.old_offset,
             new_offset: wire.new_offset,
             error: wire.error,
         });
-        let sought = Sought {
+        let report = SeekReport {
             subscription: subscription.to_string(),
             dry_run: self.dry_run,
             partitions: partitions.collect(),
         };
-        match sought.failed().first() {
-            Some(first) if sought.failed().len() == sought.partitions.len() => {
-                Err(OpError::refused(format!("{doing}: {first}")))
+        match report.failed().first() {
+            Some(first) if report.failed().len() == report.partitions.len() => {
+                Err(OpError::refused(format!("{context}: {first}")))
             }
-            _ => Ok(sought),
+            _ => Ok(report),
         }
     }
 }
 
-impl Sought {
+impl SeekReport {
     fn failed(&self) -> Vec<&str> {
         self.partitions.iter().filter_map(|partition| partition.error.as_deref()).collect()
     }
 }
 
-impl Output for Sought {
+impl Output for SeekReport {
     fn text(&self) -> String {
         let new = if self.dry_run { "WOULD BE" } else { "NEW OFFSET" };
         let mut table = Table::new(&["SUBSCRIPTION", "TOPIC", "OLD OFFSET", new]);
@@ -161,26 +163,27 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_time_in_nanoseconds_is_the_millisecond_that_does_not_come_before_it() {
+    fn nanoseconds_are_rounded_up_to_milliseconds() {
         for (ns, ms) in
             [(0, 0), (1, 1), (1_000_000, 1), (1_000_001, 2), (u64::MAX, 18_446_744_073_710)]
         {
-            let target = Target { to: None, to_offset: None, to_timestamp_ns: Some(ns) };
+            let target = SeekTargetArg { to: None, to_offset: None, to_timestamp_ns: Some(ns) };
             assert_eq!(target.position(), Ok(Position::Time(WallMs(ms))), "{ns}");
         }
-        let both = Target { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
+        let both =
+            SeekTargetArg { to: Some(Position::Latest), to_offset: Some(1), to_timestamp_ns: None };
         assert!(both.position().is_err());
     }
 
     #[test]
-    fn what_was_not_moved_is_said() {
-        let partition = |index: u64, error: Option<&str>| Partition {
+    fn partitions_that_failed_are_reported() {
+        let partition = |index: u64, error: Option<&str>| PartitionSeek {
             topic: format!("/default/t-part-{index}"),
             old_offset: 7,
             new_offset: 80 + index,
             error: error.map(str::to_owned),
         };
-        let mut sought = Sought {
+        let mut report = SeekReport {
             subscription: "workers".into(),
             dry_run: false,
             partitions: vec![partition(0, None), partition(1, Some("it is being unloaded"))],
@@ -189,13 +192,13 @@ mod tests {
             SUBSCRIPTION  TOPIC              OLD OFFSET  NEW OFFSET
             workers       /default/t-part-0  7           80
             workers       /default/t-part-1  7           not moved"#]]
-        .assert_eq(&sought.text());
-        let partial = sought.partial();
+        .assert_eq(&report.text());
+        let partial = report.partial();
         assert_eq!(
             partial.as_deref(),
             Some("1 of 2 partitions were not moved: it is being unloaded")
         );
-        sought.partitions.pop();
-        assert_eq!(sought.partial(), None);
+        report.partitions.pop();
+        assert_eq!(report.partial(), None);
     }
 }

@@ -1,38 +1,40 @@
-//! `topics storage-mode`: where a topic's messages are, in the words of the existing product.
+//! `topics storage-mode`: sets a topic's persistence level by the upstream Danube project's mode
+//! names.
 
 use crate::args::TopicArg;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::UpdateTopicStorageModeRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Say whether a topic's messages are shipped to the shared store; `topics configure --persistence` says it finer
+/// Set whether a topic's messages are uploaded to remote storage; `topics configure --persistence`
+/// offers more levels
 #[derive(Debug, clap::Args)]
 pub struct StorageMode {
     #[command(flatten)]
     topic: TopicArg,
-    /// local is persistence wal, cloud_tiered is wal_shipped
-    #[arg(long, value_name = "MODE", value_parser = words::storage_mode())]
+    /// Storage mode: local means persistence level wal, cloud_tiered means wal_shipped
+    #[arg(long, value_name = "MODE", value_parser = choices::storage_mode())]
     mode: String,
-    /// Also where the topic promises more now
+    /// Proceed even if this weakens the topic's current persistence guarantee
     #[arg(long)]
     force: bool,
 }
 
-/// What the topic has now.
+/// A topic's storage mode after the change.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Set {
+pub struct StorageModeSet {
     topic: String,
     storage_mode: String,
 }
 
 impl Operation for StorageMode {
-    type Output = Set;
+    type Output = StorageModeSet;
     const SPEC: Spec = Spec {
         path: ("topics", "storage-mode"),
         access: access::of("/danube_admin.TopicAdmin/UpdateTopicStorageMode"),
@@ -40,7 +42,7 @@ impl Operation for StorageMode {
         example: "/default/agent-jobs --mode cloud_tiered",
     };
 
-    async fn run(self, session: &Session) -> Result<Set, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageModeSet, OpError> {
         let topic = self.topic.name()?.to_string();
         let request = UpdateTopicStorageModeRequest {
             topic_name: topic.clone(),
@@ -49,13 +51,15 @@ impl Operation for StorageMode {
         };
         let mut topics = session.topics().await?;
         call(topics.update_topic_storage_mode(session.request(request))).await.map_err(
-            |status| channel::error(&format!("topic `{topic}` cannot be stored so"), &status),
+            |status| {
+                channel::error(&format!("storage mode of topic `{topic}` cannot be set"), &status)
+            },
         )?;
-        Ok(Set { topic, storage_mode: self.mode })
+        Ok(StorageModeSet { topic, storage_mode: self.mode })
     }
 }
 
-impl Output for Set {
+impl Output for StorageModeSet {
     fn text(&self) -> String {
         format!("topic {} has storage mode {}", self.topic, self.storage_mode)
     }

@@ -1,6 +1,6 @@
-//! `topics why`: the first reason why a subscription does not move.
+//! `topics why`: explains why a subscription is stalled.
 
-use super::description;
+use super::describe_topic;
 use crate::args::{SubscriptionArg, topic_name};
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -12,36 +12,37 @@ use danube_wire::proto::control::{Figures, OverviewRequest, Subscription, TopicF
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Topics of a pattern that are asked for their reasons.
+/// Maximum number of topics matching a pattern that are examined individually.
 const TOPICS_MAX: u32 = 20;
 
-/// Print why a subscription does not move, of one topic or of all that a pattern names
+/// Explain why a subscription is not making progress, on one topic or on all topics that match a
+/// pattern
 #[derive(Debug, clap::Args)]
 pub struct Why {
     #[command(flatten)]
     subscription: SubscriptionArg,
 }
 
-/// The reasons, by topic partition.
+/// Why a subscription is stalled, for each topic partition.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Reasons(Vec<Reason>);
+pub struct StallReasons(Vec<StallReason>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Reason {
+struct StallReason {
     topic: String,
-    /// Empty while it moves.
+    /// Why the subscription is stalled; empty if it is making progress.
     why: String,
-    /// Messages that are not finished.
+    /// Number of unacknowledged messages.
     backlog: u64,
-    /// Delivered and not settled.
+    /// Number of messages that were delivered and are not yet acknowledged.
     in_flight: u64,
-    /// Consumers that are connected.
+    /// Number of connected consumers.
     consumers: u64,
 }
 
 impl Operation for Why {
-    type Output = Reasons;
+    type Output = StallReasons;
     const SPEC: Spec = Spec {
         path: ("topics", "why"),
         access: access::of("/danube.control.v1.Control/DescribeTopic"),
@@ -49,15 +50,17 @@ impl Operation for Why {
         example: "/default/agent-jobs -s worker-pool",
     };
 
-    async fn run(self, session: &Session) -> Result<Reasons, OpError> {
+    async fn run(self, session: &Session) -> Result<StallReasons, OpError> {
         let (pattern, name) = self.subscription.patterns()?;
-        let Some(topic) = pattern.only() else { return of_many(&pattern, &name, session).await };
+        let Some(topic) = pattern.as_literal() else {
+            return reasons_for_pattern(&pattern, &name, session).await;
+        };
         let reasons = reasons(&topic, &name, session).await?;
         if reasons.is_empty() {
             return Err(OpError::refused(format!("topic `{topic}` has no subscription `{name}`"))
-                .help(format!("see what it has: danube ctl topics subscriptions {topic}")));
+                .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
-        Ok(Reasons(reasons))
+        Ok(StallReasons(reasons))
     }
 }
 
@@ -65,10 +68,10 @@ async fn reasons(
     topic: &TopicName,
     name: &SubscriptionName,
     session: &Session,
-) -> Result<Vec<Reason>, OpError> {
-    let answer = description(topic, session).await?;
-    let found = answer.subscriptions.into_iter().filter(|s| s.name == name.as_str());
-    let reason = |found: Subscription| Reason {
+) -> Result<Vec<StallReason>, OpError> {
+    let response = describe_topic(topic, session).await?;
+    let found = response.subscriptions.into_iter().filter(|s| s.name == name.as_str());
+    let reason = |found: Subscription| StallReason {
         topic: found.topic,
         why: found.why,
         backlog: found.backlog,
@@ -78,12 +81,13 @@ async fn reasons(
     Ok(found.map(reason).collect())
 }
 
-/// Of all topics that a pattern names those where most waits, and a word on the others.
-async fn of_many(
+/// Returns a summary row for all topics that match `pattern`, followed by the stall reasons of
+/// those with the largest backlog.
+async fn reasons_for_pattern(
     pattern: &TopicPattern,
     name: &SubscriptionName,
     session: &Session,
-) -> Result<Reasons, OpError> {
+) -> Result<StallReasons, OpError> {
     let request = OverviewRequest {
         search: pattern.to_string(),
         sort: "backlog".to_owned(),
@@ -91,36 +95,37 @@ async fn of_many(
         ..OverviewRequest::default()
     };
     let mut control = session.control().await?;
-    let answer = call(control.overview(request)).await;
-    let answer = answer.map_err(|status| {
-        channel::error(&format!("the topics of `{pattern}` cannot be looked over"), &status)
+    let response = call(control.overview(request)).await;
+    let response = response.map_err(|status| {
+        channel::error(&format!("failed to read the topics that match `{pattern}`"), &status)
     })?;
-    let Some(fleet) = answer.fleet else {
-        return Err(OpError::refused(format!("there is no topic that `{pattern}` names")));
+    let Some(totals) = response.fleet else {
+        return Err(OpError::refused(format!("no topic matches `{pattern}`")));
     };
     let mut found = Vec::new();
-    let waits = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
-    for row in answer.rows.into_iter().filter(waits) {
+    let has_backlog = |row: &TopicFigures| row.figures.is_some_and(|figures| figures.backlog > 0);
+    for row in response.rows.into_iter().filter(has_backlog) {
         found.extend(reasons(&topic_name(&row.name)?, name, session).await?);
     }
-    let Figures { backlog, in_flight, consumers, .. } = fleet.figures.unwrap_or_default();
+    let Figures { backlog, in_flight, consumers, .. } = totals.figures.unwrap_or_default();
     let why = match found.len() {
-        0 => format!("nothing waits for `{name}` in any of {} topics", fleet.topics),
+        0 => format!("no backlog for `{name}` in any of {} topics", totals.topics),
         shown => {
             format!(
-                "{backlog} messages wait in {} topics, over all subscriptions; most in these {shown}",
-                fleet.topics
+                "{backlog} messages wait in {} topics, over all subscriptions; these {shown} \
+                 have the largest backlog",
+                totals.topics
             )
         }
     };
-    found.insert(0, Reason { topic: pattern.to_string(), why, backlog, in_flight, consumers });
-    Ok(Reasons(found))
+    found.insert(0, StallReason { topic: pattern.to_string(), why, backlog, in_flight, consumers });
+    Ok(StallReasons(found))
 }
 
-impl Output for Reasons {
+impl Output for StallReasons {
     fn text(&self) -> String {
-        let line = |reason: &Reason| {
-            let why = if reason.why.is_empty() { "it moves" } else { &reason.why };
+        let line = |reason: &StallReason| {
+            let why = if reason.why.is_empty() { "not stalled" } else { &reason.why };
             format!("{}: {why}", reason.topic)
         };
         self.0.iter().map(line).collect::<Vec<_>>().join("\n")

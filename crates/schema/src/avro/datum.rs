@@ -1,16 +1,16 @@
-//! Walks one binary datum without building a value of it.
+//! Validates one Avro binary datum without building a value from it.
 
-use super::{AvroSchema, Kind, TypeId};
+use super::{AvroKind, AvroSchema, TypeId};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 
-/// The whole payload is one datum of the root type.
+/// Checks that the whole payload is exactly one datum of the schema's root type.
 pub(super) fn validate(
     schema: &AvroSchema,
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
-    let mut walk = Walk::new(schema, payload, limits);
+    let mut walk = DatumCursor::new(schema, payload, limits);
     walk.root()?;
     match walk.rest.len() {
         0 => Ok(()),
@@ -18,28 +18,33 @@ pub(super) fn validate(
     }
 }
 
-/// A position in the payload and what may still be spent.
-pub(super) struct Walk<'a> {
+/// A read position in an Avro payload, with the remaining work and depth budgets.
+pub(super) struct DatumCursor<'a> {
     schema: &'a AvroSchema,
     pub(super) rest: &'a [u8],
     pub(super) work_left: u64,
     depth_left: u32,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> DatumCursor<'a> {
     pub(super) fn new(
         schema: &'a AvroSchema,
         payload: &'a [u8],
         limits: &PayloadLimits,
-    ) -> Walk<'a> {
-        Walk { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max }
+    ) -> DatumCursor<'a> {
+        DatumCursor {
+            schema,
+            rest: payload,
+            work_left: limits.work_max,
+            depth_left: limits.depth_max,
+        }
     }
 
-    /// One datum of the root type.
+    /// Validates one datum of the schema's root type.
     pub(super) fn root(&mut self) -> Result<(), PayloadFault> {
         self.datum(self.schema.root).map_err(|fault| {
             match &self.schema.type_of(self.schema.root).kind {
-                Kind::Record { name, .. } => fault.under(name.simple()),
+                AvroKind::Record { name, .. } => fault.with_path_prefix(name.simple()),
                 _ => fault,
             }
         })
@@ -48,21 +53,21 @@ impl<'a> Walk<'a> {
     fn datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.spend()?;
         match &self.schema.type_of(of).kind {
-            Kind::Null => Ok(()),
-            Kind::Boolean => self.boolean().map(drop),
-            Kind::Int => self.int().map(drop),
-            Kind::Long => self.long().map(drop),
-            Kind::Float => self.take(4).map(drop),
-            Kind::Double => self.take(8).map(drop),
-            Kind::Bytes => self.bytes().map(drop),
-            Kind::String => {
+            AvroKind::Null => Ok(()),
+            AvroKind::Boolean => self.boolean().map(drop),
+            AvroKind::Int => self.int().map(drop),
+            AvroKind::Long => self.long().map(drop),
+            AvroKind::Float => self.take(4).map(drop),
+            AvroKind::Double => self.take(8).map(drop),
+            AvroKind::Bytes => self.bytes().map(drop),
+            AvroKind::String => {
                 let text = self.bytes()?;
                 std::str::from_utf8(text)
                     .map(drop)
                     .map_err(|_| PayloadFault::new("", "string is not UTF-8"))
             }
-            Kind::Fixed { size, .. } => self.take(*size).map(drop),
-            Kind::Enum { symbols, .. } => {
+            AvroKind::Fixed { size, .. } => self.take(*size).map(drop),
+            AvroKind::Enum { symbols, .. } => {
                 let at = self.int()?;
                 match usize::try_from(at) {
                     Ok(at) if at < symbols.len() => Ok(()),
@@ -72,43 +77,45 @@ impl<'a> Walk<'a> {
                     )),
                 }
             }
-            Kind::Union(branches) => {
+            AvroKind::Union(branches) => {
                 let at = self.long()?;
                 match usize::try_from(at).ok().and_then(|at| branches.get(at)) {
-                    Some(branch) => self.deeper(*branch),
+                    Some(branch) => self.nested_datum(*branch),
                     None => Err(PayloadFault::new(
                         "",
                         format!("union index `{at}` is not below {}", branches.len()),
                     )),
                 }
             }
-            Kind::Array(items) => {
-                self.blocks(|walk| walk.deeper(*items).map_err(|fault| fault.under("[]")))
-            }
-            Kind::Map(values) => self.blocks(|walk| {
+            AvroKind::Array(items) => self.blocks(|walk| {
+                walk.nested_datum(*items).map_err(|fault| fault.with_path_prefix("[]"))
+            }),
+            AvroKind::Map(values) => self.blocks(|walk| {
                 let key = walk.bytes()?;
                 if std::str::from_utf8(key).is_err() {
                     return Err(PayloadFault::new("{}", "map key is not UTF-8"));
                 }
-                walk.deeper(*values).map_err(|fault| fault.under("{}"))
+                walk.nested_datum(*values).map_err(|fault| fault.with_path_prefix("{}"))
             }),
-            Kind::Record { fields, .. } => {
+            AvroKind::Record { fields, .. } => {
                 for field in fields {
-                    self.deeper(field.of).map_err(|fault| fault.under(&field.name).under("."))?;
+                    self.nested_datum(field.of).map_err(|fault| {
+                        fault.with_path_prefix(&field.name).with_path_prefix(".")
+                    })?;
                 }
                 Ok(())
             }
         }
     }
 
-    fn deeper(&mut self, of: TypeId) -> Result<(), PayloadFault> {
+    fn nested_datum(&mut self, of: TypeId) -> Result<(), PayloadFault> {
         self.enter()?;
         let done = self.datum(of);
         self.leave();
         done
     }
 
-    /// Pays for one value.
+    /// Charges one value to the work budget; fails when the budget is exhausted.
     pub(super) fn spend(&mut self) -> Result<(), PayloadFault> {
         self.work_left = self.work_left.checked_sub(1).ok_or_else(|| {
             PayloadFault::new("", "takes more work to check than the limit allows")
@@ -116,7 +123,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// One level deeper, until [`Walk::leave`].
+    /// Enters a nesting level, failing at the depth limit. Pair each call with
+    /// [`DatumCursor::leave`].
     pub(super) fn enter(&mut self) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
@@ -137,10 +145,11 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Blocks of items until an empty one. Items without bytes are paid for by the work limit.
+    /// Reads array or map blocks up to the terminating empty block. The work limit bounds the
+    /// number of items that occupy no bytes.
     fn blocks(
         &mut self,
-        mut item: impl FnMut(&mut Walk<'a>) -> Result<(), PayloadFault>,
+        mut item: impl FnMut(&mut DatumCursor<'a>) -> Result<(), PayloadFault>,
     ) -> Result<(), PayloadFault> {
         loop {
             let count = self.long()?;
@@ -176,7 +185,7 @@ impl<'a> Walk<'a> {
         Ok(head)
     }
 
-    /// Bytes with their length before them.
+    /// Reads a length-prefixed byte string.
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], PayloadFault> {
         let len = self.long()?;
         let len = usize::try_from(len)
@@ -195,7 +204,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Reads a zigzag number from the front of `bytes`.
+/// Reads a zigzag varint from the front of `bytes`.
 pub(super) fn read_long(bytes: &mut &[u8]) -> Result<i64, PayloadFault> {
     let mut raw = 0_u64;
     for shift in (0..70).step_by(7) {

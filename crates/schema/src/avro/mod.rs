@@ -1,11 +1,8 @@
-//! Avro 1.12: definitions, resolution between versions, and payloads.
+//! Avro 1.12 support: parsing definitions, schema resolution between versions, and payload
+//! validation. `encode` and `decode` convert between JSON and Avro binary for clients and tools.
 //!
-//! `parse` reads a definition into a table of types, `default` checks the defaults of fields,
-//! `resolve` decides whether one schema can read what another wrote, `datum` and `container` walk
-//! payloads: a broker only has to know that decoding would work. `encode` and `decode` are for tools.
-//!
-//! Law: a payload is walked once from front to back; nothing is allocated in proportion to a
-//! number that the payload merely claims.
+//! Invariant: validation reads a payload once, front to back, and never allocates based on a length
+//! or count that the payload declares.
 
 mod container;
 mod datum;
@@ -19,33 +16,34 @@ mod resolve;
 pub use logical::AvroJson;
 
 use crate::error::{PayloadFault, SchemaError};
-use crate::limits::{Origin, PayloadLimits};
+use crate::limits::{DefinitionOrigin, PayloadLimits};
 use crate::references::References;
 use crate::verdict::Findings;
-use logical::Logical;
+use logical::LogicalType;
 
 /// Index into [`AvroSchema::types`].
 pub(crate) type TypeId = usize;
 
-/// A parsed definition: all its types in one table, so that recursion is an index.
+/// A parsed Avro schema. All types are in one table and refer to each other by index, which allows
+/// recursion.
 pub(crate) struct AvroSchema {
-    types: Vec<Type>,
+    types: Vec<AvroType>,
     root: TypeId,
     canonical: String,
 }
 
-/// One type, with its logical type.
+/// An Avro type together with its logical type annotation.
 #[derive(Debug, Clone)]
-struct Type {
-    kind: Kind,
-    /// Precision and scale as declared, for resolution.
+struct AvroType {
+    kind: AvroKind,
+    /// Declared decimal precision and scale, compared during schema resolution.
     decimal: Option<Decimal>,
-    /// The logical type, if its values have a natural form.
-    logical: Option<Logical>,
+    /// The logical type, if its values have a readable JSON form such as a date string.
+    logical: Option<LogicalType>,
 }
 
 #[derive(Debug, Clone)]
-enum Kind {
+enum AvroKind {
     Null,
     Boolean,
     Int,
@@ -57,19 +55,19 @@ enum Kind {
     Array(TypeId),
     Map(TypeId),
     Union(Vec<TypeId>),
-    Record { name: Name, fields: Vec<Field> },
-    Enum { name: Name, symbols: Vec<String>, default: Option<String> },
-    Fixed { name: Name, size: usize },
+    Record { name: AvroName, fields: Vec<AvroField> },
+    Enum { name: AvroName, symbols: Vec<String>, default: Option<String> },
+    Fixed { name: AvroName, size: usize },
 }
 
-/// Full name and aliases, all with their namespace.
+/// The name and aliases of a named Avro type, all qualified with their namespace.
 #[derive(Debug, Clone)]
-struct Name {
+struct AvroName {
     full: String,
     aliases: Vec<String>,
 }
 
-impl Name {
+impl AvroName {
     fn simple(&self) -> &str {
         simple(&self.full)
     }
@@ -80,7 +78,7 @@ fn simple(full: &str) -> &str {
 }
 
 #[derive(Debug, Clone)]
-struct Field {
+struct AvroField {
     name: String,
     aliases: Vec<String>,
     of: TypeId,
@@ -97,36 +95,37 @@ impl AvroSchema {
     pub(crate) fn parse(
         definition: &[u8],
         references: &dyn References,
-        origin: Origin,
+        origin: DefinitionOrigin,
     ) -> Result<AvroSchema, SchemaError> {
         parse::parse(definition, references, origin)
     }
 
-    /// Full names, sorted keys, no documentation.
+    /// Returns the canonical form: full names, sorted keys and no documentation.
     pub(crate) fn canonical(&self) -> &str {
         &self.canonical
     }
 
-    /// Checks that `self` as reader resolves everything that `writer` can write.
-    pub(crate) fn read(&self, writer: &AvroSchema, findings: &mut Findings<'_>) {
+    /// Checks that `self`, as the reader schema, can read everything that `writer` can write.
+    pub(crate) fn check_can_read(&self, writer: &AvroSchema, findings: &mut Findings<'_>) {
         resolve::resolve(self, writer, findings);
     }
 
-    /// A bare datum or an object container file.
+    /// Validates a payload that is either a bare datum or an object container file.
     pub(crate) fn validate(
         &self,
         payload: &[u8],
         limits: &PayloadLimits,
     ) -> Result<(), PayloadFault> {
         if payload.starts_with(container::MAGIC) {
-            // A bare datum may begin with these four bytes too, so either reading will do.
+            // A bare datum can also start with the container magic, so accept either
+            // interpretation.
             return container::validate(self, payload, limits)
                 .or_else(|fault| datum::validate(self, payload, limits).map_err(|_| fault));
         }
         datum::validate(self, payload, limits)
     }
 
-    /// A JSON value as one datum.
+    /// Encodes a JSON value as one Avro binary datum.
     pub(crate) fn encode(
         &self,
         value: &serde_json::Value,
@@ -136,7 +135,7 @@ impl AvroSchema {
         encode::encode(self, value, form, limits)
     }
 
-    /// One datum as a JSON value.
+    /// Decodes one Avro binary datum to a JSON value.
     pub(crate) fn decode(
         &self,
         payload: &[u8],
@@ -150,28 +149,28 @@ impl AvroSchema {
         self.types.iter().any(|of| of.logical.is_some())
     }
 
-    fn type_of(&self, id: TypeId) -> &Type {
+    fn type_of(&self, id: TypeId) -> &AvroType {
         &self.types[id]
     }
 
-    /// What a person calls the type.
+    /// Returns a readable description of a type for error messages.
     fn label(&self, id: TypeId) -> String {
         let of = self.type_of(id);
         match &of.kind {
-            Kind::Null => "null".into(),
-            Kind::Boolean => "boolean".into(),
-            Kind::Int => "int".into(),
-            Kind::Long => "long".into(),
-            Kind::Float => "float".into(),
-            Kind::Double => "double".into(),
-            Kind::Bytes => match of.decimal {
+            AvroKind::Null => "null".into(),
+            AvroKind::Boolean => "boolean".into(),
+            AvroKind::Int => "int".into(),
+            AvroKind::Long => "long".into(),
+            AvroKind::Float => "float".into(),
+            AvroKind::Double => "double".into(),
+            AvroKind::Bytes => match of.decimal {
                 Some(decimal) => format!("bytes decimal({}, {})", decimal.precision, decimal.scale),
                 None => "bytes".into(),
             },
-            Kind::String => "string".into(),
-            Kind::Array(items) => format!("array<{}>", self.short_label(*items)),
-            Kind::Map(values) => format!("map<{}>", self.short_label(*values)),
-            Kind::Union(branches) => {
+            AvroKind::String => "string".into(),
+            AvroKind::Array(items) => format!("array<{}>", self.short_label(*items)),
+            AvroKind::Map(values) => format!("map<{}>", self.short_label(*values)),
+            AvroKind::Union(branches) => {
                 let mut labels: Vec<String> =
                     branches.iter().take(8).map(|branch| self.short_label(*branch)).collect();
                 if branches.len() > 8 {
@@ -179,9 +178,9 @@ impl AvroSchema {
                 }
                 format!("[{}]", labels.join(", "))
             }
-            Kind::Record { name, .. } => format!("record {}", name.full),
-            Kind::Enum { name, .. } => format!("enum {}", name.full),
-            Kind::Fixed { name, size } => match of.decimal {
+            AvroKind::Record { name, .. } => format!("record {}", name.full),
+            AvroKind::Enum { name, .. } => format!("enum {}", name.full),
+            AvroKind::Fixed { name, size } => match of.decimal {
                 Some(decimal) => format!(
                     "fixed {}({size}) decimal({}, {})",
                     name.full, decimal.precision, decimal.scale
@@ -191,12 +190,12 @@ impl AvroSchema {
         }
     }
 
-    /// [`AvroSchema::label`] without looking into containers, so that labels stay short.
+    /// Returns a type's description without the element types of arrays, maps and unions.
     fn short_label(&self, id: TypeId) -> String {
         match &self.type_of(id).kind {
-            Kind::Array(_) => "array".into(),
-            Kind::Map(_) => "map".into(),
-            Kind::Union(_) => "union".into(),
+            AvroKind::Array(_) => "array".into(),
+            AvroKind::Map(_) => "map".into(),
+            AvroKind::Union(_) => "union".into(),
             _ => self.label(id),
         }
     }

@@ -1,26 +1,26 @@
-//! Whether one value belongs to a node: the solver's own check of its candidates.
-//!
-//! Three answers: yes, no, or unknown where a keyword is not modelled. The judge of a witness is
-//! the validator, not this.
+//! Evaluates a JSON value against a constraint node, so that the solver can check its candidates.
+//! The result is true, false, or unknown where a keyword is not modelled. Counterexamples shown to
+//! users are confirmed separately by the real validator.
 
-use super::node::{Form, Node, Props, TypeSet};
+use super::node::{Form, Node, PropertySchemas, TypeSet};
 use super::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use super::ratio::Ratio;
 use super::text;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// Evaluates with a bound on the work; running out is "unknown".
-pub(crate) struct Eval<'a> {
+/// Evaluates JSON values against constraint nodes within a work budget. The result is unknown
+/// (`None`) once the budget is exhausted.
+pub(crate) struct Evaluator<'a> {
     pub(crate) targets: &'a [&'a BTreeMap<u128, Node>],
     pub(crate) work_left: u64,
 }
 
-impl Eval<'_> {
+impl Evaluator<'_> {
     pub(crate) fn holds(&mut self, node: &Node, value: &Value) -> Option<bool> {
         self.work_left = self.work_left.checked_sub(1)?;
         let own_type = TypeSet::of(value);
-        if node.form.speaks_of().and(own_type).is_empty() {
+        if node.form.constrained_types().and(own_type).is_empty() {
             return Some(true);
         }
         match (&node.form, value) {
@@ -142,14 +142,15 @@ impl Eval<'_> {
     }
 }
 
-impl Props {
+impl PropertySchemas {
     /// Returns the schemas that the value of property `name` has to meet; see
     /// [`Pattern::matches_name`] for the caller's obligation.
     pub(crate) fn of_name(&self, name: &str) -> Vec<Node> {
         self.select(name, |pattern| Some(pattern.matches_name(name))).unwrap_or_default()
     }
 
-    /// As [`Props::of_name`], with a matcher that may give up.
+    /// Returns the schemas that apply to property `name`, using `matches` for patterns. Returns
+    /// `None` if `matches` gives up.
     pub(crate) fn select(
         &self,
         name: &str,

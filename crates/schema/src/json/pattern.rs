@@ -12,28 +12,29 @@ mod translate;
 pub(crate) use translate::translate;
 
 use crate::error::{SchemaError, excerpt};
-use crate::limits::Origin;
+use crate::limits::DefinitionOrigin;
 use backtrack::{Classes, Program};
 use danube_core::schema::SchemaType;
 use fancy_regex::Expr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Largest automaton of one pattern, in bytes.
+/// Maximum size in bytes of the automaton for one regex pattern.
 pub(crate) const AUTOMATON_LEN_MAX: usize = 1 << 20;
-/// Estimated bytes of all automata of one definition. Further patterns use the backtracking matcher.
+/// Budget in estimated bytes for all regex automata of one definition. Patterns beyond it use the
+/// backtracking matcher.
 const AUTOMATA_LEN_MAX: usize = 8 << 20;
-/// Estimated bytes of the patterns of `patternProperties`, which the validator compiles itself.
+/// Maximum estimated bytes of the `patternProperties` regexes, which the validator compiles itself.
 const NAME_PATTERNS_LEN_MAX: usize = 8 << 20;
-/// Estimated bytes of the distinct character classes of one definition.
+/// Maximum estimated bytes of the distinct regex character classes of one definition.
 const CLASSES_LEN_MAX: usize = 32 << 20;
-/// Estimated bytes of the largest pattern that is compared with a different one.
+/// Maximum estimated bytes of a regex that a compatibility check compares with a different regex.
 const COMPARED_LEN_MAX: usize = 4 << 20;
-/// Most distinct patterns in one definition.
+/// Maximum number of distinct regex patterns in one definition.
 const PATTERNS_MAX: usize = 1_024;
-/// Most steps of one match on the backtracking matcher.
+/// Maximum steps for one match on the backtracking regex matcher.
 pub(crate) const MATCH_STEPS_MAX: u64 = 5_000_000;
-/// Most steps of one such match while two schemas are compared.
+/// Maximum steps for one backtracking regex match during a compatibility check.
 pub(crate) const COMPARE_MATCH_STEPS_MAX: u64 = 20_000;
 
 /// Estimated bytes of automaton for a Unicode property such as `\p{L}`.
@@ -43,17 +44,17 @@ const WIDE_CLASS_LEN: usize = 1_000;
 /// Estimated bytes of automaton for one byte of pattern text.
 const LITERAL_LEN: usize = 32;
 
-/// A compiled pattern; cheap to clone.
+/// A compiled JSON Schema regex pattern. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Pattern {
     pub(crate) text: Arc<str>,
-    compiled: Arc<Compiled>,
+    compiled: Arc<CompiledPattern>,
 }
 
-struct Compiled {
+struct CompiledPattern {
     engine: Engine,
     estimated_len: usize,
-    regular: Regular,
+    regular: RegularForm,
 }
 
 enum Engine {
@@ -62,14 +63,15 @@ enum Engine {
 }
 
 /// A regular expression in Rust syntax that matches every string that its pattern matches.
-pub(crate) struct Regular {
+pub(crate) struct RegularForm {
     pub(crate) syntax: String,
-    /// It matches no other string.
+    /// Whether `syntax` matches exactly the pattern's strings rather than a superset.
     pub(crate) is_exact: bool,
 }
 
 impl Pattern {
-    /// Searches `text` and subtracts the steps taken. Returns `None` when they run out.
+    /// Returns whether the pattern matches anywhere in `text`, or `None` if `steps_left` runs out.
+    /// Subtracts the steps taken.
     pub(crate) fn is_match(&self, text: &str, steps_left: &mut u64) -> Option<bool> {
         match &self.compiled.engine {
             Engine::Automaton(regex) => {
@@ -101,15 +103,16 @@ impl Pattern {
         matches!(self.compiled.engine, Engine::Backtracking(_))
     }
 
-    /// Returns the form that comparisons work on, unless it is too large for them.
-    pub(crate) fn regular(&self) -> Option<&Regular> {
+    /// Returns the regular form of the pattern for compatibility checks, or `None` if it is too
+    /// large to compare.
+    pub(crate) fn regular(&self) -> Option<&RegularForm> {
         (self.compiled.estimated_len <= COMPARED_LEN_MAX).then_some(&self.compiled.regular)
     }
 }
 
-/// The patterns of one definition.
-pub(crate) struct Patterns {
-    origin: Origin,
+/// Compiles and caches the regex patterns of one definition, and enforces their size limits.
+pub(crate) struct PatternCache {
+    origin: DefinitionOrigin,
     by_text: BTreeMap<String, Pattern>,
     classes: Classes,
     counted_classes: BTreeSet<(String, bool)>,
@@ -119,9 +122,9 @@ pub(crate) struct Patterns {
     name_patterns_len: usize,
 }
 
-impl Patterns {
-    pub(crate) fn new(origin: Origin) -> Patterns {
-        Patterns {
+impl PatternCache {
+    pub(crate) fn new(origin: DefinitionOrigin) -> PatternCache {
+        PatternCache {
             origin,
             by_text: BTreeMap::new(),
             classes: Classes::new(),
@@ -159,7 +162,8 @@ impl Patterns {
         Ok(pattern)
     }
 
-    /// Returns the compiled key of `patternProperties`.
+    /// Compiles a regex that is a key of `patternProperties`, charging it to the size limit for
+    /// such keys.
     pub(crate) fn get_for_names(
         &mut self,
         text: &str,
@@ -172,7 +176,7 @@ impl Patterns {
         Ok(pattern)
     }
 
-    /// Counts one more copy of `pattern` that the validator compiles.
+    /// Charges the size limit for one more copy of `pattern` that the validator will compile.
     pub(crate) fn count_name_pattern(&mut self, pattern: &Pattern) -> Result<(), SchemaError> {
         self.name_patterns_len =
             self.name_patterns_len.saturating_add(pattern.compiled.estimated_len);
@@ -201,7 +205,11 @@ impl Patterns {
         }
     }
 
-    fn compile(&mut self, syntax: String, expr: Result<Expr, String>) -> Result<Compiled, String> {
+    fn compile(
+        &mut self,
+        syntax: String,
+        expr: Result<Expr, String>,
+    ) -> Result<CompiledPattern, String> {
         let estimated_len = expr.as_ref().map_or(AUTOMATON_LEN_MAX, automaton_len);
         let is_irregular =
             |expr: &Expr| matches!(expr, Expr::LookAround(..) | Expr::Backref { .. });
@@ -209,8 +217,8 @@ impl Patterns {
             && (is_irregular(expr) || expr.has_descendant(is_irregular))
         {
             let engine = Engine::Backtracking(Program::compile(expr, &mut self.classes)?);
-            let regular = Regular { syntax: without_look_around(expr), is_exact: false };
-            return Ok(Compiled { engine, estimated_len, regular });
+            let regular = RegularForm { syntax: without_look_around(expr), is_exact: false };
+            return Ok(CompiledPattern { engine, estimated_len, regular });
         }
         let fits = estimated_len <= AUTOMATON_LEN_MAX
             && self.automata_len.saturating_add(estimated_len) <= AUTOMATA_LEN_MAX;
@@ -228,13 +236,17 @@ impl Patterns {
         } else {
             match program(&mut self.classes) {
                 // A stored pattern may have syntax that only the `regex` crate knows.
-                Err(_) if self.origin == Origin::Stored => {
+                Err(_) if self.origin == DefinitionOrigin::Stored => {
                     self.automaton(&syntax, estimated_len).map_err(|error| last_line(&error))?
                 }
                 program => Engine::Backtracking(program?),
             }
         };
-        Ok(Compiled { engine, estimated_len, regular: Regular { syntax, is_exact: true } })
+        Ok(CompiledPattern {
+            engine,
+            estimated_len,
+            regular: RegularForm { syntax, is_exact: true },
+        })
     }
 
     fn automaton(&mut self, syntax: &str, estimated_len: usize) -> Result<Engine, regex::Error> {

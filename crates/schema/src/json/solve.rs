@@ -1,20 +1,21 @@
-//! Is there a value that meets these goals? A tableau over the algebra of [`node`](super::node).
+//! A tableau solver that decides whether any JSON value satisfies a set of goals, where a goal is a
+//! [`node`](super::node) that must or must not match. A value that matches the writer schema but
+//! not the reader schema is a witness of incompatibility.
 //!
-//! Goals are nodes with a sign. They are taken apart until only literals are left; alternatives
-//! branch. For each type that a branch leaves open, `scalar`, `array` and `object` look for a value,
-//! the latter two by asking the same question about parts. "Writer and not reader" has no value
-//! exactly when the reader takes everything that the writer allows, and a value is the witness.
+//! Goals are expanded into literals, branching on alternatives. `scalar`, `array` and `object` then
+//! construct a value of each type that remains possible. Values are finite, so a query that recurs
+//! inside itself is assumed unsatisfiable; results that rely on this are provisional until the
+//! outer query is unsatisfiable too.
 //!
-//! Law: `No` is proved, `Yes` carries a value, everything else is `Unsure` with a reason; the work is
-//! bounded. Values are finite, so a question that comes up inside itself adds nothing and is `No`
-//! there; an answer that relies on this is provisional until the outer question is `No` too.
+//! Invariant: `No` is a proof, `Yes` carries a value, and anything else is `Unsure` with a reason.
+//! Work is bounded.
 
 mod array;
 mod choice;
 mod object;
 mod scalar;
 
-use super::eval::Eval;
+use super::eval::Evaluator;
 use super::node::{Form, Node, TypeSet};
 use super::overlap::Outlines;
 use super::pattern::Pattern;
@@ -23,32 +24,33 @@ use choice::Choice;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Deepest nesting of a witness.
+/// Maximum nesting depth of a value that the solver constructs.
 const DEPTH_MAX: usize = 40;
 
-/// The answer.
+/// Whether a JSON value exists that satisfies the solver's goals.
 #[derive(Clone, Debug)]
-pub(crate) enum Found {
+pub(crate) enum SolveResult {
     No,
     Yes(Value),
-    /// Why, and a value that may do.
+    /// The solver could not decide. Holds the reason and possibly an unconfirmed candidate value.
     Unsure(&'static str, Option<Value>),
 }
 
-impl Found {
+impl SolveResult {
     pub(crate) fn is_no(&self) -> bool {
-        matches!(self, Found::No)
+        matches!(self, SolveResult::No)
     }
 }
 
-/// Whose goal it is; the lenient level asks.
+/// The schema that a solver goal comes from. The lenient compatibility level treats the two
+/// differently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Side {
     Writer,
     Reader,
 }
 
-/// A node that the value has to be in, or must not be in.
+/// A constraint that the value must match (`positive`) or must not match.
 #[derive(Clone)]
 pub(crate) struct Goal {
     pub(crate) node: Node,
@@ -72,33 +74,33 @@ pub(crate) struct Solver<'a> {
     targets: Vec<&'a BTreeMap<u128, Node>>,
     lenient: bool,
     work_left: u64,
-    known: BTreeMap<Vec<Key>, Found>,
-    /// Questions under way, outermost first.
+    cache: BTreeMap<Vec<Key>, SolveResult>,
+    /// Queries being solved, outermost first.
     open: Vec<Vec<Key>>,
-    /// The outermost question that an answer since then took for granted.
-    leaned_on: usize,
-    /// Questions that are `No` if the open question at this index is.
+    /// Index of the outermost open query that the current result assumed to be unsatisfiable.
+    assumed_query: usize,
+    /// Queries that are unsatisfiable provided that the open query at the given index is.
     provisional: BTreeMap<Vec<Key>, usize>,
     /// The keys of `provisional`, oldest first.
     provisional_order: Vec<Vec<Key>>,
     outlines: Outlines,
-    declared: BTreeMap<u128, std::sync::Arc<Declared>>,
+    declared: BTreeMap<u128, std::sync::Arc<DeclaredProperties>>,
 }
 
-/// What a node says of property names, looking at the same value only.
+/// The property names and patterns that a schema declares for an object, excluding nested objects.
 #[derive(Default)]
-struct Declared {
+struct DeclaredProperties {
     names: BTreeSet<String>,
     patterns: Vec<Pattern>,
 }
 
-/// Literals gathered so far, and what is left to choose.
+/// One branch of the solver's search: the literals collected so far and the choices still open.
 #[derive(Clone)]
 struct Branch {
     types: TypeSet,
     signs: BTreeMap<u128, (bool, Side)>,
     literals: Vec<Goal>,
-    /// The intersections that the value is known to be in.
+    /// The intersection nodes that the value is known to match.
     within: Vec<Node>,
     choices: Vec<Choice>,
 }
@@ -109,9 +111,9 @@ impl<'a> Solver<'a> {
             targets,
             lenient,
             work_left: COMPARE_WORK_MAX,
-            known: BTreeMap::new(),
+            cache: BTreeMap::new(),
             open: Vec::new(),
-            leaned_on: usize::MAX,
+            assumed_query: usize::MAX,
             provisional: BTreeMap::new(),
             provisional_order: Vec::new(),
             outlines: Outlines::default(),
@@ -119,8 +121,8 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Whether a value meets all goals.
-    pub(crate) fn solve(&mut self, mut goals: Vec<Goal>) -> Found {
+    /// Searches for a JSON value that satisfies all `goals`.
+    pub(crate) fn solve(&mut self, mut goals: Vec<Goal>) -> SolveResult {
         goals.sort_by_key(Goal::key);
         goals.dedup_by_key(|goal| goal.key());
         let mut trivial = false;
@@ -133,23 +135,23 @@ impl<'a> Solver<'a> {
             _ => true,
         });
         if trivial || contradicts(&goals) {
-            return Found::No;
+            return SolveResult::No;
         }
         let key: Vec<Key> = goals.iter().map(Goal::key).collect();
-        if let Some(known) = self.known.get(&key) {
+        if let Some(known) = self.cache.get(&key) {
             return known.clone();
         }
         let assumed = self.open.iter().position(|open| *open == key);
         if let Some(at) = assumed.or_else(|| self.provisional.get(&key).copied()) {
-            self.leaned_on = self.leaned_on.min(at);
-            return Found::No;
+            self.assumed_query = self.assumed_query.min(at);
+            return SolveResult::No;
         }
         if self.open.len() >= DEPTH_MAX {
-            return Found::Unsure("the schemas nest too deeply to compare", None);
+            return SolveResult::Unsure("the schemas nest too deeply to compare", None);
         }
         let (own, provisional_from) = (self.open.len(), self.provisional_order.len());
         self.open.push(key);
-        let outer = std::mem::replace(&mut self.leaned_on, usize::MAX);
+        let outer = std::mem::replace(&mut self.assumed_query, usize::MAX);
         let branch = Branch {
             types: TypeSet::ALL,
             signs: BTreeMap::new(),
@@ -159,9 +161,9 @@ impl<'a> Solver<'a> {
         };
         let found = self.expand(goals.clone(), branch, &goals);
         let key = self.open.pop().expect("pushed above");
-        let leaned_on = std::mem::replace(&mut self.leaned_on, outer);
+        let leaned_on = std::mem::replace(&mut self.assumed_query, outer);
         if leaned_on < own {
-            self.leaned_on = self.leaned_on.min(leaned_on);
+            self.assumed_query = self.assumed_query.min(leaned_on);
         }
         if found.is_no() && leaned_on < own {
             self.provisional_order.push(key);
@@ -173,20 +175,20 @@ impl<'a> Solver<'a> {
         for inner in self.provisional_order.split_off(provisional_from) {
             self.provisional.remove(&inner);
             if found.is_no() {
-                self.known.insert(inner, Found::No);
+                self.cache.insert(inner, SolveResult::No);
             }
         }
-        self.known.insert(key, found.clone());
+        self.cache.insert(key, found.clone());
         found
     }
 
-    /// A fresh allowance for a further question.
-    pub(crate) fn allow(&mut self, work: u64) {
+    /// Resets the solver's work budget for the next query.
+    pub(crate) fn set_budget(&mut self, work: u64) {
         self.work_left = work;
     }
 
-    /// What is left of it.
-    pub(crate) fn left(&self) -> u64 {
+    /// Returns the solver's remaining work budget.
+    pub(crate) fn budget_left(&self) -> u64 {
         self.work_left
     }
 
@@ -203,24 +205,30 @@ impl<'a> Solver<'a> {
         }
     }
 
-    /// Takes goals apart into the branch, then chooses, then looks for a value.
-    fn expand(&mut self, mut pending: Vec<Goal>, mut branch: Branch, location: &[Goal]) -> Found {
+    /// Expands the `pending` goals into `branch`, then resolves its choices and searches for a
+    /// value.
+    fn expand(
+        &mut self,
+        mut pending: Vec<Goal>,
+        mut branch: Branch,
+        location: &[Goal],
+    ) -> SolveResult {
         while let Some(goal) = pending.pop() {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             if !branch.enter(&goal) {
-                return Found::No;
+                return SolveResult::No;
             }
-            self.take_apart(goal, &mut pending, &mut branch);
+            self.decompose(goal, &mut pending, &mut branch);
             if branch.types.is_empty() {
-                return Found::No;
+                return SolveResult::No;
             }
         }
         self.choose(branch, location)
     }
 
-    fn take_apart(&self, goal: Goal, pending: &mut Vec<Goal>, branch: &mut Branch) {
+    fn decompose(&self, goal: Goal, pending: &mut Vec<Goal>, branch: &mut Branch) {
         let Goal { node, positive, side } = goal;
         let part = |inner: &Node, positive: bool| Goal::new(inner, positive, side);
         match (&node.form, positive) {
@@ -247,15 +255,15 @@ impl<'a> Solver<'a> {
             }
             (form, _) => {
                 if !positive {
-                    branch.types = branch.types.and(form.speaks_of());
+                    branch.types = branch.types.and(form.constrained_types());
                 }
                 branch.literals.push(Goal { node, positive, side });
             }
         }
     }
 
-    /// Only literals are left: a value of one of the types that are possible.
-    fn settle(&mut self, branch: &Branch, location: &[Goal]) -> Found {
+    /// Searches for a value that satisfies a fully expanded branch, which has only literals left.
+    fn solve_literals(&mut self, branch: &Branch, location: &[Goal]) -> SolveResult {
         let opaque = branch
             .literals
             .iter()
@@ -269,29 +277,29 @@ impl<'a> Solver<'a> {
             None => self.of_some_type(branch, location),
         };
         match answer {
-            Found::Yes(value) if opaque => Found::Unsure(OPAQUE_WHY, Some(value)),
+            SolveResult::Yes(value) if opaque => SolveResult::Unsure(OPAQUE_REASON, Some(value)),
             answer => answer,
         }
     }
 
-    /// The values are listed: try each.
-    fn among(&mut self, values: &[Value], branch: &Branch) -> Found {
-        let mut answer = Found::No;
+    /// Returns the first of the `enum` or `const` values that satisfies the branch.
+    fn among(&mut self, values: &[Value], branch: &Branch) -> SolveResult {
+        let mut answer = SolveResult::No;
         for value in values {
             if TypeSet::of(value).and(branch.types).is_empty() {
                 continue;
             }
             match self.meets(value, &branch.literals) {
-                Some(true) => return Found::Yes(value.clone()),
+                Some(true) => return SolveResult::Yes(value.clone()),
                 Some(false) => {}
-                None => answer = better(answer, OPAQUE_WHY, Some(value.clone())),
+                None => answer = merge_unsure(answer, OPAQUE_REASON, Some(value.clone())),
             }
         }
         answer
     }
 
-    fn of_some_type(&mut self, branch: &Branch, location: &[Goal]) -> Found {
-        let mut answer = Found::No;
+    fn of_some_type(&mut self, branch: &Branch, location: &[Goal]) -> SolveResult {
+        let mut answer = SolveResult::No;
         for one in TypeSet::EACH {
             if branch.types.and(one).is_empty() {
                 continue;
@@ -299,7 +307,7 @@ impl<'a> Solver<'a> {
             let literals: Vec<Goal> = branch
                 .literals
                 .iter()
-                .filter(|goal| !goal.node.form.speaks_of().and(one).is_empty())
+                .filter(|goal| !goal.node.form.constrained_types().and(one).is_empty())
                 .cloned()
                 .collect();
             let found = match one {
@@ -314,30 +322,32 @@ impl<'a> Solver<'a> {
                 _ => self.first_of(&[Value::Null], &literals),
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
     }
 
-    /// The candidates are all there are.
-    fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> Found {
-        let mut answer = Found::No;
+    /// Returns the first candidate that satisfies `literals`. `candidates` must be exhaustive,
+    /// because no match counts as unsatisfiable.
+    fn first_of(&mut self, candidates: &[Value], literals: &[Goal]) -> SolveResult {
+        let mut answer = SolveResult::No;
         for value in candidates {
             match self.meets(value, literals) {
-                Some(true) => return Found::Yes(value.clone()),
+                Some(true) => return SolveResult::Yes(value.clone()),
                 Some(false) => {}
-                None => answer = better(answer, OPAQUE_WHY, Some(value.clone())),
+                None => answer = merge_unsure(answer, OPAQUE_REASON, Some(value.clone())),
             }
         }
         answer
     }
 
-    /// Whether a value meets the literals, opaque ones left aside.
+    /// Returns whether `value` satisfies `literals`, ignoring opaque ones; `None` if that is
+    /// unknown.
     fn meets(&mut self, value: &Value, literals: &[Goal]) -> Option<bool> {
-        let mut eval = Eval { targets: &self.targets, work_left: self.work_left.min(20_000) };
+        let mut eval = Evaluator { targets: &self.targets, work_left: self.work_left.min(20_000) };
         let before = eval.work_left;
         let mut all = Some(true);
         for goal in literals {
@@ -358,7 +368,7 @@ impl<'a> Solver<'a> {
         all
     }
 
-    fn declared(&mut self, goals: &[Goal], side: Side) -> Vec<std::sync::Arc<Declared>> {
+    fn declared(&mut self, goals: &[Goal], side: Side) -> Vec<std::sync::Arc<DeclaredProperties>> {
         goals
             .iter()
             .filter(|goal| goal.side == side)
@@ -366,7 +376,7 @@ impl<'a> Solver<'a> {
                 if let Some(known) = self.declared.get(&goal.node.id) {
                     return known.clone();
                 }
-                let mut declared = Declared::default();
+                let mut declared = DeclaredProperties::default();
                 declare(&goal.node, &self.targets, &mut BTreeSet::new(), &mut declared);
                 let declared = std::sync::Arc::new(declared);
                 self.declared.insert(goal.node.id, declared.clone());
@@ -376,7 +386,7 @@ impl<'a> Solver<'a> {
     }
 }
 
-impl Declared {
+impl DeclaredProperties {
     fn has(&self, name: &str) -> bool {
         self.names.contains(name) || self.patterns.iter().any(|pattern| pattern.matches_name(name))
     }
@@ -386,7 +396,7 @@ fn declare(
     node: &Node,
     targets: &[&BTreeMap<u128, Node>],
     seen: &mut BTreeSet<u128>,
-    declared: &mut Declared,
+    declared: &mut DeclaredProperties,
 ) {
     if !seen.insert(node.id) {
         return;
@@ -417,19 +427,20 @@ fn declare(
     }
 }
 
-const TOO_MUCH_WHY: &str = "the comparison takes more work than the limit allows";
-const TOO_MUCH: Found = Found::Unsure(TOO_MUCH_WHY, None);
-const OPAQUE_WHY: &str = "a keyword is involved whose meaning depends on other keywords";
+const BUDGET_EXCEEDED_REASON: &str = "the comparison takes more work than the limit allows";
+const BUDGET_EXCEEDED: SolveResult = SolveResult::Unsure(BUDGET_EXCEEDED_REASON, None);
+const OPAQUE_REASON: &str = "a keyword is involved whose meaning depends on other keywords";
 
-/// The first reason counts; a value is better than none.
-fn better(answer: Found, why: &'static str, value: Option<Value>) -> Found {
+/// Merges an undecided result into `answer`, keeping the earlier one only if it has a candidate
+/// value.
+fn merge_unsure(answer: SolveResult, why: &'static str, value: Option<Value>) -> SolveResult {
     match answer {
-        Found::Unsure(first, Some(known)) => Found::Unsure(first, Some(known)),
-        _ => Found::Unsure(why, value),
+        SolveResult::Unsure(first, Some(known)) => SolveResult::Unsure(first, Some(known)),
+        _ => SolveResult::Unsure(why, value),
     }
 }
 
-/// Sorted goals: the same node with both signs.
+/// Returns whether the sorted `goals` require the same node both to match and not to match.
 fn contradicts(goals: &[Goal]) -> bool {
     goals
         .windows(2)
@@ -437,7 +448,7 @@ fn contradicts(goals: &[Goal]) -> bool {
 }
 
 impl Branch {
-    /// Notes the goal; `false` when the opposite is there already.
+    /// Records `goal` in the branch. Returns false if the branch already holds its negation.
     fn enter(&mut self, goal: &Goal) -> bool {
         match self.signs.insert(goal.node.id, (goal.positive, goal.side)) {
             Some((positive, _)) => positive == goal.positive,
@@ -445,7 +456,7 @@ impl Branch {
         }
     }
 
-    /// A cheap look whether an alternative can be right at all.
+    /// Returns false if a cheap check shows that `goal` contradicts the branch.
     fn allows(&self, goal: &Goal) -> bool {
         if self.signs.get(&goal.node.id).is_some_and(|(positive, _)| *positive != goal.positive) {
             return false;
@@ -455,7 +466,7 @@ impl Branch {
             (Form::Types(types), false) => !self.types.and(types.not()).is_empty(),
             (Form::True, positive) => positive,
             (Form::False, positive) => !positive,
-            (form, false) => !self.types.and(form.speaks_of()).is_empty(),
+            (form, false) => !self.types.and(form.constrained_types()).is_empty(),
             _ => true,
         }
     }

@@ -3,10 +3,11 @@
 
 use super::editions::{self, Edition, join};
 use super::tokens::tokens;
-use super::{Enum, Field, Message, ProtobufSchema, Reserved};
+use super::{ProtobufEnum, ProtobufField, ProtobufMessage, ProtobufSchema, Reserved};
 use crate::error::SchemaError;
 use crate::limits::{
-    DEFINITION_NESTING_MAX, NAMES_LEN_MAX, NODES_MAX, Origin, REFERENCES_LEN_MAX, REFERENCES_MAX,
+    DEFINITION_NESTING_MAX, DefinitionOrigin, NAMES_LEN_MAX, NODES_MAX, REFERENCES_LEN_MAX,
+    REFERENCES_MAX,
 };
 use crate::references::References;
 use danube_core::schema::SchemaType;
@@ -19,10 +20,11 @@ use prost_types::{
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the definition itself is called among the files.
+/// File name under which the definition itself is passed to the Protobuf compiler.
 const OWN_NAME: &str = "danube-definition.proto";
 
-/// Longest file whose semantic errors have a line. Finding the lines of all errors is quadratic.
+/// Maximum size in bytes of a `.proto` file whose semantic errors include line numbers. Locating
+/// all errors takes quadratic time.
 const LOCATED_LEN_MAX: usize = 64 << 10;
 
 const WELL_KNOWN: &str = "google/protobuf/";
@@ -30,13 +32,13 @@ const WELL_KNOWN: &str = "google/protobuf/";
 pub(super) fn parse(
     definition: &[u8],
     references: &dyn References,
-    origin: Origin,
+    origin: DefinitionOrigin,
 ) -> Result<ProtobufSchema, SchemaError> {
-    // A lone CR is white space to `protox` and does not end a comment. Stored definitions were read
-    // that way, so that reading goes first.
+    // `protox` treats a lone CR as whitespace that does not end a comment. Stored definitions were
+    // parsed that way, so try that interpretation first.
     let mut sources = Sources::new(origin, false);
     let literal = sources.compile(definition, references);
-    if !sources.has_lone_cr || literal.is_ok() && origin == Origin::Stored {
+    if !sources.has_lone_cr || literal.is_ok() && origin == DefinitionOrigin::Stored {
         return literal;
     }
     let by_lines = Sources::new(origin, true).compile(definition, references)?;
@@ -48,9 +50,9 @@ pub(super) fn parse(
     Ok(by_lines)
 }
 
-/// The files of one definition, as `protox` can read them.
+/// The source files of one Protobuf definition, rewritten so that `protox` can parse them.
 struct Sources {
-    origin: Origin,
+    origin: DefinitionOrigin,
     cr_ends_line: bool,
     has_lone_cr: bool,
     texts: BTreeMap<String, String>,
@@ -59,7 +61,7 @@ struct Sources {
 }
 
 impl Sources {
-    fn new(origin: Origin, cr_ends_line: bool) -> Sources {
+    fn new(origin: DefinitionOrigin, cr_ends_line: bool) -> Sources {
         let (texts, editions) = (BTreeMap::new(), BTreeMap::new());
         Sources { origin, cr_ends_line, has_lone_cr: false, texts, editions, names_len: 0 }
     }
@@ -81,7 +83,8 @@ impl Sources {
         Ok(file.file_descriptor_proto().dependency.clone())
     }
 
-    /// Bounds the nesting, and the full names that compiling will build, before anything is parsed.
+    /// Enforces the limits on nesting and on the total length of full names before the file is
+    /// parsed.
     fn check_size(&mut self, text: &str) -> Result<(), SchemaError> {
         // The length of the full name of each open bracket's scope.
         let mut scopes = Vec::new();
@@ -150,7 +153,8 @@ impl Sources {
         references: &dyn References,
     ) -> Result<ProtobufSchema, SchemaError> {
         self.gather(definition, references)?;
-        let mut compiler = protox::Compiler::with_file_resolver(FromMemory(self.texts.clone()));
+        let mut compiler =
+            protox::Compiler::with_file_resolver(MemoryFileResolver(self.texts.clone()));
         compiler.include_imports(true).include_source_info(false);
         compiler.open_file(OWN_NAME).map_err(|error| syntax(&error))?;
         let mut files = compiler.file_descriptor_set().file;
@@ -206,11 +210,11 @@ fn assemble(
     })
 }
 
-/// What the wire depends on, gathered from all files.
+/// The messages and enums of all files of a definition, by full name.
 #[derive(Default)]
 struct Tables {
-    messages: BTreeMap<String, Message>,
-    enums: BTreeMap<String, Enum>,
+    messages: BTreeMap<String, ProtobufMessage>,
+    enums: BTreeMap<String, ProtobufEnum>,
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, SchemaError> {
@@ -227,15 +231,15 @@ fn too_large(what: &'static str, got: usize, max: usize) -> SchemaError {
 }
 
 fn syntax(error: &protox::Error) -> SchemaError {
-    // The short form names the file; ours has a name that means nothing to whoever reads it.
+    // The error names the file; replace the internal file name, which means nothing to the user.
     let why = format!("{error:?}").replace(OWN_NAME, "definition");
     SchemaError::syntax(SchemaType::Protobuf, why.chars().take(400).collect::<String>())
 }
 
-/// Every file there is; no other exists.
-struct FromMemory(BTreeMap<String, String>);
+/// Resolves imports from in-memory sources and Google's well-known types only.
+struct MemoryFileResolver(BTreeMap<String, String>);
 
-impl FileResolver for FromMemory {
+impl FileResolver for MemoryFileResolver {
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         match self.0.get(name) {
             Some(text) if text.len() <= LOCATED_LEN_MAX => File::from_source(name, text),
@@ -249,16 +253,17 @@ impl FileResolver for FromMemory {
     }
 }
 
-/// The message that a payload is: the one a comment names, else the first.
+/// Returns the name of the message that payloads are decoded as: the one in a `// danube:root=NAME`
+/// comment, or else the first in the file.
 fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<String, SchemaError> {
     let own = files.iter().find(|file| file.name() == OWN_NAME);
     let package = own.map_or("", FileDescriptorProto::package);
-    let asked = text.lines().find_map(|line| {
+    let requested = text.lines().find_map(|line| {
         line.trim().strip_prefix("//")?.trim().strip_prefix("danube:root=").map(str::trim)
     });
-    if let Some(asked) = asked {
-        let full = join(package, asked);
-        return [full.as_str(), asked]
+    if let Some(requested) = requested {
+        let full = join(package, requested);
+        return [full.as_str(), requested]
             .into_iter()
             .find(|name| schema.messages.contains_key(*name))
             .map(str::to_owned)
@@ -266,7 +271,7 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
                 SchemaError::invalid(
                     SchemaType::Protobuf,
                     "danube:root",
-                    format!("message `{asked}` is not defined here"),
+                    format!("message `{requested}` is not defined here"),
                 )
             });
     }
@@ -282,10 +287,10 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
 
 fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported: bool) {
     let full = join(prefix, of.name());
-    let mut message = Message {
+    let mut message = ProtobufMessage {
         is_map_entry: of.options.as_ref().is_some_and(|options| options.map_entry()),
         imported,
-        ..Message::default()
+        ..ProtobufMessage::default()
     };
     for field in &of.field {
         message.required.extend((field.label() == Label::Required).then_some(field.number()));
@@ -305,13 +310,13 @@ fn add_message(schema: &mut Tables, prefix: &str, of: &DescriptorProto, imported
     schema.messages.insert(full, message);
 }
 
-fn field_of(field: &FieldDescriptorProto, of: &DescriptorProto) -> Field {
+fn field_of(field: &FieldDescriptorProto, of: &DescriptorProto) -> ProtobufField {
     let oneof = field
         .oneof_index
         .filter(|_| !field.proto3_optional())
         .and_then(|at| of.oneof_decl.get(usize::try_from(at).ok()?))
         .map(|oneof| oneof.name().to_owned());
-    Field {
+    ProtobufField {
         name: field.name().to_owned(),
         json_name: field.json_name().to_owned(),
         kind: field.r#type(),
@@ -335,10 +340,11 @@ fn add_enum(schema: &mut Tables, prefix: &str, of: &EnumDescriptorProto, importe
             .collect(),
         names: of.reserved_name.iter().cloned().collect(),
     };
-    schema.enums.insert(join(prefix, of.name()), Enum { values, reserved, imported });
+    schema.enums.insert(join(prefix, of.name()), ProtobufEnum { values, reserved, imported });
 }
 
-/// Descriptors with everything sorted whose order says nothing.
+/// Builds the canonical form for fingerprinting: the descriptors, sorted wherever order has no
+/// meaning.
 fn canonical(files: &mut Vec<FileDescriptorProto>, root: &str) -> Vec<u8> {
     files.retain(|file| !file.name().starts_with(WELL_KNOWN));
     files.sort_by(|a, b| a.name().cmp(b.name()));
@@ -386,13 +392,13 @@ fn sort_message(message: &mut DescriptorProto) {
     message.reserved_name.sort();
 }
 
-/// The first value is the default, so the order of values stays.
+/// Sorts an enum's reservations. Values keep their order, because the first is the default.
 fn sort_enum(of: &mut EnumDescriptorProto) {
     of.reserved_range.sort_by_key(|range| (range.start(), range.end()));
     of.reserved_name.sort();
 }
 
-/// Whether a type is a message on the wire.
+/// Returns whether a field type is a message or a group.
 pub(super) fn is_message(kind: Type) -> bool {
     matches!(kind, Type::Message | Type::Group)
 }

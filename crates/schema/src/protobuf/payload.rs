@@ -1,10 +1,10 @@
-//! Walks an encoded message without building a value of it.
+//! Validates an encoded Protobuf message without building a value from it.
 //!
-//! Unknown fields are allowed, as everywhere in Protobuf. A known field with another wire type is a
-//! fault: decoders would drop it silently, and what a producer meant would be lost.
+//! Unknown fields are allowed. A known field with the wrong wire type is an error, because decoders
+//! would silently drop its data.
 
 use super::parse::is_message;
-use super::{Field, Message, ProtobufSchema};
+use super::{ProtobufField, ProtobufMessage, ProtobufSchema};
 use crate::error::PayloadFault;
 use crate::limits::PayloadLimits;
 use prost_types::field_descriptor_proto::Type;
@@ -14,14 +14,18 @@ pub(super) fn validate(
     payload: &[u8],
     limits: &PayloadLimits,
 ) -> Result<(), PayloadFault> {
-    let mut walk =
-        Walk { schema, rest: payload, work_left: limits.work_max, depth_left: limits.depth_max };
+    let mut walk = WireValidator {
+        schema,
+        rest: payload,
+        work_left: limits.work_max,
+        depth_left: limits.depth_max,
+    };
     let root = schema.messages.get(&schema.root).expect("the parser chose an existing message");
     walk.message(root, None)
-        .map_err(|fault| fault.under(schema.root.rsplit('.').next().unwrap_or_default()))
+        .map_err(|fault| fault.with_path_prefix(schema.root.rsplit('.').next().unwrap_or_default()))
 }
 
-struct Walk<'a> {
+struct WireValidator<'a> {
     schema: &'a ProtobufSchema,
     rest: &'a [u8],
     work_left: u64,
@@ -39,9 +43,14 @@ fn fault(why: impl Into<String>) -> PayloadFault {
     PayloadFault::new("", why)
 }
 
-impl<'a> Walk<'a> {
-    /// Fields until the end, or until the end of group `ends_with`.
-    fn message(&mut self, message: &Message, ends_with: Option<u64>) -> Result<(), PayloadFault> {
+impl<'a> WireValidator<'a> {
+    /// Validates a message's fields up to the end of the input, or up to the end tag of group
+    /// `ends_with`.
+    fn message(
+        &mut self,
+        message: &ProtobufMessage,
+        ends_with: Option<u64>,
+    ) -> Result<(), PayloadFault> {
         self.depth_left = self
             .depth_left
             .checked_sub(1)
@@ -63,8 +72,9 @@ impl<'a> Walk<'a> {
             match field {
                 Some((known, field)) => {
                     required.remove(known);
-                    self.field(field, number, wire)
-                        .map_err(|fault| fault.under(&field.name).under("."))?;
+                    self.field(field, number, wire).map_err(|fault| {
+                        fault.with_path_prefix(&field.name).with_path_prefix(".")
+                    })?;
                 }
                 None => self.unknown(number, wire)?,
             }
@@ -76,12 +86,12 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn field(&mut self, field: &Field, number: u64, wire: u64) -> Result<(), PayloadFault> {
+    fn field(&mut self, field: &ProtobufField, number: u64, wire: u64) -> Result<(), PayloadFault> {
         let expected = wire_type(field.kind);
         if wire == expected {
             return self.value(field, number, wire);
         }
-        // Both encodings of a list of scalars have to be read.
+        // Repeated scalars must be accepted in both packed and unpacked encoding.
         if field.repeated && wire == LENGTH && matches!(expected, VARINT | FIXED32 | FIXED64) {
             let inner = self.length_delimited()?;
             let after = std::mem::replace(&mut self.rest, inner);
@@ -94,11 +104,11 @@ impl<'a> Walk<'a> {
         }
         Err(fault(format!(
             "has wire type {wire}, a {} has wire type {expected}",
-            super::word(field.kind)
+            super::type_keyword(field.kind)
         )))
     }
 
-    fn value(&mut self, field: &Field, number: u64, wire: u64) -> Result<(), PayloadFault> {
+    fn value(&mut self, field: &ProtobufField, number: u64, wire: u64) -> Result<(), PayloadFault> {
         match wire {
             VARINT => self.varint().map(drop),
             FIXED64 => self.take(8).map(drop),
@@ -127,7 +137,7 @@ impl<'a> Walk<'a> {
             FIXED64 => self.take(8).map(drop),
             FIXED32 => self.take(4).map(drop),
             LENGTH => self.length_delimited().map(drop),
-            GROUP_START => self.message(&Message::default(), Some(number)),
+            GROUP_START => self.message(&ProtobufMessage::default(), Some(number)),
             _ => Err(fault(format!("field {number} has wire type {wire}, which does not exist"))),
         }
     }

@@ -1,63 +1,50 @@
-//! Publishing.
+//! The public [`Producer`].
 //!
-//! A [`Producer`] has a *lane* per topic partition, which gathers messages into batches and knows
-//! what is not answered yet (`queue`); all lanes to one broker share the session there.
-//! [`Receipt`]s of a batch share one state.
-//!
-//! Law: a message whose receipt says that it is stored is stored once; one that is sent again
-//! after a broken connection is the same message to the broker.
+//! A producer routes each message to a `PartitionProducer`, which batches messages and tracks those
+//! that are not yet acknowledged.
 
-mod batch;
 mod builder;
-mod lane;
-pub(crate) mod measured;
-mod queue;
-mod receipt;
 
-pub(crate) use batch::Budget;
-pub(crate) use builder::fresh_name;
 pub use builder::{ProducerBuilder, SchemaChoice};
-pub(crate) use lane::Lane;
-pub use receipt::{Receipt, Receipts};
 
-use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::message::{Attributes, MessageId, NewMessage, now_ms};
 use crate::schema::Schema;
+use crate::session::cluster::ClusterConnections;
+use crate::session::producer::{PartitionProducer, Receipt, Receipts};
 use crate::trace_context;
-use crate::typed::TypedProducer;
 use danube_core::WallMs;
 use danube_core::ids::partition_of;
 use danube_wire::stream::Message;
 use futures::future::join_all;
-use serde::Serialize;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Publishes to one topic, to all its partitions.
+/// Publishes messages to all partitions of one topic.
 ///
-/// Made with [`Client::producer`](crate::Client::producer). It can be used from many tasks at
-/// once. Dropping it lets the broker know in the background, after what was published is answered;
-/// [`close`](Producer::close) does the same and waits.
+/// Created by [`Client::producer`](crate::Client::producer). A producer can be used from many tasks
+/// at once. Dropping it completes the outstanding publishes and closes it in the background;
+/// [`close`](Producer::close) also waits for that to finish.
 #[derive(Debug)]
 pub struct Producer {
     topic: String,
-    cluster: Arc<Cluster>,
-    lanes: SmallVec<[Arc<Lane>; 1]>,
-    turn: AtomicUsize,
+    cluster: Arc<ClusterConnections>,
+    partitions: SmallVec<[Arc<PartitionProducer>; 1]>,
+    round_robin: AtomicUsize,
     /// Whether payloads are checked against the schema that the producer named.
     validates: AtomicBool,
     tasks: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Producer {
-    /// Publishes one message and waits until it is as durable as the topic promises.
+    /// Publishes one message and waits until it is stored with the topic's configured durability.
     ///
-    /// To publish many messages quickly, do not wait for each: see [`enqueue`](Self::enqueue).
+    /// For high throughput, use [`enqueue`](Self::enqueue), which does not wait for each message.
     ///
     /// # Errors
-    /// Why it is not stored, or that the broker did not say in time.
+    /// Fails if the message is rejected or times out. After a timeout, the message may or may not
+    /// have been stored.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -78,7 +65,7 @@ impl Producer {
         if self.validates()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.admit(&self.topic, payload.as_ref())?;
+            schema.validate_for_publish(&self.topic, payload.as_ref())?;
         }
         let mut attributes: Vec<_> = attributes.into_iter().flatten().collect();
         trace_context::inject(&mut attributes);
@@ -88,14 +75,14 @@ impl Producer {
             attributes: &attributes,
             ..Message::default()
         };
-        self.lane_of(None).put(&message).await?.await
+        self.partition_for(None).put(&message).await?.await
     }
 
-    /// Publishes one message with everything that can go with it, and waits as
-    /// [`send`](Self::send) does.
+    /// Publishes a [`NewMessage`], which can carry a key and other metadata, and waits like
+    /// [`send`](Self::send).
     ///
     /// # Errors
-    /// As [`send`](Self::send).
+    /// See [`send`](Self::send).
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -109,12 +96,12 @@ impl Producer {
         self.enqueue(message).await?.await
     }
 
-    /// Puts a message into the next batch, and gives a [`Receipt`] to wait for its id with.
-    /// Waits only when the broker lets no more be under way.
+    /// Adds a message to the next batch and returns a [`Receipt`] that resolves to its id. Waits
+    /// only under backpressure, when the broker's flow-control window is full.
     ///
     /// # Errors
-    /// The message is too large or does not fit the producer's schema, the producer is over, or
-    /// there was no room in time.
+    /// Fails if the message is too large or does not match the producer's schema, if the producer
+    /// has failed permanently, or if the window stays full until the timeout.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -132,21 +119,21 @@ impl Producer {
             && !message.is_encoded()
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
-            schema.admit(&self.topic, message.payload())?;
+            schema.validate_for_publish(&self.topic, message.payload())?;
         }
         message.join_current_trace();
-        let message = message.on_wire();
-        self.lane_of(message.routing_key).put(&message).await
+        let message = message.to_wire();
+        self.partition_for(message.routing_key).put(&message).await
     }
 
-    /// Puts messages into the next batches, and gives [`Receipts`] to wait for their ids with: for
-    /// many messages that are there at once it takes less than [`enqueue`](Self::enqueue) for
-    /// each. Those without a key all go to one partition, in their order. Waits only when the broker
-    /// lets no more be under way.
+    /// Adds several messages to the next batches and returns [`Receipts`] that resolve to their
+    /// ids. This is cheaper than calling [`enqueue`](Self::enqueue) for each.
+    ///
+    /// Messages without a key all go to one partition, in order. Waits only under backpressure.
     ///
     /// # Errors
-    /// As [`enqueue`](Self::enqueue), for the first one that is refused: those before it are
-    /// published all the same.
+    /// Fails like [`enqueue`](Self::enqueue) at the first message that is rejected. The messages
+    /// before it are still published.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -168,21 +155,21 @@ impl Producer {
             && let Some(schema) = Box::pin(self.schema_to_check()).await
         {
             let fitting = messages.iter().take_while(|message| {
-                refusal = schema.admit(&self.topic, message.payload()).err();
+                refusal = schema.validate_for_publish(&self.topic, message.payload()).err();
                 refusal.is_none()
             });
             messages.truncate(fitting.count());
         }
         messages.iter_mut().for_each(NewMessage::join_current_trace);
         let mut receipts = Receipts::default();
-        let (now, keyless) = (now_ms(), self.lane_of(None));
-        let lane = |message: &NewMessage| match message.key_ref() {
+        let (now, keyless) = (now_ms(), self.partition_for(None));
+        let partition = |message: &NewMessage| match message.key_ref() {
             None => keyless,
-            key => self.lane_of(key),
+            key => self.partition_for(key),
         };
         let mut rest = &messages[..];
-        while let Some(to) = rest.first().map(lane) {
-            let others = rest.iter().position(|message| !Arc::ptr_eq(lane(message), to));
+        while let Some(to) = rest.first().map(partition) {
+            let others = rest.iter().position(|message| !Arc::ptr_eq(partition(message), to));
             let (together, others) = rest.split_at(others.unwrap_or(rest.len()));
             to.put_all(together, now, &mut receipts).await?;
             rest = others;
@@ -190,10 +177,10 @@ impl Producer {
         refusal.map_or(Ok(receipts), Err)
     }
 
-    /// Waits until everything published before is answered.
+    /// Waits until the broker has acknowledged or rejected every message enqueued so far.
     ///
     /// # Errors
-    /// Why one of the messages that were still waited for is not stored.
+    /// Returns the error of a message that was still outstanding and then failed.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -202,19 +189,19 @@ impl Producer {
     /// # }
     /// ```
     pub async fn flush(&self) -> Result<(), Error> {
-        let batches: Vec<_> = self.lanes.iter().flat_map(Lane::flush).collect();
+        let batches: Vec<_> = self.partitions.iter().flat_map(PartitionProducer::flush).collect();
         let mut flushed = Ok(());
         for batch in batches {
-            let answered = batch.all().await;
-            flushed = flushed.and(answered);
+            let result = batch.wait_all().await;
+            flushed = flushed.and(result);
         }
         flushed
     }
 
-    /// Waits until everything is answered, then lets the broker know that this producer is gone.
+    /// Flushes the outstanding messages, then closes the producer on the broker.
     ///
     /// # Errors
-    /// As [`flush`](Self::flush). It is closed even so.
+    /// See [`flush`](Self::flush). The producer is closed even on error.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -224,15 +211,16 @@ impl Producer {
     /// ```
     pub async fn close(mut self) -> Result<(), Error> {
         let flushed = self.flush().await;
-        self.lanes.iter().for_each(Lane::release);
+        self.partitions.iter().for_each(PartitionProducer::release);
         let tasks = std::mem::take(&mut self.tasks);
-        let limit = self.lanes.first().map(|lane| lane.timeout()).unwrap_or_default();
-        // A broker that does not answer is left; it sees the stream end.
+        let limit =
+            self.partitions.first().map(|partition| partition.timeout()).unwrap_or_default();
+        // Do not wait for an unresponsive broker; it will notice when the stream ends.
         let _ = tokio::time::timeout(limit, join_all(tasks)).await;
         flushed
     }
 
-    /// How many partitions it publishes to.
+    /// Returns the number of partitions that the producer publishes to.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -240,10 +228,10 @@ impl Producer {
     /// # }
     /// ```
     pub fn partition_count(&self) -> usize {
-        self.lanes.len()
+        self.partitions.len()
     }
 
-    /// The topic, as it was given.
+    /// Returns the topic name that was passed to the builder.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -254,8 +242,8 @@ impl Producer {
         &self.topic
     }
 
-    /// What the broker wants a person to know who publishes there, such as that nobody is subscribed and
-    /// nothing is kept; as it was when the producer was opened.
+    /// Returns the warning that the broker sent when the producer was opened, if any; for example,
+    /// that the topic has no subscription and retains no messages.
     ///
     /// ```no_run
     /// # fn example(producer: danube_sdk::Producer) {
@@ -265,14 +253,14 @@ impl Producer {
     /// # }
     /// ```
     pub fn warning(&self) -> Option<String> {
-        self.lanes.first().and_then(|lane| lane.warning())
+        self.partitions.first().and_then(|partition| partition.warning())
     }
 
-    /// The schema that the broker put to its messages when it was opened, from the registry or from
-    /// memory; `None` where it has none.
+    /// Returns the schema that the broker assigned to this producer's messages, or `None` if there
+    /// is none. Schemas are cached after the first fetch.
     ///
     /// # Errors
-    /// What the registry said, or that it cannot be reached.
+    /// Fails if the schema registry rejects the request or is unreachable.
     ///
     /// ```no_run
     /// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
@@ -283,7 +271,7 @@ impl Producer {
     /// # }
     /// ```
     pub async fn schema(&self) -> Result<Option<Arc<Schema>>, Error> {
-        match self.lanes.first().and_then(|lane| lane.schema()) {
+        match self.partitions.first().and_then(|partition| partition.schema()) {
             Some((id, version)) => self.cluster.schema(id, version).await.map(Some),
             None => Ok(None),
         }
@@ -293,8 +281,8 @@ impl Producer {
         self.validates.load(Ordering::Relaxed)
     }
 
-    /// Returns the schema that payloads are checked against. One that cannot be fetched does not stop
-    /// the producer: publishing needs no right to read schemas.
+    /// Returns the schema to validate payloads against. A failed fetch only disables validation,
+    /// because publishing does not require permission to read schemas.
     async fn schema_to_check(&self) -> Option<Arc<Schema>> {
         if !self.validates() {
             return None;
@@ -306,38 +294,20 @@ impl Producer {
         })
     }
 
-    /// The same producer, for values of a type instead of bytes.
-    ///
-    /// ```no_run
-    /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
-    /// #[derive(serde::Serialize)]
-    /// struct Order {
-    ///     id: u64,
-    /// }
-    ///
-    /// let orders = client.producer("/default/orders").open().await?.typed::<Order>();
-    /// orders.send(&Order { id: 17 }).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn typed<T: Serialize>(self) -> TypedProducer<T> {
-        TypedProducer::new(self)
-    }
-
-    /// Messages of one key always go to the same partition, the others in turn.
-    fn lane_of(&self, key: Option<&str>) -> &Arc<Lane> {
-        let count = self.lanes.len();
+    /// Chooses a partition: by hash for a message with a key, otherwise round-robin.
+    fn partition_for(&self, key: Option<&str>) -> &Arc<PartitionProducer> {
+        let count = self.partitions.len();
         let index = match key {
             _ if count == 1 => 0,
             Some(key) => partition_of(key, count),
-            None => self.turn.fetch_add(1, Ordering::Relaxed) % count,
+            None => self.round_robin.fetch_add(1, Ordering::Relaxed) % count,
         };
-        &self.lanes[index]
+        &self.partitions[index]
     }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.lanes.iter().for_each(Lane::release);
+        self.partitions.iter().for_each(PartitionProducer::release);
     }
 }

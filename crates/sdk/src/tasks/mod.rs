@@ -1,6 +1,8 @@
-//! Tasks: submitting, cancelling, resuming and scheduling them here; running them in [`worker`], waiting for one in [`request`].
+//! Submits, cancels, resumes and schedules tasks. [`worker`] runs them, and [`request`] waits for
+//! their replies.
 //!
-//! Law: a topic that these calls have to make is a `task_queue`, so what is submitted before its first worker is not lost.
+//! A topic that these calls create is a `task_queue`, so tasks submitted before the first worker
+//! starts are retained.
 
 mod options;
 mod request;
@@ -8,73 +10,24 @@ mod worker;
 
 pub use worker::{Outcome, Park, Task, Worker, WorkerBuilder};
 
-use crate::cluster::is_pattern;
 use crate::message::millis;
-use crate::{Client, Error, FaultKind, MessageId, NewMessage, Producer};
+use crate::session::cluster::is_pattern;
+use crate::topic_cache::CachedProducer;
+use crate::{Client, Error, FaultKind, MessageId, NewMessage};
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_client::TasksClient;
 use parking_lot::Mutex;
-use request::Replies;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
 use tonic::{Request, Response, Status};
 
-/// Topics for which a client keeps something open by itself.
-const OPENED_MAX: usize = 1_024;
-
-/// What a client has opened by itself.
-#[derive(Debug, Default)]
-pub(crate) struct Opened {
-    outlets: ByTopic<Outlet>,
-    replies: ByTopic<Replies>,
-}
-
-#[derive(Debug)]
-struct Outlet {
-    producer: Producer,
-    /// When somebody was last known to answer there.
-    answered: Mutex<Option<Instant>>,
-}
-
-#[derive(Debug)]
-struct ByTopic<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
-
-impl<T> Default for ByTopic<T> {
-    fn default() -> ByTopic<T> {
-        ByTopic(Mutex::default())
-    }
-}
-
-impl<T> ByTopic<T> {
-    async fn get(
-        &self,
-        topic: &str,
-        open: impl Future<Output = Result<T, Error>>,
-    ) -> Result<Arc<T>, Error> {
-        let cell = {
-            let mut all = self.0.lock();
-            if all.len() > OPENED_MAX {
-                // Whoever uses one keeps it.
-                all.clear();
-            }
-            Arc::clone(all.entry(topic.to_owned()).or_default())
-        };
-        cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
-    }
-
-    fn forget(&self, topic: &str) {
-        self.0.lock().remove(topic);
-    }
-}
-
-/// When the broker publishes a message; for [`Client::schedule`].
+/// The times at which the broker publishes a recurring message. See [`Client::schedule`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Schedule(proto::Schedule);
 
 impl Schedule {
-    /// By five fields such as `30 6 * * MON-FRI`, in a time zone such as `Europe/Vienna` or `UTC`.
+    /// Creates a schedule from a five-field cron expression such as `30 6 * * MON-FRI`, in a time
+    /// zone such as `Europe/Vienna` or `UTC`.
     pub fn cron(fields: &str, timezone: &str) -> Schedule {
         Schedule(proto::Schedule {
             cron: Some(fields.into()),
@@ -83,7 +36,8 @@ impl Schedule {
         })
     }
 
-    /// At every multiple of `interval`, which is a second at least.
+    /// Creates a schedule that fires at every multiple of `interval`, which must be at least one
+    /// second.
     pub fn every(interval: Duration) -> Schedule {
         Schedule(proto::Schedule {
             every: Some(format!("{}ms", millis(interval))),
@@ -93,10 +47,12 @@ impl Schedule {
 }
 
 impl Client {
-    /// Hands in a task, and returns once it is stored. Its id, as text, names it to everybody.
+    /// Submits a task and returns once it is stored. The text form of the returned id identifies
+    /// the task in other calls.
     ///
     /// # Errors
-    /// What the broker said, or that it could not be reached in time; so for the other calls about tasks.
+    /// Fails if the broker rejects the call or is unreachable for the call timeout. The other task
+    /// calls fail in the same way.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -108,11 +64,13 @@ impl Client {
     /// # }
     /// ```
     pub async fn submit(&self, topic: &str, message: NewMessage) -> Result<MessageId, Error> {
-        self.send(&*self.queue(topic).await?, message).await
+        self.send(&*self.task_producer(topic).await?, message).await
     }
 
-    /// Cancels a tree on a topic, or the task that `root` names with its tree. From its return on nothing of it starts there. Tells
-    /// how many tasks were taken from their workers.
+    /// Cancels a task tree on a topic. If `root` is a task id, cancels that task and its tree.
+    ///
+    /// Once this returns, no task of the tree starts on that topic. Returns the number of running
+    /// tasks that were interrupted.
     pub async fn cancel_task_tree(
         &self,
         topic: &str,
@@ -125,12 +83,15 @@ impl Client {
             reason: reason.unwrap_or_default().into(),
         };
         Ok(self
-            .ask(topic, request, |mut it, request| async move { it.cancel_tasks(request).await })
+            .call_with_retry(topic, request, |mut tasks, request| async move {
+                tasks.cancel_tasks(request).await
+            })
             .await?
             .interrupted)
     }
 
-    /// Has a parked task, such as `/default/jobs@17`, go on with an answer.
+    /// Resumes a parked task, given by an id such as `/default/jobs@17`, and passes `answer` to its
+    /// next run.
     pub async fn resume(&self, task: &str, answer: impl Into<Vec<u8>>) -> Result<(), Error> {
         let topic = task.split('@').next().unwrap_or_default();
         let request = proto::ResumeTaskRequest {
@@ -138,12 +99,15 @@ impl Client {
             answer: answer.into(),
             ..Default::default()
         };
-        self.ask(topic, request, |mut it, request| async move { it.resume_task(request).await })
-            .await
-            .map(drop)
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.resume_task(request).await
+        })
+        .await
+        .map(drop)
     }
 
-    /// Has the broker publish `message`, whose payload is text, again and again. Saying the same once more changes nothing.
+    /// Creates or replaces a schedule on which the broker publishes `message`. The payload must be
+    /// UTF-8. The call is idempotent.
     pub async fn schedule(
         &self,
         topic: &str,
@@ -152,14 +116,14 @@ impl Client {
         message: NewMessage,
     ) -> Result<(), Error> {
         let (payload, key, attributes) = message.into_parts();
-        let no_text = |_| {
+        let not_utf8 = |_| {
             Error::refused(
                 FaultKind::Invalid,
                 &format!("schedule `{name}`"),
                 "its payload must be UTF-8",
             )
         };
-        let message = String::from_utf8(payload.into()).map_err(no_text)?;
+        let message = String::from_utf8(payload.into()).map_err(not_utf8)?;
         self.create_queue(topic).await?;
         self.set_schedule(
             topic,
@@ -187,58 +151,61 @@ impl Client {
     ) -> Result<(), Error> {
         let request =
             proto::SetScheduleRequest { topic: topic.into(), name: name.into(), schedule };
-        self.ask(topic, request, |mut it, request| async move { it.set_schedule(request).await })
-            .await
-            .map(drop)
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.set_schedule(request).await
+        })
+        .await
+        .map(drop)
     }
 
     async fn create_queue(&self, topic: &str) -> Result<(), Error> {
-        if !is_pattern(topic) && self.cluster.partitions_persistently(topic).await?.is_empty() {
+        if !is_pattern(topic) && self.cluster.partitions_with_retry(topic).await?.is_empty() {
             let request = proto::CreateQueueRequest { topic: topic.into() };
-            self.ask(
-                topic,
-                request,
-                |mut it, request| async move { it.create_queue(request).await },
-            )
+            self.call_with_retry(topic, request, |mut tasks, request| async move {
+                tasks.create_queue(request).await
+            })
             .await?;
         }
         Ok(())
     }
 
-    /// The way to a topic of tasks.
-    async fn queue(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+    /// Returns the cached producer for a task topic. Creates the topic if it does not exist.
+    async fn task_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
             Box::pin(self.create_queue(topic)).await?;
-            Ok(Outlet {
+            Ok(CachedProducer {
                 producer: Box::pin(self.producer(topic).open()).await?,
-                answered: Mutex::default(),
+                last_reply: Mutex::default(),
             })
         };
-        self.opened.outlets.get(topic, open).await
+        self.topic_cache.producers.get(topic, open).await
     }
 
-    /// The way to a topic of replies.
-    async fn reply_outlet(&self, topic: &str) -> Result<Arc<Outlet>, Error> {
+    /// Returns the cached producer for a reply topic. Creates a non-reliable topic if it does not
+    /// exist.
+    async fn reply_producer(&self, topic: &str) -> Result<Arc<CachedProducer>, Error> {
         let open = async {
-            Ok(Outlet {
+            Ok(CachedProducer {
                 producer: Box::pin(self.producer(topic).non_reliable().open()).await?,
-                answered: Mutex::default(),
+                last_reply: Mutex::default(),
             })
         };
-        self.opened.outlets.get(topic, open).await
+        self.topic_cache.producers.get(topic, open).await
     }
 
-    async fn send(&self, outlet: &Outlet, message: NewMessage) -> Result<MessageId, Error> {
-        // A producer may be over for good, with its topic.
-        outlet
+    async fn send(&self, cached: &CachedProducer, message: NewMessage) -> Result<MessageId, Error> {
+        // The producer may have failed permanently, for example if its topic was deleted, so evict
+        // it on error.
+        cached
             .producer
             .send_message(message)
             .await
-            .inspect_err(|_| self.opened.outlets.forget(outlet.producer.topic()))
+            .inspect_err(|_| self.topic_cache.producers.evict(cached.producer.topic()))
     }
 
-    /// Makes a call at the broker of `topic`, again and again while nobody answers and a call may last.
-    async fn ask<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
+    /// Sends an RPC to the broker that serves `topic`. Retries transient errors until the call
+    /// timeout.
+    async fn call_with_retry<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         topic: &str,
         request: R,
@@ -247,22 +214,26 @@ impl Client {
         let (cluster, mut failures) = (&self.cluster, 0);
         let give_up_at = Instant::now() + cluster.options.call_timeout;
         loop {
-            let answer = async {
+            let response = async {
                 let route = cluster.route(topic).await?;
                 let tasks = TasksClient::new(cluster.channel(&route.connect_url).await?);
-                let answer =
+                let response =
                     cluster.options.call(call(tasks, route.request(request.clone()))).await;
-                answer.map_err(|status| {
-                    Error::from_status(&route.connect_url, &format!("tasks of `{topic}`"), &status)
+                response.map_err(|status| {
+                    Error::from_status(
+                        &route.connect_url,
+                        &format!("task request for topic `{topic}`"),
+                        &status,
+                    )
                 })
             };
             failures += 1;
-            let pause = cluster.options.pause(failures);
-            match answer.await {
-                Err(why) if why.is_retryable() && Instant::now() + pause < give_up_at => {
-                    tokio::time::sleep(pause).await
+            let backoff = cluster.options.backoff(failures);
+            match response.await {
+                Err(error) if error.is_retryable() && Instant::now() + backoff < give_up_at => {
+                    tokio::time::sleep(backoff).await
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }

@@ -1,13 +1,13 @@
-//! Request and reply: a task whose submitter waits.
+//! Request-reply: submits a task and waits for its reply.
 //!
-//! A client has one subscription for each topic of replies, however many requests there are. The broker is asked about a request
-//! only where it takes long, so a quick one costs two publishes.
-//!
-//! Law: a correlation id cannot be guessed, and counts once.
+//! A client shares one subscription per reply topic among all its requests, and matches replies by
+//! a random, single-use correlation id. It polls the broker only about slow requests, so a fast one
+//! costs two publishes.
 
 use super::proto;
 use crate::message::{millis, now_ms};
-use crate::producer::fresh_name;
+use crate::names::unique_name;
+use crate::topic_cache::ReplySubscription;
 use crate::{Attributes, Client, Error, FaultKind, Message, MessageId, NewMessage};
 use bytes::Bytes;
 use danube_core::task::{REPLY_SUBSCRIPTION, attribute};
@@ -16,39 +16,29 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 
-/// How long a sign of a responder counts, and the pause between two questions about a request.
-const PROBE: Duration = Duration::from_millis(250);
+/// Interval between status polls for a pending request. Also how long a reply counts as evidence
+/// that the topic has a responder.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The subscription on a topic of replies, and who waits for which.
-#[derive(Debug)]
-pub(super) struct Replies {
-    waiting: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
-    reading: AbortHandle,
-}
+/// Registration of a pending request under its correlation id. Dropping it unregisters the request.
+struct ReplyWaiter(Arc<ReplySubscription>, String);
 
-impl Drop for Replies {
+impl Drop for ReplyWaiter {
     fn drop(&mut self) {
-        self.reading.abort();
-    }
-}
-
-/// A place among those who wait, by its correlation id.
-struct Place(Arc<Replies>, String);
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.waiting.lock().remove(&self.1);
+        self.0.waiters.lock().remove(&self.1);
     }
 }
 
 impl Client {
-    /// Publishes a request and waits for its reply, with the arguments of the official client. `reply_topic` should keep nothing,
-    /// and is made so where there is none.
+    /// Publishes a request and waits for its reply. The arguments match those of the upstream
+    /// Danube client.
+    ///
+    /// `reply_topic` should be non-reliable, and is created as such if it does not exist.
     ///
     /// # Errors
-    /// [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`], [`Error::Timeout`], and those of a publish.
+    /// Returns [`Error::NoResponder`], [`Error::ResponderLost`], [`Error::Failed`],
+    /// [`Error::Timeout`], or any publish error.
     ///
     /// ```no_run
     /// # async fn example(client: danube_sdk::Client) -> Result<(), danube_sdk::Error> {
@@ -70,7 +60,8 @@ impl Client {
         self.request(topic, reply_topic, request, timeout).await
     }
 
-    /// The same for a message with all that it may ask of its queue.
+    /// Publishes a request and waits for its reply like [`request_reply`](Self::request_reply), but
+    /// takes a [`NewMessage`], which can carry task options.
     pub async fn request(
         &self,
         topic: &str,
@@ -80,11 +71,11 @@ impl Client {
     ) -> Result<Message, Error> {
         let request = request
             .attribute(attribute::DEADLINE, now_ms().saturating_add(millis(timeout)).to_string());
-        let late =
+        let timed_out =
             |_| Error::Timeout { doing: format!("a request on topic `{topic}`"), after: timeout };
         tokio::time::timeout(timeout, self.exchange(topic, reply_topic, request))
             .await
-            .map_err(late)?
+            .map_err(timed_out)?
     }
 
     async fn exchange(
@@ -93,51 +84,53 @@ impl Client {
         reply_topic: &str,
         request: NewMessage,
     ) -> Result<Message, Error> {
-        let outlet = self.queue(topic).await?;
-        let is_answered = outlet.answered.lock().is_some_and(|at| at.elapsed() < PROBE);
-        if !is_answered && !Box::pin(self.probe(topic, None)).await?.has_consumers {
+        let cached = self.task_producer(topic).await?;
+        let has_recent_reply =
+            cached.last_reply.lock().is_some_and(|at| at.elapsed() < PROBE_INTERVAL);
+        if !has_recent_reply && !Box::pin(self.probe(topic, None)).await?.has_consumers {
             return Err(Error::NoResponder { topic: topic.to_owned() });
         }
         let replies = self
-            .opened
+            .topic_cache
             .replies
-            .get(reply_topic, async { Box::pin(self.listen(reply_topic)).await })
+            .get(reply_topic, async { Box::pin(self.subscribe_to_replies(reply_topic)).await })
             .await?;
-        if replies.reading.is_finished() {
-            self.opened.replies.forget(reply_topic);
+        if replies.reader.is_finished() {
+            self.topic_cache.replies.evict(reply_topic);
             return Err(Error::refused(
                 FaultKind::Retry,
                 &format!("replies on `{reply_topic}`"),
                 "the subscription has ended; try again",
             ));
         }
-        let (place, (tell, reply)) = (Place(replies, fresh_name()), oneshot::channel());
-        place.0.waiting.lock().insert(place.1.clone(), tell);
+        let (waiter, (reply_tx, reply)) = (ReplyWaiter(replies, unique_name()), oneshot::channel());
+        waiter.0.waiters.lock().insert(waiter.1.clone(), reply_tx);
         let request = request
-            .attribute(attribute::CORRELATION_ID, &place.1)
+            .attribute(attribute::CORRELATION_ID, &waiter.1)
             .attribute(attribute::REPLY_TO, reply_topic);
-        let id = self.send(&outlet, request).await?;
+        let id = self.send(&cached, request).await?;
         let reply = tokio::select! {
             biased;
             Ok(reply) = reply => reply,
-            () = self.lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
+            () = self.wait_until_lost(&id) => return Err(Error::ResponderLost { task: id.to_string() }),
         };
-        *outlet.answered.lock() = Some(Instant::now());
+        *cached.last_reply.lock() = Some(Instant::now());
         match reply.attribute(attribute::ERROR) {
             Some(reason) => Err(Error::Failed { task: id.to_string(), reason: reason.to_owned() }),
             None => Ok(reply),
         }
     }
 
-    /// Returns when no reply is to be expected any more. One may still be on its way when the task has ended, so that is asked twice.
-    async fn lost(&self, id: &MessageId) {
+    /// Polls the broker and returns once no reply can be expected. A reply may still be in transit
+    /// when its task ends, so the broker must report the loss twice.
+    async fn wait_until_lost(&self, id: &MessageId) {
         let mut times = 0;
         while times < 2 {
-            tokio::time::sleep(PROBE).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
             times += u32::from(
                 Box::pin(self.probe(id.topic(), Some(id.offset())))
                     .await
-                    .is_ok_and(|it| it.is_lost),
+                    .is_ok_and(|status| status.is_lost),
             );
         }
     }
@@ -148,30 +141,32 @@ impl Client {
         offset: Option<u64>,
     ) -> Result<proto::ProbeTaskResponse, Error> {
         let request = proto::ProbeTaskRequest { topic: topic.into(), offset };
-        self.ask(topic, request, |mut it, request| async move { it.probe_task(request).await })
-            .await
+        self.call_with_retry(topic, request, |mut tasks, request| async move {
+            tasks.probe_task(request).await
+        })
+        .await
     }
 
-    async fn listen(&self, topic: &str) -> Result<Replies, Error> {
+    async fn subscribe_to_replies(&self, topic: &str) -> Result<ReplySubscription, Error> {
         if self.partitions(topic).await?.is_empty() {
-            self.reply_outlet(topic).await?;
+            self.reply_producer(topic).await?;
         }
-        let subscription = format!("{REPLY_SUBSCRIPTION}{}", fresh_name());
+        let subscription = format!("{REPLY_SUBSCRIPTION}{}", unique_name());
         let consumer = self.consumer(topic, &subscription).exclusive().subscribe().await?;
         let waiting = Arc::<Mutex<HashMap<String, oneshot::Sender<Message>>>>::default();
-        let known = Arc::clone(&waiting);
+        let shared_waiters = Arc::clone(&waiting);
         let reading = tokio::spawn(async move {
             while let Ok(reply) = consumer.next().await {
                 drop(consumer.ack(&reply));
-                if let Some(tell) = reply
+                if let Some(reply_tx) = reply
                     .attribute(attribute::CORRELATION_ID)
-                    .and_then(|id| known.lock().remove(id))
+                    .and_then(|id| shared_waiters.lock().remove(id))
                 {
-                    // Its time may be up.
-                    let _ = tell.send(reply);
+                    // The request may have timed out.
+                    let _ = reply_tx.send(reply);
                 }
             }
         });
-        Ok(Replies { waiting, reading: reading.abort_handle() })
+        Ok(ReplySubscription { waiters: waiting, reader: reading.abort_handle() })
     }
 }

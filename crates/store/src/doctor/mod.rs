@@ -1,15 +1,11 @@
-//! The doctor: looks at the data directory of a stopped store, explains every file, finds damage,
-//! and, asked to, repairs what can be repaired.
+//! Offline inspection and repair of a log directory, for `danube doctor`.
 //!
-//! Looking changes nothing: it runs the same recovery as a start does, on a disk that refuses
-//! changes, so it cannot come to another opinion than the store. What it leaves to others: names
-//! of topics (the catalog), and how all this is printed (the command).
-//!
-//! Law: looking never changes a byte; a repair never deletes one (what it changes or takes away
-//! is in `quarantine/` as it was), and says whose messages are lost.
+//! Inspection runs the same recovery as a broker start, on a read-only disk, so both reach the same
+//! result. A repair never destroys data: the originals of changed or removed files are kept in
+//! `quarantine/`, and lost messages are reported by topic.
 
 mod explain;
-mod look;
+mod read_only;
 mod repair;
 mod unmigrated;
 
@@ -17,11 +13,11 @@ use crate::disk::Disk;
 use crate::error::{Damage, OpenError};
 use crate::format::extent::Extent;
 use crate::format::header::file_path;
-use crate::format::lineage::Whose;
+use crate::format::lineage::TopicAncestry;
 use crate::migrate::{LogFormat, detect};
 use crate::recover::lock::DirLock;
-use crate::recover::{Recovered, recover};
-use crate::segment::{Flaw, OpenExtent};
+use crate::recover::{RecoveredLog, recover};
+use crate::segment::{Corruption, ExtentReader};
 use crate::topic::TopicState;
 use danube_core::TopicId;
 use std::collections::BTreeMap;
@@ -30,69 +26,65 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use look::LookOnly;
-pub use repair::{Repaired, repair};
+use read_only::ReadOnlyDisk;
+pub use repair::{RepairOutcome, repair};
 
-/// What is in a data directory.
+/// The result of inspecting a log directory.
 #[derive(Debug, Clone, Default)]
-pub struct Report {
-    /// Every file, in order of path.
-    pub files: Vec<FileNote>,
-    /// Every topic that the log has anything of, in order of id.
-    pub topics: Vec<TopicNote>,
-    /// What is wrong. Empty in health.
-    pub problems: Vec<Problem>,
+pub struct DoctorReport {
+    /// Every file in the directory, sorted by path.
+    pub files: Vec<FileSummary>,
+    /// Every topic that has data in the log, sorted by id.
+    pub topics: Vec<LogTopicSummary>,
+    /// The problems found; empty for an intact log.
+    pub problems: Vec<LogProblem>,
 }
 
-/// One file.
+/// Description of one file in the log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FileNote {
-    /// Where it is.
+pub struct FileSummary {
     pub path: PathBuf,
-    /// Its size in bytes.
     pub bytes: u64,
-    /// What it is, in a few words.
+    /// A short description of the file's role.
     pub what: String,
 }
 
-/// One topic.
+/// Summary of one topic in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicNote {
-    /// Its id in the catalog.
+pub struct LogTopicSummary {
     pub id: TopicId,
     /// First readable offset.
     pub start: u64,
     /// One past the last readable offset.
     pub next: u64,
-    /// Sealed files that have some of it.
+    /// Number of extents that the topic has in sealed segments.
     pub segments: usize,
-    /// Subscriptions that have recorded progress.
+    /// Number of subscriptions that have recorded progress.
     pub subscriptions: usize,
-    /// What stopped it, if damage did.
+    /// Description of the damage that stopped the topic, if any.
     pub stopped: Option<String>,
 }
 
-/// Something that is wrong.
+/// A problem found in a log directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
-    /// In which file.
+pub struct LogProblem {
     pub path: PathBuf,
-    /// At which byte of it, if at one.
+    /// Byte offset of the problem in the file, if it has one.
     pub position: Option<u64>,
-    /// What is wrong there.
+    /// Description of the problem.
     pub what: String,
-    /// What this means, and for whom.
-    pub means: String,
-    /// Messages that are lost by it, as far as can be told.
-    pub lost: Vec<Lost>,
-    /// Whether anything that was promised is hit. A torn end is not.
+    /// The consequences of the problem, and which topics it affects.
+    pub impact: String,
+    /// The messages that are known to be lost because of the problem.
+    pub lost: Vec<LostRange>,
+    /// Whether data that was guaranteed durable is affected. False for a torn write at the end of
+    /// the journal.
     pub is_damage: bool,
 }
 
-/// Messages that cannot be read any more.
+/// A range of offsets whose messages are no longer readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lost {
-    /// Whose.
+pub struct LostRange {
     pub topic: TopicId,
     /// First lost offset.
     pub first: u64,
@@ -100,58 +92,59 @@ pub struct Lost {
     pub end: u64,
 }
 
-impl Report {
-    /// Whether nothing that was promised is hit.
+impl DoctorReport {
+    /// Returns whether all data that was guaranteed durable is intact.
     pub fn is_healthy(&self) -> bool {
         !self.problems.iter().any(|problem| problem.is_damage)
     }
 }
 
-/// Looks at `dir`, which must not be in use.
+/// Inspects the log in `dir` without modifying it. The log must not be in use.
 ///
 /// # Errors
-/// [`OpenError::Locked`] when a process has it, [`OpenError::Io`] when it cannot be read. What the
-/// store would not open for is a [`Problem`], not an error.
-pub fn examine(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, OpenError> {
-    // A directory that is not there must not be made by looking at it.
+/// Returns [`OpenError::Locked`] if a process has the log open, and [`OpenError::Io`] if it cannot
+/// be read. Other reasons why the log would not open are reported as a [`LogProblem`].
+pub fn examine(disk: &Arc<dyn Disk>, dir: &Path) -> Result<DoctorReport, OpenError> {
+    // Fail on a missing directory before the lock can create anything.
     disk.list(dir).map_err(|error| OpenError::io("list", dir, &error))?;
     let _lock = DirLock::take(&**disk, dir)?;
-    look_at(disk, dir).map(|findings| findings.report)
+    inspect_log(disk, dir).map(|findings| findings.report)
 }
 
-/// A report, and what a repair goes on from.
-struct Findings {
-    report: Report,
-    /// What a start would go on with; `None` if it would not.
-    recovered: Option<Recovered>,
-    /// What holds of the extents in sealed files.
-    whole: BTreeMap<TopicId, Vec<Extent>>,
+/// The inspection report, plus the recovered state that a repair starts from.
+struct Inspection {
+    report: DoctorReport,
+    /// The state that a broker start would recover; `None` if the log would not open.
+    recovered: Option<RecoveredLog>,
+    /// The intact parts of each topic's extents in sealed segments.
+    intact_extents: BTreeMap<TopicId, Vec<Extent>>,
 }
 
-impl Findings {
+impl Inspection {
     /// Findings that a repair cannot continue from.
-    fn unrecovered(report: Report) -> Findings {
-        Findings { report, recovered: None, whole: BTreeMap::new() }
+    fn unrecovered(report: DoctorReport) -> Inspection {
+        Inspection { report, recovered: None, intact_extents: BTreeMap::new() }
     }
 }
 
-fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
-    let look = LookOnly(Arc::clone(disk));
-    let mut report = Report { files: explain::files(&look, dir)?, ..Report::default() };
-    report.problems.extend(explain::odd_files(&look, dir)?);
-    let findings = match detect(&look, dir)? {
-        LogFormat::Format3 => unmigrated::examine_format3(&look, dir, report.clone()),
+fn inspect_log(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Inspection, OpenError> {
+    let read_only = ReadOnlyDisk(Arc::clone(disk));
+    let mut report =
+        DoctorReport { files: explain::files(&read_only, dir)?, ..DoctorReport::default() };
+    report.problems.extend(explain::damaged_checkpoints(&read_only, dir)?);
+    let findings = match detect(&read_only, dir)? {
+        LogFormat::Format3 => unmigrated::examine_format3(&read_only, dir, report.clone()),
         LogFormat::Committed => return Ok(unmigrated::examine_committed(dir, report)),
-        LogFormat::Current => recover(&look, dir, &mut |_| {})
-            .and_then(|recovered| recovery_findings(&look, dir, recovered, report.clone())),
+        LogFormat::Current => recover(&read_only, dir, &mut |_| {})
+            .and_then(|recovered| recovery_findings(&read_only, dir, recovered, report.clone())),
     };
     match findings {
         Ok(_) | Err(OpenError::Io { .. } | OpenError::Locked { .. }) => findings,
         Err(error) => {
-            let means = "the store does not open; no topic can be used".to_owned();
+            let means = "the log cannot be opened; all topics are unavailable".to_owned();
             let (path, what) = (path_of(&error, dir), error.to_string());
             report.problems.push(damage(path, None, what, means, Vec::new()));
-            Ok(Findings::unrecovered(report))
+            Ok(Inspection::unrecovered(report))
         }
     }
 }
@@ -160,47 +153,54 @@ fn look_at(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Findings, OpenError> {
 fn recovery_findings(
     disk: &dyn Disk,
     dir: &Path,
-    recovered: Recovered,
-    mut report: Report,
-) -> Result<Findings, OpenError> {
-    let mut whole = BTreeMap::new();
+    recovered: RecoveredLog,
+    mut report: DoctorReport,
+) -> Result<Inspection, OpenError> {
+    let mut intact = BTreeMap::new();
     for (id, state) in &recovered.topics {
-        let known = report.problems.len();
+        let problems_before = report.problems.len();
         let mut extents = Vec::new();
         for extent in &state.extents {
-            let whose = Whose { topic: *id, lineage: state.lineage.clone() };
-            let (flaws, holds) = salvage(disk, dir, whose, extent)?;
+            let ancestry = TopicAncestry { topic: *id, lineage: state.lineage.clone() };
+            let (flaws, intact) = salvage(disk, dir, ancestry, extent)?;
             let path = file_path(dir, extent.file);
             report.problems.extend(flaws.into_iter().map(|flaw| problem(&path, *id, flaw)));
-            extents.extend(holds);
+            extents.extend(intact);
         }
-        whole.insert(*id, extents);
-        // A topic that nothing above stops was stopped in the journal, or earlier.
-        if let Some(stopped) = state.damage.as_ref().filter(|_| report.problems.len() == known) {
+        intact.insert(*id, extents);
+        // No problem in its segments, so the topic was stopped by journal damage or in an earlier
+        // run.
+        if let Some(stopped) =
+            state.damage.as_ref().filter(|_| report.problems.len() == problems_before)
+        {
             let lost = recovered.lost.iter().filter(|(topic, _)| topic == id);
-            let lost =
-                lost.map(|(_, Range { start, end })| Lost { topic: *id, first: *start, end: *end });
-            let means = format!("topic {id} is stopped; others are not hit");
+            let lost = lost.map(|(_, Range { start, end })| LostRange {
+                topic: *id,
+                first: *start,
+                end: *end,
+            });
+            let means = format!("topic {id} is stopped; other topics are not affected");
             let Damage { file, position, what, .. } = stopped.clone();
             report.problems.push(damage(file, Some(position), what, means, lost.collect()));
         }
     }
     if let Some(Damage { file, position, what, .. }) =
-        recovered.lost_progress.clone().or_else(|| recovered.unknown.clone())
+        recovered.lost_progress.clone().or_else(|| recovered.unattributed_damage.clone())
     {
-        let means = "what subscriptions of any topic had finished may come again".to_owned();
+        let means = "acknowledged messages of any topic may be redelivered".to_owned();
         report.problems.push(damage(file, Some(position), what, means, Vec::new()));
     }
     if let Some((path, position, bytes)) = recovered.torn.clone() {
         let what = format!("a torn write: {bytes} bytes at the end of the journal");
-        let means = "it was never promised to survive; the next start leaves it out".to_owned();
+        let means = "the write was never guaranteed durable; the next start discards it".to_owned();
         let torn = damage(path, Some(position), what, means, Vec::new());
-        report.problems.push(Problem { is_damage: false, ..torn });
+        report.problems.push(LogProblem { is_damage: false, ..torn });
     }
-    report.topics = recovered.topics.iter().map(|(id, state)| note(*id, state)).collect();
+    report.topics =
+        recovered.topics.iter().map(|(id, state)| summarize_topic(*id, state)).collect();
     report.topics.sort_by_key(|topic| topic.id);
     report.problems.sort_by(|a, b| (&a.path, a.position).cmp(&(&b.path, b.position)));
-    Ok(Findings { report, recovered: Some(recovered), whole })
+    Ok(Inspection { report, recovered: Some(recovered), intact_extents: intact })
 }
 
 fn damage(
@@ -208,13 +208,13 @@ fn damage(
     position: Option<u64>,
     what: String,
     means: String,
-    lost: Vec<Lost>,
-) -> Problem {
-    Problem { path, position, what, means, lost, is_damage: true }
+    lost: Vec<LostRange>,
+) -> LogProblem {
+    LogProblem { path, position, what, impact: means, lost, is_damage: true }
 }
 
-fn note(id: TopicId, state: &TopicState) -> TopicNote {
-    TopicNote {
+fn summarize_topic(id: TopicId, state: &TopicState) -> LogTopicSummary {
+    LogTopicSummary {
         id,
         start: state.start(),
         next: state.committed_end,
@@ -231,46 +231,50 @@ fn path_of(error: &OpenError, dir: &Path) -> PathBuf {
         | OpenError::Version { path, .. }
         | OpenError::Checkpoint { path, .. }
         | OpenError::Misnamed { path, .. } => path.clone(),
-        #[allow(unreachable_patterns, reason = "a new way not to open concerns the directory")]
+        #[allow(
+            unreachable_patterns,
+            reason = "future error variants are attributed to the directory"
+        )]
         _ => dir.to_path_buf(),
     }
 }
 
-/// Reads all that a topic has in `extent`: what does not hold, and what does.
+/// Reads a whole extent and returns its corrupt ranges and its intact parts.
 fn salvage(
     disk: &dyn Disk,
     dir: &Path,
-    whose: Whose,
+    ancestry: TopicAncestry,
     extent: &Extent,
-) -> Result<(Vec<Flaw>, Vec<Extent>), OpenError> {
+) -> Result<(Vec<Corruption>, Vec<Extent>), OpenError> {
     let path = file_path(dir, extent.file);
     let fail = |error: io::Error| OpenError::io("read", &path, &error);
     let file = match disk.open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let lost = extent.base..extent.end;
-            let flaw = Flaw { position: 0, what: "the file is missing", lost };
+            let flaw = Corruption { position: 0, what: "the file is missing", lost };
             return Ok((vec![flaw], Vec::new()));
         }
         Err(error) => return Err(fail(error)),
     };
-    let (mut open, flaw) = OpenExtent::open(file, whose, *extent, None).map_err(fail)?;
-    let (mut flaws, whole) = open.salvage().map_err(fail)?;
+    let (mut open, flaw) = ExtentReader::open(file, ancestry, *extent, None).map_err(fail)?;
+    let (mut flaws, intact) = open.salvage().map_err(fail)?;
     if flaws.is_empty() && flaw.is_none() {
         return Ok((flaws, vec![*extent]));
     }
     flaws.extend(flaw);
-    Ok((flaws, whole))
+    Ok((flaws, intact))
 }
 
-fn problem(path: &Path, topic: TopicId, flaw: Flaw) -> Problem {
-    let Flaw { position, what, lost } = flaw;
+fn problem(path: &Path, topic: TopicId, flaw: Corruption) -> LogProblem {
+    let Corruption { position, what, lost } = flaw;
     let (means, lost) = if lost.is_empty() {
-        (format!("topic {topic} has no message there that is lost by it"), Vec::new())
+        (format!("no messages of topic {topic} are lost because of this"), Vec::new())
     } else {
         let Range { start: first, end } = lost;
-        let means = format!("topic {topic} cannot be read there; a repair keeps what is around it");
-        (means, vec![Lost { topic, first, end }])
+        let means =
+            format!("these messages of topic {topic} are unreadable; a repair keeps the others");
+        (means, vec![LostRange { topic, first, end }])
     };
     damage(path.to_path_buf(), Some(position), what.to_owned(), means, lost)
 }

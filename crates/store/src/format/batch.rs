@@ -1,70 +1,68 @@
-//! The records of one append, laid out once as the journal has them.
+//! Record batches: the records of one append, in exactly the layout of a message frame's payload.
 //!
-//! Whoever makes a batch writes each record straight to its final place, behind its length, and
-//! takes the checksum while the bytes are at hand. From there to the disk, in the cache, when it is
-//! written again and when it goes into a segment, a batch stays whole: it is only pointed to.
+//! The builder writes each length-prefixed record once and computes the checksum while the bytes
+//! are in the CPU cache. After that, the writer and the tail cache share the batch without
+//! re-encoding it.
 //!
 //! ```text
 //! payload:  extras │ len record │ len record │ len record
 //!           ◀front▶              ▲ starts[0]  ▲ starts[1]
 //! ```
-//!
-//! Law: a batch is what a frame of messages holds, byte for byte.
 
-use crate::format::extras::Extras;
+use crate::format::extras::FrameExtras;
 use crate::format::frame::RECORD_LEN_BYTES;
 use bytes::{BufMut, Bytes, BytesMut};
-use danube_core::prefetch::Lines;
-use danube_core::sequence::Origin;
+use danube_core::prefetch::CacheLines;
+use danube_core::sequence::BatchOrigin;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Records in the making.
+/// Builds a [`RecordBatch`] one record at a time.
 #[derive(Debug, Default)]
 pub struct RecordBatchBuilder {
     payload: BytesMut,
-    front: usize,
+    extras_len: usize,
     starts: Vec<u32>,
     count: u32,
-    origin: Option<Origin>,
+    origin: Option<BatchOrigin>,
 }
 
-/// Records of one append, at least one. A clone shares the bytes.
+/// The encoded records of one append; never empty. Clones share the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecordBatch(Arc<Laid>);
+pub struct RecordBatch(Arc<EncodedBatch>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Laid {
+struct EncodedBatch {
     payload: Bytes,
-    /// Bytes of extras before the first record.
-    front: usize,
-    /// Where each record but the first begins.
+    /// Length in bytes of the frame extras that precede the first record.
+    extras_len: usize,
+    /// Byte offset in the payload of each record except the first.
     starts: Vec<u32>,
     /// CRC-32C of the payload.
     crc: u32,
-    origin: Option<Origin>,
+    origin: Option<BatchOrigin>,
 }
 
 impl RecordBatchBuilder {
-    /// For `records` records of `bytes` bytes together.
+    /// Creates a builder with capacity for `records` records totalling `bytes` bytes.
     pub fn with_capacity(records: usize, bytes: usize) -> RecordBatchBuilder {
-        RecordBatchBuilder::begin(&Extras::default(), records, bytes)
+        RecordBatchBuilder::begin(&FrameExtras::default(), records, bytes)
     }
 
-    /// As [`with_capacity`](Self::with_capacity), for records that their producer numbers: a batch
-    /// of `origin` is stored once.
-    pub fn numbered(origin: Origin, records: usize, bytes: usize) -> RecordBatchBuilder {
-        let extras = Extras { origin: Some(origin), also: Vec::new() };
+    /// Creates a builder for a batch from an idempotent producer. The log deduplicates the batch by
+    /// `origin`.
+    pub fn with_origin(origin: BatchOrigin, records: usize, bytes: usize) -> RecordBatchBuilder {
+        let extras = FrameExtras { origin: Some(origin), attached: Vec::new() };
         RecordBatchBuilder::begin(&extras, records, bytes)
     }
 
-    /// As [`with_capacity`](Self::with_capacity), with `extras` before the records.
-    pub(crate) fn begin(extras: &Extras, records: usize, bytes: usize) -> RecordBatchBuilder {
+    /// Creates a builder whose payload starts with the encoded `extras`.
+    pub(crate) fn begin(extras: &FrameExtras, records: usize, bytes: usize) -> RecordBatchBuilder {
         let mut payload =
-            BytesMut::with_capacity(Extras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
+            BytesMut::with_capacity(FrameExtras::ORIGIN_LEN + bytes + records * RECORD_LEN_BYTES);
         extras.encode(&mut payload);
         RecordBatchBuilder {
-            front: payload.len(),
+            extras_len: payload.len(),
             payload,
             starts: Vec::with_capacity(records.saturating_sub(1)),
             count: 0,
@@ -72,10 +70,10 @@ impl RecordBatchBuilder {
         }
     }
 
-    /// Adds the record that `write` appends.
+    /// Adds one record, whose bytes `write` appends to the buffer.
     ///
     /// # Panics
-    /// When the batch grows beyond 4 GiB, which no append may come near.
+    /// Panics if the batch exceeds 4 GiB, far above the limit of an append.
     pub fn push(&mut self, write: impl FnOnce(&mut BytesMut)) {
         let at = self.payload.len();
         if self.count > 0 {
@@ -89,37 +87,42 @@ impl RecordBatchBuilder {
         self.count += 1;
     }
 
-    /// How many records there are.
+    /// Returns the number of records added.
     pub fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether there is no record.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of it so far.
+    /// Returns the current payload size in bytes.
     pub fn byte_len(&self) -> usize {
         self.payload.len()
     }
 
-    /// The batch; `None` without a record.
+    /// Finishes the batch. Returns `None` if no record was added.
     pub fn build(self) -> Option<RecordBatch> {
-        let RecordBatchBuilder { payload, front, starts, count, origin } = self;
+        let RecordBatchBuilder { payload, extras_len: front, starts, count, origin } = self;
         if count == 0 {
             return None;
         }
-        // Now, while the bytes are in the processor's caches.
+        // Compute the checksum while the bytes are in the CPU cache.
         let crc = crc32c::crc32c(&payload);
         let payload = payload.freeze();
-        Some(RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin })))
+        Some(RecordBatch(Arc::new(EncodedBatch {
+            payload,
+            extras_len: front,
+            starts,
+            crc,
+            origin,
+        })))
     }
 }
 
 impl RecordBatch {
-    /// The batch in a frame's or a block's `payload`, which has `front` bytes of extras before
-    /// exactly `count` records, and the checksum `crc`; `None` if it has not.
+    /// Parses a payload that has `front` bytes of extras followed by exactly `count` records;
+    /// returns `None` if it does not. `crc` is stored without being verified.
     pub(crate) fn parse(payload: Bytes, front: usize, count: u32, crc: u32) -> Option<RecordBatch> {
         // Each record needs its length, so a hostile count cannot reserve more than the bytes allow.
         let most = payload.len().checked_sub(front)? / RECORD_LEN_BYTES;
@@ -136,64 +139,78 @@ impl RecordBatch {
             at = at.checked_add(RECORD_LEN_BYTES)?.checked_add(len as usize)?;
         }
         let whole = at == payload.len();
-        whole.then(|| RecordBatch(Arc::new(Laid { payload, front, starts, crc, origin: None })))
+        whole.then(|| {
+            RecordBatch(Arc::new(EncodedBatch {
+                payload,
+                extras_len: front,
+                starts,
+                crc,
+                origin: None,
+            }))
+        })
     }
 
-    /// How many records there are.
+    /// Returns the number of records.
     #[expect(clippy::len_without_is_empty, reason = "there is always a record")]
     pub fn len(&self) -> usize {
         self.0.starts.len() + 1
     }
 
-    /// Bytes of the records with their lengths, and of what is beside them.
+    /// Returns the payload size in bytes, including length prefixes and extras.
     pub fn byte_len(&self) -> usize {
         self.0.payload.len()
     }
 
-    /// The first `count` records, at least one.
+    /// Truncates the batch to its first `count` records, keeping at least one.
     pub(crate) fn first(self, count: usize) -> RecordBatch {
-        let Laid { payload, front, starts, .. } = &*self.0;
+        let EncodedBatch { payload, extras_len: front, starts, .. } = &*self.0;
         if count >= self.len() {
             return self;
         }
         let payload = payload.slice(..self.start(count.max(1)));
         let starts = starts[..count.saturating_sub(1)].to_vec();
         let crc = crc32c::crc32c(&payload);
-        RecordBatch(Arc::new(Laid { payload, front: *front, starts, crc, origin: None }))
+        RecordBatch(Arc::new(EncodedBatch {
+            payload,
+            extras_len: *front,
+            starts,
+            crc,
+            origin: None,
+        }))
     }
 
-    /// Where all but its bytes is.
-    pub(crate) fn lines(&self) -> Lines {
-        Lines::shared(&self.0)
+    /// Returns the cache lines of the batch's metadata, for prefetching.
+    pub(crate) fn lines(&self) -> CacheLines {
+        CacheLines::shared(&self.0)
     }
 
-    /// Who numbered the records, if anybody did.
-    pub fn origin(&self) -> Option<&Origin> {
+    /// Returns the producer id and sequence number, if the batch is from an idempotent producer.
+    pub fn origin(&self) -> Option<&BatchOrigin> {
         self.0.origin.as_ref()
     }
 
-    /// The records, sharing the batch's memory.
+    /// Iterates over the records without copying them.
     pub fn records(&self) -> impl Iterator<Item = Bytes> {
         (0..self.len()).map(|at| self.record(at))
     }
 
-    /// Record number `at`, from 0 on.
+    /// Returns the record at index `at`.
     pub(crate) fn record(&self, at: usize) -> Bytes {
         self.0.payload.slice(self.start(at) + RECORD_LEN_BYTES..self.start(at + 1))
     }
 
-    /// Bytes of record number `at`.
+    /// Returns the size in bytes of the record at index `at`.
     pub(crate) fn record_len(&self, at: usize) -> usize {
         self.start(at + 1) - self.start(at) - RECORD_LEN_BYTES
     }
 
-    /// The records of `range` with their lengths, as they lie.
-    pub(crate) fn run(&self, range: Range<usize>) -> Bytes {
+    /// Returns the encoded records in `range`, including their length prefixes.
+    pub(crate) fn encoded_range(&self, range: Range<usize>) -> Bytes {
         self.0.payload.slice(self.start(range.start)..self.start(range.end))
     }
 
-    /// How many records from number `at` on lie within `bytes`, but at least one.
-    pub(crate) fn within(&self, at: usize, bytes: usize) -> usize {
+    /// Returns how many records, starting at index `at`, fit in `bytes`; at least one.
+    pub(crate) fn count_fitting(&self, at: usize, bytes: usize) -> usize {
         let end = self.start(at) + bytes;
         let starts = &self.0.starts[at.min(self.0.starts.len())..];
         let whole = starts.partition_point(|start| *start as usize <= end);
@@ -201,14 +218,13 @@ impl RecordBatch {
         (whole + usize::from(all)).max(1)
     }
 
-    /// All of it, as a frame has it.
+    /// Returns the complete frame payload.
     pub(crate) fn payload(&self) -> &Bytes {
         &self.0.payload
     }
 
-    /// Whether anything is before the first record.
     pub(crate) fn has_extras(&self) -> bool {
-        self.0.front > 0
+        self.0.extras_len > 0
     }
 
     /// CRC-32C of [`payload`](Self::payload).
@@ -216,15 +232,16 @@ impl RecordBatch {
         self.0.crc
     }
 
-    /// Memory that its records' places take, in bytes.
-    pub(crate) fn places_len(&self) -> usize {
+    /// Returns the heap size in bytes of the table of record positions.
+    pub(crate) fn index_bytes(&self) -> usize {
         size_of_val(self.0.starts.as_slice())
     }
 
-    /// Where record number `at` begins; for one past the last, where that ends.
+    /// Returns the byte offset of record `at`, or the payload length if `at` is one past the last
+    /// record.
     fn start(&self, at: usize) -> usize {
         match at.checked_sub(1) {
-            None => self.0.front,
+            None => self.0.extras_len,
             Some(before) => {
                 let next = self.0.starts.get(before).map(|start| *start as usize);
                 next.unwrap_or(self.0.payload.len())
@@ -236,7 +253,7 @@ impl RecordBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::frame::messages_are_whole;
+    use crate::format::frame::records_are_well_formed;
     use danube_core::ProducerId;
     use proptest::prelude::*;
 
@@ -248,25 +265,25 @@ mod tests {
 
     #[test]
     fn records_come_back_as_they_were_written_whatever_is_before_them() {
-        let origin = Origin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
+        let origin = BatchOrigin { producer: ProducerId(7), epoch: 1, after: 8, first_sequence: 9 };
         let records: [&[u8]; 3] = [b"one", b"", b"three"];
         let plain = batch(RecordBatchBuilder::with_capacity(3, 8), &records);
         assert_eq!((plain.len(), plain.byte_len()), (3, 8 + 3 * RECORD_LEN_BYTES));
-        let numbered = batch(RecordBatchBuilder::numbered(origin, 3, 8), &records);
+        let numbered = batch(RecordBatchBuilder::with_origin(origin, 3, 8), &records);
         assert_eq!(numbered.origin(), Some(&origin));
         for batch in [plain, numbered] {
             assert_eq!(batch.records().collect::<Vec<_>>(), ["one", "", "three"]);
             assert_eq!(batch.record_len(2), 5);
             assert_eq!(batch.crc(), crc32c::crc32c(batch.payload()));
-            assert_eq!(batch.run(1..3), &b"\0\0\0\0\x05\0\0\0three"[..]);
-            let within = [0, 7, 10, 11, 19, 20, 99].map(|bytes| batch.within(0, bytes));
+            assert_eq!(batch.encoded_range(1..3), &b"\0\0\0\0\x05\0\0\0three"[..]);
+            let within = [0, 7, 10, 11, 19, 20, 99].map(|bytes| batch.count_fitting(0, bytes));
             assert_eq!(within, [1, 1, 1, 2, 2, 3, 3]);
-            assert_eq!((batch.within(2, 0), batch.within(2, 99)), (1, 1));
+            assert_eq!((batch.count_fitting(2, 0), batch.count_fitting(2, 99)), (1, 1));
             let first = batch.clone().first(2);
             assert_eq!(first.records().collect::<Vec<_>>(), ["one", ""]);
             assert_eq!((first.crc(), batch.first(3).len()), (crc32c::crc32c(first.payload()), 3));
         }
-        assert_eq!(RecordBatchBuilder::numbered(origin, 0, 0).build(), None);
+        assert_eq!(RecordBatchBuilder::with_origin(origin, 0, 0).build(), None);
     }
 
     proptest! {
@@ -277,11 +294,11 @@ mod tests {
             count in prop_oneof![0_u32..5, any::<u32>()],
         ) {
             let parsed = RecordBatch::parse(Bytes::from(payload.clone()), front, count, 0);
-            let whole = payload.get(front..).is_some_and(|rest| messages_are_whole(rest, count));
+            let whole = payload.get(front..).is_some_and(|rest| records_are_well_formed(rest, count));
             prop_assert_eq!(parsed.is_some(), whole);
             if let Some(batch) = parsed {
                 prop_assert_eq!(batch.records().count(), count as usize);
-                prop_assert_eq!(batch.run(0..batch.len()), &payload[front..]);
+                prop_assert_eq!(batch.encoded_range(0..batch.len()), &payload[front..]);
             }
         }
     }

@@ -1,11 +1,10 @@
-//! Taking numbers and texts off the front of bytes.
-//!
-//! Law: `None` when they are too short; never a panic, never more memory than they have.
+//! A little-endian reader over a byte slice. Every method returns `None` on truncated input instead
+//! of panicking.
 
-/// What is left to read.
-pub(crate) struct Input<'a>(pub &'a [u8]);
+/// A cursor over the bytes that remain to be decoded.
+pub(crate) struct ByteReader<'a>(pub &'a [u8]);
 
-impl<'a> Input<'a> {
+impl<'a> ByteReader<'a> {
     pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (head, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -38,7 +37,7 @@ impl<'a> Input<'a> {
         Some(bytes)
     }
 
-    /// A text, with its length before it.
+    /// Reads a length-prefixed UTF-8 string.
     pub(crate) fn text(&mut self) -> Option<String> {
         let len = self.u32()? as usize;
         String::from_utf8(self.bytes(len)?.to_vec()).ok()

@@ -1,34 +1,31 @@
-//! The frames of a group, ready for the disk.
-//!
-//! Law: nothing is done here record by record: a batch is laid out and its checksum known when it
-//! comes.
+//! The encoded frames of one group commit. Batches arrive already encoded and checksummed, so there
+//! is no per-record work here.
 
 use crate::format::batch::RecordBatch;
 use crate::format::frame::FrameHeader;
-use crate::journal::gather::Gather;
+use crate::journal::gather::GatherBuffer;
 use std::io::IoSlice;
 
-/// The frames of a group.
+/// The encoded frames of one group commit, written with a single vectored write.
 #[derive(Debug, Default)]
-pub(crate) struct Group {
-    bytes: Gather,
+pub(crate) struct FrameGroup {
+    bytes: GatherBuffer,
     frames: u64,
 }
 
-impl Group {
-    /// Bytes so far.
+impl FrameGroup {
+    /// Returns the size of the group in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.bytes.len()
     }
 
-    /// Frames so far.
+    /// Returns the number of frames in the group.
     pub(crate) fn frames(&self) -> u64 {
         self.frames
     }
 
-    /// Adds a frame of messages; length and checksum of `header` are filled in, and it is
-    /// returned.
-    pub(crate) fn messages(
+    /// Adds a message frame. Returns `header` with the payload length and checksum filled in.
+    pub(crate) fn push_messages(
         &mut self,
         mut header: FrameHeader,
         batch: &RecordBatch,
@@ -43,9 +40,9 @@ impl Group {
         header
     }
 
-    /// Adds a frame with `payload`; length and checksum of `header` are filled in, and it is
-    /// returned.
-    pub(crate) fn payload(
+    /// Adds a frame with an arbitrary `payload`. Returns `header` with the payload length and
+    /// checksum filled in.
+    pub(crate) fn push_payload(
         &mut self,
         mut header: FrameHeader,
         payload: &[u8],
@@ -59,12 +56,12 @@ impl Group {
         header
     }
 
-    /// The bytes as slices for one write.
+    /// Returns the frames as slices for one vectored write.
     pub(crate) fn slices(&self) -> Vec<IoSlice<'_>> {
         self.bytes.slices()
     }
 
-    /// Makes room for the next group; memory for a large one is kept if that is `due` already.
+    /// Empties the group. Keeps a large allocation only if the next group is already `due`.
     pub(crate) fn clear(&mut self, due: bool) {
         self.bytes.clear(due);
         self.frames = 0;

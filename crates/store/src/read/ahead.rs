@@ -1,64 +1,58 @@
-//! Reading ahead, bypassing the page cache.
+//! Read-ahead with direct I/O for a single large sequential reader of old data.
 //!
-//! Who reads much that is old, in order and alone, reads what nobody else wants. An ordinary read
-//! would copy each byte into the operating system's cache, for nobody, and out of it again, and would
-//! wait where that has not read ahead far enough. So what is to come is read by a thread of its own
-//! into memory that is used again, while what was read is checked and handed out. What is in the cache
-//! is read from there.
-//!
-//! What this leaves to others: which bytes are wanted, and whether they hold. Files that still change
-//! are not for this: what was read ahead of them would be of another time.
-//!
-//! Law: a file reads as without it; whatever fails here is read in the ordinary way, which tells.
+//! Buffered reads would copy each byte through the page cache for no benefit and stall when kernel
+//! read-ahead falls behind. Instead, a worker thread fills reusable buffers while earlier data is
+//! verified and delivered. Data that is already in the page cache is read from there, and any
+//! failure falls back to an ordinary read. Use it only for files that no longer change.
 
 use crate::disk::{DIRECT_ALIGN, Disk, DiskFile, UncachedFile};
 use parking_lot::Mutex;
-use policy::Policy;
+use policy::ReadAheadPolicy;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use worker::{WINDOW_MAX, Wanted, Window, Worker};
+use worker::{DirectRead, ReadAheadWindow, ReadAheadWorker, WINDOW_MAX};
 
 mod policy;
 mod worker;
 
-/// After so many bytes it is looked again whether the cache has what is to come.
-const LOOK_BYTES: u64 = 32 << 20;
-/// Less than this is not worth it, in bytes.
-const WORTH_BYTES: u64 = 4 << 20;
+/// Interval in bytes at which read-ahead checks whether the upcoming data is in the page cache.
+const CACHE_PROBE_INTERVAL_BYTES: u64 = 32 << 20;
+/// Minimum remaining file size in bytes for read-ahead to start.
+const READ_AHEAD_BYTES_MIN: u64 = 4 << 20;
 
-/// A disk whose files, opened for reading, read ahead.
-pub(crate) struct AheadDisk {
+/// A [`Disk`] wrapper that adds direct read-ahead to the files that it opens.
+pub(crate) struct ReadAheadDisk {
     disk: Arc<dyn Disk>,
-    /// Files opened so far.
+    /// Number of files opened so far; the source of file ids.
     files: AtomicU64,
-    ahead: Arc<Mutex<Ahead>>,
+    ahead: Arc<Mutex<DirectReadAhead>>,
 }
 
-impl AheadDisk {
-    /// One over `disk`, with a thread of its own if `background`.
-    pub(crate) fn new(disk: Arc<dyn Disk>, background: bool) -> AheadDisk {
-        let ahead = Ahead {
+impl ReadAheadDisk {
+    /// Wraps `disk`. Read-ahead runs on its own thread if `background` is set.
+    pub(crate) fn new(disk: Arc<dyn Disk>, background: bool) -> ReadAheadDisk {
+        let ahead = DirectReadAhead {
             disk: Arc::clone(&disk),
             background,
             streams: 0,
-            policy: Policy::default(),
+            policy: ReadAheadPolicy::default(),
             worker: None,
             stream: None,
         };
-        AheadDisk { disk, files: AtomicU64::new(0), ahead: Arc::new(Mutex::new(ahead)) }
+        ReadAheadDisk { disk, files: AtomicU64::new(0), ahead: Arc::new(Mutex::new(ahead)) }
     }
 }
 
-impl Disk for AheadDisk {
+impl Disk for ReadAheadDisk {
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(path)?;
         let id = self.files.fetch_add(1, Relaxed);
         let ahead = Arc::clone(&self.ahead);
-        Ok(Arc::new(AheadFile { id, path: path.to_path_buf(), file, ahead }))
+        Ok(Arc::new(ReadAheadFile { id, path: path.to_path_buf(), file, ahead }))
     }
 
     fn open_uncached(&self, path: &Path) -> io::Result<Arc<dyn UncachedFile>> {
@@ -98,17 +92,17 @@ impl Disk for AheadDisk {
     }
 }
 
-struct AheadFile {
+struct ReadAheadFile {
     id: u64,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    ahead: Arc<Mutex<Ahead>>,
+    ahead: Arc<Mutex<DirectReadAhead>>,
 }
 
-impl DiskFile for AheadFile {
+impl DiskFile for ReadAheadFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let (len, mut filled) = (buffer.len(), 0);
-        // Whoever reads while somebody else is served shares the operating system's cache with others.
+        // If another thread is using read-ahead, read through the page cache instead of waiting.
         let ahead = self.ahead.try_lock();
         let served = ahead.is_some_and(|mut ahead| {
             ahead.serve(self, at, len, &mut |bytes| {
@@ -152,64 +146,67 @@ impl DiskFile for AheadFile {
     }
 }
 
-/// What is read ahead, for one file at a time.
-struct Ahead {
+/// The read-ahead state, which serves one file at a time.
+struct DirectReadAhead {
     disk: Arc<dyn Disk>,
     background: bool,
-    /// Streams begun so far.
+    /// Number of streams started so far; the source of stream ids.
     streams: u64,
-    policy: Policy,
-    /// Made when it is first needed.
-    worker: Option<Worker>,
-    stream: Option<Stream>,
+    policy: ReadAheadPolicy,
+    /// Created on first use.
+    worker: Option<ReadAheadWorker>,
+    stream: Option<ReadAheadStream>,
 }
 
-/// A file that is read ahead.
-struct Stream {
-    /// Tells what is on its way for it from what an earlier one has left, of the same file even.
+/// The read-ahead in progress for one file.
+struct ReadAheadStream {
+    /// Distinguishes this stream's pending reads from those of earlier streams, even of the same
+    /// file.
     id: u64,
-    /// Which file it is.
-    of: u64,
+    /// Id of the file that is being read ahead.
+    file_id: u64,
     file: Arc<dyn UncachedFile>,
-    /// What is there, in order and without a gap.
-    windows: VecDeque<Window>,
-    /// Byte from which on nothing is asked for yet.
+    /// The completed reads, contiguous and in file order.
+    windows: VecDeque<ReadAheadWindow>,
+    /// File offset of the next read to submit.
     next: u64,
-    /// Byte up to which anything can be.
+    /// File offset at which read-ahead stops: the file length rounded down to a block.
     end: u64,
-    /// Byte at which it is looked again whether the cache has what is to come.
-    look_at: u64,
+    /// File offset at which to check again whether the upcoming data is in the page cache.
+    next_cache_probe: u64,
 }
 
-impl Ahead {
-    /// Hands `len` bytes of `file` from byte `at` on to `take`, in order; or says that they are to be
-    /// read in the ordinary way.
+impl DirectReadAhead {
+    /// Passes `len` bytes of `file` at offset `at` to `take`, in order. Returns `false` if the
+    /// caller must do an ordinary read instead.
     fn serve(
         &mut self,
-        file: &AheadFile,
+        file: &ReadAheadFile,
         at: u64,
         len: usize,
         take: &mut dyn FnMut(&[u8]),
     ) -> bool {
         let end = at.saturating_add(len as u64);
-        if !self.policy.note(file.id, at, len as u64) {
+        if !self.policy.record_read(file.id, at, len as u64) {
             return false;
         }
-        if self.stream.as_ref().is_none_or(|stream| stream.of != file.id) && !self.begin(file, at) {
+        if self.stream.as_ref().is_none_or(|stream| stream.file_id != file.id)
+            && !self.begin(file, at)
+        {
             return false;
         }
         let left = self.stream.as_ref().and_then(|stream| stream.end.checked_sub(end));
         let Some(left) = left else {
             self.stop();
-            self.policy.has_ended();
+            self.policy.mark_ended();
             return false;
         };
-        if left < WORTH_BYTES {
-            self.policy.is_ending();
+        if left < READ_AHEAD_BYTES_MIN {
+            self.policy.mark_near_end();
         }
-        if !self.reach(at, end) {
+        if !self.buffer_range(at, end) {
             self.stop();
-            self.policy.pauses();
+            self.policy.back_off();
             return false;
         }
         for window in self.stream.iter().flat_map(|stream| &stream.windows) {
@@ -221,80 +218,89 @@ impl Ahead {
         true
     }
 
-    /// Begins to read `file` ahead from byte `at` on, if that is of use.
-    fn begin(&mut self, file: &AheadFile, at: u64) -> bool {
+    /// Starts read-ahead of `file` at offset `at` if it is worthwhile. Returns whether it started.
+    fn begin(&mut self, file: &ReadAheadFile, at: u64) -> bool {
         self.stop();
         let unit = DIRECT_ALIGN as u64;
         let (next, len) = (at - at % unit, file.file.len().unwrap_or(0));
         let end = len - len % unit;
-        if end.saturating_sub(next) < WORTH_BYTES {
+        if end.saturating_sub(next) < READ_AHEAD_BYTES_MIN {
             return false;
         }
         let opened = self.disk.open_uncached(&file.path);
-        // What comes next may be there because it was read ahead in the ordinary way.
+        // Probe halfway to the end, because kernel read-ahead may have cached the next few pages.
         let opened = opened.ok().filter(|opened| !opened.is_in_cache(next.midpoint(end)));
         if self.worker.is_none() && opened.is_some() {
-            self.worker = Worker::begin(self.background).ok();
+            self.worker = ReadAheadWorker::begin(self.background).ok();
         }
         let (Some(opened), Some(worker)) = (opened, &mut self.worker) else {
-            self.policy.pauses();
+            self.policy.back_off();
             return false;
         };
         self.streams += 1;
-        let (id, windows, look_at) = (self.streams, VecDeque::new(), next + LOOK_BYTES);
-        let mut stream = Stream { id, of: file.id, file: opened, windows, next, end, look_at };
-        stream.ask(worker);
+        let (id, windows, look_at) =
+            (self.streams, VecDeque::new(), next + CACHE_PROBE_INTERVAL_BYTES);
+        let mut stream = ReadAheadStream {
+            id,
+            file_id: file.id,
+            file: opened,
+            windows,
+            next,
+            end,
+            next_cache_probe: look_at,
+        };
+        stream.submit_reads(worker);
         self.stream = Some(stream);
-        self.policy.serves(file.id);
+        self.policy.mark_started(file.id);
         true
     }
 
-    /// Sees to it that all from byte `at` to byte `end` is there, if that can be.
-    fn reach(&mut self, at: u64, end: u64) -> bool {
+    /// Waits until the byte range `at..end` is buffered. Returns `false` if read-ahead should stop.
+    fn buffer_range(&mut self, at: u64, end: u64) -> bool {
         let (Some(stream), Some(worker)) = (&mut self.stream, &mut self.worker) else {
             return false;
         };
-        if end > stream.look_at {
-            stream.look_at = end + LOOK_BYTES;
+        if end > stream.next_cache_probe {
+            stream.next_cache_probe = end + CACHE_PROBE_INTERVAL_BYTES;
             if stream.file.is_in_cache(stream.next) {
                 return false;
             }
         }
-        // The others may be wanted again: the next read may begin a little before the end of this one.
+        // Release only windows that end before `at`: the next read may overlap this one slightly.
         while stream.windows.front().is_some_and(|window| window.end() <= at) {
-            stream.windows.pop_front().into_iter().for_each(|window| worker.give_back(window));
+            stream.windows.pop_front().into_iter().for_each(|window| worker.release(window));
         }
-        stream.ask(worker);
+        stream.submit_reads(worker);
         while stream.windows.back().is_none_or(|last| last.end() < end) {
             let Some(window) = worker.next() else { return false };
             if window.stream != stream.id {
-                // What an earlier one has left.
-                worker.give_back(window);
-                stream.ask(worker);
-            } else if window.is_whole() {
+                // Left over from an earlier stream.
+                worker.release(window);
+                stream.submit_reads(worker);
+            } else if window.is_complete() {
                 stream.windows.push_back(window);
             } else {
-                worker.give_back(window);
+                worker.release(window);
                 return false;
             }
         }
         stream.windows.front().is_some_and(|first| first.at <= at)
     }
 
-    /// Lets go what is read ahead.
+    /// Stops read-ahead and releases its buffers.
     fn stop(&mut self) {
         let (Some(stream), Some(worker)) = (self.stream.take(), &mut self.worker) else { return };
-        stream.windows.into_iter().for_each(|window| worker.give_back(window));
+        stream.windows.into_iter().for_each(|window| worker.release(window));
     }
 }
 
-impl Stream {
-    /// Asks for what is to come, as far as there is room.
-    fn ask(&mut self, worker: &mut Worker) {
-        while self.next < self.end && worker.has_room() {
+impl ReadAheadStream {
+    /// Submits further reads while the worker has free buffers.
+    fn submit_reads(&mut self, worker: &mut ReadAheadWorker) {
+        while self.next < self.end && worker.has_free_buffer() {
             let len = WINDOW_MAX.min(self.end - self.next);
             let file = Arc::clone(&self.file);
-            worker.ask(Wanted { stream: self.id, file, at: self.next, len: len as usize });
+            worker.submit(DirectRead { stream: self.id, file, at: self.next, len: len as usize });
             self.next += len;
         }
     }

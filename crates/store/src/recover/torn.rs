@@ -1,53 +1,51 @@
-//! Whether what cannot be read was ever promised to survive.
+//! Tells a torn write at the end of the journal from damage to durable data.
 //!
-//! A file gets its name only once all that counts in the earlier ones is durable, so only the last
-//! one can be torn. While the machine keeps running, the kernel keeps every write that succeeded:
-//! then only its very end can be, by the death of the process. After a power loss any page that
-//! was not synced may be missing while later ones are there. Each frame says what was known to be
-//! durable when it was written, so a hole below that is damage, and a hole above it is the end of
-//! what survived.
-//!
-//! Law: what some whole frame says was durable is never taken for torn.
+//! Only the last file can be torn, because a file is named only after the earlier ones are durable.
+//! Without a reboot the kernel keeps every completed write, so only the very end can be torn. After
+//! a power loss any unsynced page may be missing while later ones survive. Each frame records what
+//! was durable when it was written: a hole below that point is damage, and a hole above it is the
+//! end of the journal.
 
 use crate::format::frame::FrameKind;
-use crate::segment::scan::Scan;
+use crate::segment::scan::FrameScanner;
 use danube_core::TopicId;
 use std::collections::BTreeMap;
 use std::io;
 
-/// What stands behind something that cannot be read.
+/// Summary of the valid frames that follow an unreadable range of the journal.
 #[derive(Debug, Default)]
-pub(crate) struct Behind {
-    /// The highest log sequence number below which everything was durable, as whole frames say.
+pub(crate) struct FramesAfterHole {
+    /// The highest log sequence number below which, according to these frames, everything was
+    /// durable.
     pub durable_lsn: u64,
-    /// Whole frames that hold something: the mark of a clean close does not.
+    /// Number of frames, not counting the marker of a clean close.
     pub frames: u64,
-    /// One past the highest offset of each topic that may have been promised by one of them. What
-    /// waits for its sync is not: had that come, nothing before it were missing.
-    pub promised: BTreeMap<TopicId, u64>,
+    /// Per topic, one past the highest offset that these frames may have acknowledged. Frames that
+    /// waited for an fsync are excluded: had it completed, there would be no hole before them.
+    pub acked_ends: BTreeMap<TopicId, u64>,
 }
 
-impl Behind {
-    /// Looks at the frames that `scan` accepts from byte `position` on.
-    pub(crate) fn look(scan: &mut Scan, mut position: u64) -> io::Result<Behind> {
-        let mut behind = Behind::default();
+impl FramesAfterHole {
+    /// Scans the frames that `scan` accepts from byte offset `position` on.
+    pub(crate) fn scan(scan: &mut FrameScanner, mut position: u64) -> io::Result<FramesAfterHole> {
+        let mut following = FramesAfterHole::default();
         while let Some(next) = scan.next_frame(position)? {
             let Some(header) = scan.header(next)? else { break };
-            behind.frames += u64::from(header.kind != FrameKind::Mark);
-            behind.durable_lsn = behind.durable_lsn.max(header.durable_below());
+            following.frames += u64::from(header.kind != FrameKind::Mark);
+            following.durable_lsn = following.durable_lsn.max(header.durable_below());
             if header.kind == FrameKind::Messages && !header.synced_mode {
-                let end = behind.promised.entry(TopicId(header.topic)).or_default();
+                let end = following.acked_ends.entry(TopicId(header.topic)).or_default();
                 *end = (*end).max(header.first.saturating_add(u64::from(header.count)));
             }
             position = next + header.frame_len();
         }
-        Ok(behind)
+        Ok(following)
     }
 
-    /// Whether a hole where frame `lsn` was to be is the end of what survived; `powered` if the
-    /// machine has kept running since it was written.
-    pub(crate) fn is_torn(&self, lsn: u64, powered: bool) -> bool {
-        self.frames == 0 || (!powered && self.durable_lsn <= lsn)
+    /// Returns whether a hole at frame `lsn` is a torn write rather than damage. `same_boot` says
+    /// that the machine has not rebooted since the file was written.
+    pub(crate) fn is_torn(&self, lsn: u64, same_boot: bool) -> bool {
+        self.frames == 0 || (!same_boot && self.durable_lsn <= lsn)
     }
 }
 
@@ -56,20 +54,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_nobody_says_was_durable_is_torn() {
-        let behind = |frames, durable_lsn| Behind { frames, durable_lsn, ..Behind::default() };
-        // What is behind, and whether it is torn: with the power on, and after a loss of it.
+    fn a_hole_is_torn_only_if_no_later_frame_proves_it_was_durable() {
+        let following = |frames, durable_lsn| FramesAfterHole {
+            frames,
+            durable_lsn,
+            ..FramesAfterHole::default()
+        };
+        // Columns: frames after the hole, torn without a reboot, torn after a reboot.
         let table = [
-            (behind(0, 0), true, true),
-            (behind(0, 6), true, true),
-            (behind(1, 5), false, true),
-            (behind(1, 6), false, false),
+            (following(0, 0), true, true),
+            (following(0, 6), true, true),
+            (following(1, 5), false, true),
+            (following(1, 6), false, false),
         ];
-        for (behind, on, lost) in table {
+        for (following, on, lost) in table {
             assert_eq!(
-                (behind.is_torn(5, true), behind.is_torn(5, false)),
+                (following.is_torn(5, true), following.is_torn(5, false)),
                 (on, lost),
-                "{behind:?}"
+                "{following:?}"
             );
         }
     }

@@ -1,86 +1,83 @@
-//! Writing a compacted file, front to back: one topic after the other, its messages in order.
+//! Writes a compacted file sequentially, one topic after another. Consecutive messages with the
+//! same timestamp are merged into one frame to save space.
 //!
-//! Messages that follow one another and have one time share a frame, so that what was appended one by
-//! one takes less.
-//!
-//! Law: the file has its name only once all of it is durable.
+//! Invariant: the file gets its final name only after it is complete and durable.
 
-use super::lay_out;
+use super::encode_trailer;
 use crate::disk::aligned::AlignedBuffer;
 use crate::disk::is_full;
 use crate::disk::{DIRECT_ALIGN, Disk, DiskFile};
 use crate::format::batch::RecordBatch;
-use crate::format::directory::Directory;
-use crate::format::extent::{Batch, Extent, Part};
+use crate::format::directory::TopicDirectory;
+use crate::format::extent::{BatchLocation, Extent, ExtentBuilder};
 use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, FrameKind, NO_TOPIC};
 use crate::format::header::{FORMAT_VERSION, FileHeader, file_path};
-use crate::format::lineage::Whose;
+use crate::format::lineage::TopicAncestry;
 use danube_core::{Incarnation, TopicId};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Most payload bytes of a frame with more than one message.
+/// Target payload size in bytes of a compacted frame. A single larger message gets its own frame.
 const FRAME_BYTES: usize = 64 << 10;
-/// Size from which on room is reserved before anything is written, and writes go past the operating
-/// system's cache, in bytes: what is old is not to take the place of what is new there.
-const LARGE_MIN: u64 = 64 << 10;
-/// Bytes written before they are made durable.
+/// File size in bytes from which a compacted file is preallocated and written with direct I/O, so
+/// that old data does not evict recent data from the page cache.
+const DIRECT_IO_BYTES_MIN: u64 = 64 << 10;
+/// Interval in bytes between fsyncs of a compacted file while it is written.
 const SYNC_BYTES: u64 = 4 << 20;
-/// Most bytes gathered before they are written: few, so that the journal's syncs never wait long
-/// behind them.
+/// Maximum bytes buffered per write. Small, so that journal fsyncs do not queue long behind it.
 const WRITE_BYTES: usize = 128 << 10;
 
-/// A compacted file being written, under a name of its own until it is whole.
-pub(crate) struct FileWriter {
+/// Writes a compacted file, which keeps a temporary name until it is complete.
+pub(crate) struct SegmentWriter {
     number: u64,
     temporary: PathBuf,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
-    /// Bytes of the file that are written.
+    /// Bytes written to the file so far.
     written: u64,
-    /// Bytes of those that are durable.
+    /// Bytes of the file that have been synced.
     synced: u64,
-    /// Bytes gathered before they are written.
-    write_from: usize,
+    /// Number of buffered bytes at which the buffer is flushed.
+    flush_threshold: usize,
     buffer: AlignedBuffer,
-    /// Whether writes have to be of whole units.
+    /// Whether the file is written with direct I/O, in whole blocks.
     direct: bool,
-    /// Whose messages come now, and its epoch.
-    topic: (Whose, u32),
+    /// The topic of the current extent, and its epoch.
+    topic: (TopicAncestry, u32),
     frame: Option<OpenFrame>,
-    /// Frames so far.
+    /// Number of frames written so far.
     frames: u64,
-    /// Topic of the last one.
+    /// Topic of the last frame.
     previous: u32,
-    /// What the topic has so far.
-    part: Option<Part>,
-    parts: Vec<(TopicId, Part)>,
+    /// The current extent, once it has a frame.
+    part: Option<ExtentBuilder>,
+    parts: Vec<(TopicId, ExtentBuilder)>,
 }
 
-/// The frame that messages are added to.
+/// The frame to which messages are currently being added.
 struct OpenFrame {
-    /// Where its header is in the buffer, and in the file.
-    place: (usize, u64),
-    /// What that is to say.
+    /// Position of the frame's header in the buffer and in the file.
+    header_at: (usize, u64),
+    /// The header so far; it is encoded when the frame is closed.
     header: FrameHeader,
 }
 
-impl FileWriter {
-    /// Begins file `number` in data directory `dir`, in place of one that was left half written. It will
-    /// have about `bytes`: where there is not that much room, it is not begun.
+impl SegmentWriter {
+    /// Creates compacted file `number` in `dir` under a temporary name, replacing any leftover.
+    /// `bytes` is the estimated size; creation fails if that much space cannot be preallocated.
     pub(crate) fn begin(
         disk: &dyn Disk,
         dir: &Path,
         number: u64,
         incarnation: Incarnation,
         bytes: u64,
-    ) -> io::Result<FileWriter> {
+    ) -> io::Result<SegmentWriter> {
         let path = file_path(dir, number);
         let temporary = path.with_added_extension("new");
         let _ = disk.remove(&temporary);
-        let direct = bytes >= LARGE_MIN;
+        let direct = bytes >= DIRECT_IO_BYTES_MIN;
         let file = disk.create(&temporary)?;
         let reserved = if direct { file.preallocate(bytes) } else { Ok(()) };
         if let Err(error) = reserved
@@ -103,14 +100,14 @@ impl FileWriter {
             boot: [0; 16],
         };
         buffer.push(&header.encode());
-        Ok(FileWriter {
+        Ok(SegmentWriter {
             number,
             temporary,
             path,
             file,
             written: 0,
             synced: 0,
-            write_from: WRITE_BYTES,
+            flush_threshold: WRITE_BYTES,
             buffer,
             direct,
             topic: (TopicId(NO_TOPIC).into(), 0),
@@ -122,24 +119,24 @@ impl FileWriter {
         })
     }
 
-    /// Bytes so far.
+    /// Returns the file's size so far, including buffered bytes.
     pub(crate) fn len(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    /// From now on, writes what is gathered where that is `bytes` or more.
-    pub(crate) fn write_from(&mut self, bytes: u64) {
-        self.write_from = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
+    /// Sets the number of buffered bytes at which the buffer is flushed.
+    pub(crate) fn set_flush_threshold(&mut self, bytes: u64) {
+        self.flush_threshold = usize::try_from(bytes).map_or(WRITE_BYTES, |it| it.min(WRITE_BYTES));
     }
 
-    /// What comes now is an extent of that topic.
-    pub(crate) fn begin_extent(&mut self, whose: Whose, epoch: u32) {
-        self.topic = (whose, epoch);
+    /// Starts a new extent for the given topic.
+    pub(crate) fn begin_extent(&mut self, ancestry: TopicAncestry, epoch: u32) {
+        self.topic = (ancestry, epoch);
         self.part = None;
     }
 
-    /// Ends the extent. Returns its place among those that [`finish`](Self::finish) gives, if there was
-    /// a message.
+    /// Ends the current extent. Returns its index in the result of [`finish`](Self::finish), or
+    /// `None` if it has no messages.
     pub(crate) fn end_extent(&mut self) -> Option<usize> {
         self.close_frame();
         let part = self.part.take()?;
@@ -147,14 +144,14 @@ impl FileWriter {
         Some(self.parts.len() - 1)
     }
 
-    /// Forgets the extent; what is written of it is in nobody's way.
+    /// Discards the current extent. Its frames stay in the file but are never referenced.
     pub(crate) fn abandon_extent(&mut self) {
         self.close_frame();
         self.part = None;
     }
 
-    /// Adds messages that follow one another: those of `range` of `batch`, the first of which has
-    /// offset `first`. Offsets rise; times do not fall.
+    /// Appends the records in `range` of `batch` at consecutive offsets starting at `first`. Within
+    /// an extent, offsets must increase and times must not decrease.
     pub(crate) fn push(
         &mut self,
         mut first: u64,
@@ -165,14 +162,14 @@ impl FileWriter {
         let mut at = range.start;
         while at < range.end {
             let (topic, _) = self.topic.0.framed_by(first);
-            let goes_on = |open: &OpenFrame| {
+            let continues = |open: &OpenFrame| {
                 let FrameHeader { first: begin, count, time: when, payload_len, .. } = open.header;
                 let follows = begin + u64::from(count) == first && open.header.topic == topic.0;
                 follows && when == time && (payload_len as usize) < FRAME_BYTES
             };
-            if !self.frame.as_ref().is_some_and(goes_on) {
+            if !self.frame.as_ref().is_some_and(continues) {
                 self.close_frame();
-                if self.buffer.len() >= self.write_from {
+                if self.buffer.len() >= self.flush_threshold {
                     self.flush()?;
                 }
             }
@@ -181,9 +178,9 @@ impl FileWriter {
                 None => self.open_frame(first, time),
             };
             let header = &mut open.header;
-            let room = FRAME_BYTES.saturating_sub(header.payload_len as usize);
-            let count = batch.within(at, room).min(range.end - at);
-            let run = batch.run(at..at + count);
+            let available = FRAME_BYTES.saturating_sub(header.payload_len as usize);
+            let count = batch.count_fitting(at, available).min(range.end - at);
+            let run = batch.encoded_range(at..at + count);
             // A frame's limit keeps count and length far below 2^32.
             header.count += count as u32;
             header.payload_len += run.len() as u32;
@@ -216,60 +213,60 @@ impl FileWriter {
         };
         (self.frames, self.previous) = (self.frames + 1, topic.0);
         let place = self.buffer.push(&[0; FRAME_HEADER_LEN]);
-        self.frame.insert(OpenFrame { place: (place, position), header })
+        self.frame.insert(OpenFrame { header_at: (place, position), header })
     }
 
     fn close_frame(&mut self) {
-        let Some(OpenFrame { place: (place, position), header }) = self.frame.take() else {
+        let Some(OpenFrame { header_at: (place, position), header }) = self.frame.take() else {
             return;
         };
-        self.buffer.amend(place, &header.encode(self.number));
+        self.buffer.overwrite(place, &header.encode(self.number));
         let FrameHeader { first, time, count, payload_len, .. } = header;
-        let batch = Batch { first, file: self.number, position, time, count, payload_len };
+        let batch = BatchLocation { first, file: self.number, position, time, count, payload_len };
         match &mut self.part {
             Some(part) => part.add(&batch),
-            None => self.part = Some(Part::begin(&batch)),
+            None => self.part = Some(ExtentBuilder::begin(&batch)),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         if self.direct {
-            let whole = self.buffer.whole();
+            let whole = self.buffer.full_blocks();
             self.file.write_direct_at(self.written, whole)?;
-            self.written += self.buffer.clear_whole() as u64;
+            self.written += self.buffer.clear_full_blocks() as u64;
         } else {
             self.file.write_at(self.written, &mut [self.buffer.all()])?;
             self.written += self.buffer.len() as u64;
             self.buffer.clear();
         }
         if self.written - self.synced >= SYNC_BYTES {
-            // A little at a time, for the same reason.
+            // Sync in small steps, so that journal fsyncs do not queue behind a large one.
             self.file.sync_data()?;
             self.synced = self.written;
         }
         Ok(())
     }
 
-    /// Topics that have an extent in it.
+    /// Iterates over the topics that have an extent in the file.
     pub(crate) fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.parts.iter().map(|(topic, _)| *topic)
     }
 
-    /// Removes what there is of it.
+    /// Deletes the incomplete file.
     pub(crate) fn discard(self, disk: &dyn Disk) {
         let temporary = &self.temporary;
         if let Err(error) = disk.remove(temporary) {
-            tracing::warn!(path = %temporary.display(), %error, "cannot remove half a compacted file");
+            tracing::warn!(path = %temporary.display(), %error, "failed to delete an incomplete compacted file");
         }
     }
 
-    /// Writes what stands behind the frames, makes all of it durable and gives the file its name. The
-    /// name is durable after a sync of the directory. On an error nothing is left of it.
+    /// Writes the indexes, topic directory and footer, syncs the file and renames it. The caller
+    /// must sync the directory. On an error the file is deleted.
     pub(crate) fn finish(
         mut self,
         disk: &dyn Disk,
         lsn: u64,
-        topics: Directory,
+        topics: TopicDirectory,
     ) -> io::Result<Vec<Extent>> {
         let ended = self.end(lsn, topics);
         if let Err(error) = ended.and_then(|()| disk.rename(&self.temporary, &self.path)) {
@@ -279,8 +276,8 @@ impl FileWriter {
         Ok(self.parts.into_iter().map(|(_, part)| part.extent).collect())
     }
 
-    fn end(&mut self, lsn: u64, topics: Directory) -> io::Result<()> {
-        let tail = lay_out(self.number, self.len(), lsn, &mut self.parts, topics);
+    fn end(&mut self, lsn: u64, topics: TopicDirectory) -> io::Result<()> {
+        let tail = encode_trailer(self.number, self.len(), lsn, &mut self.parts, topics);
         self.buffer.push(&tail);
         let len = self.len();
         if self.direct {
@@ -288,7 +285,7 @@ impl FileWriter {
         }
         self.flush()?;
         if self.file.len()? != len {
-            // More was reserved than it took, or a whole unit was written at its end.
+            // Remove unused preallocated space and the padding of the last block.
             self.file.set_len(len)?;
         }
         self.file.sync_data()

@@ -1,13 +1,14 @@
-//! A bell between the writer and the thread that does background work.
+//! The signal that wakes the maintenance thread.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::{Duration, Instant};
 
-/// Rings once for any number of [`set`](Wake::set)s.
+/// A wake-up signal. Any number of [`notify`](WakeSignal::notify) calls before a wait cause one
+/// wake-up.
 #[derive(Debug, Default)]
-pub(crate) struct Wake {
+pub(crate) struct WakeSignal {
     state: Mutex<State>,
-    rang: Condvar,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -16,36 +17,35 @@ struct State {
     closed: bool,
 }
 
-impl Wake {
-    /// There is something to do.
-    pub(crate) fn set(&self) {
+impl WakeSignal {
+    /// Wakes the maintenance thread.
+    pub(crate) fn notify(&self) {
         self.state.lock().set = true;
-        self.rang.notify_one();
+        self.changed.notify_one();
     }
 
-    /// There will be nothing more to do.
+    /// Tells the maintenance thread to exit.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
-        self.rang.notify_all();
+        self.changed.notify_all();
     }
 
-    /// Whether there will be nothing more to do.
     pub(crate) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    /// Waits for so long, whatever there is to do, unless it is closed.
-    pub(crate) fn rest(&self, time: Duration) {
+    /// Sleeps for `time`, ignoring notifications. Returns early only if the signal is closed.
+    pub(crate) fn sleep(&self, time: Duration) {
         let until = Instant::now() + time;
         let mut state = self.state.lock();
-        while !state.closed && !self.rang.wait_until(&mut state, until).timed_out() {}
+        while !state.closed && !self.changed.wait_until(&mut state, until).timed_out() {}
     }
 
-    /// Waits until there is something to do or `patience` is over; `false` once closed.
-    pub(crate) fn wait(&self, patience: Duration) -> bool {
+    /// Waits for a notification or for `timeout`. Returns `false` once the signal is closed.
+    pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         if !state.set && !state.closed {
-            self.rang.wait_for(&mut state, patience);
+            self.changed.wait_for(&mut state, timeout);
         }
         state.set = false;
         !state.closed

@@ -1,76 +1,78 @@
-//! A log's directory, made of what was shipped of another.
-//!
-//! Law: what is written here was whole when it came, and follows frame by frame on what was there; nothing else is taken.
+//! Rebuilds a log directory from an uploaded checkpoint and the WAL chunks that follow it. Only
+//! frames with valid checksums and consecutive log sequence numbers are accepted.
 
 use crate::compact::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OsDisk, ScratchDisk};
 use crate::error::OpenError;
-use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, Tip};
+use crate::format::frame::{FRAME_HEADER_LEN, FrameHeader, JournalTip};
 use crate::format::header::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader, file_path};
 use danube_core::Incarnation;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Bytes at which the next journal file is begun. Those of a scratch log may go to a shared store, and small ones go side by side.
+/// Size in bytes at which a rebuild starts the next journal file. Scratch logs use smaller files,
+/// which can be uploaded in parallel.
 const FILE_LEN: u64 = 64 << 20;
 const SCRATCH_FILE_LEN: u64 = 8 << 20;
-/// Bytes that are gathered for one write.
+/// Bytes to buffer per write.
 const WRITE_LEN: usize = 256 << 10;
 
-/// What came that cannot be gone on from.
+/// An error from rebuilding a log from remote storage.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// It is no checkpoint of this version.
-    #[error("the checkpoint is damaged, or of another version of Danube")]
+    /// The checkpoint is corrupt or has an unsupported format version.
+    #[error("the checkpoint is damaged or was written by another version of Danube")]
     Checkpoint,
-    /// It is no cut, or not whole.
-    #[error("what was shipped is damaged at byte {0}")]
+    /// A WAL chunk is corrupt or truncated at this byte offset.
+    #[error("an uploaded WAL chunk is damaged at byte {0}")]
     Damaged(usize),
-    /// Frames are missing before it.
-    #[error("frames {expected} to {found} of the log were never shipped")]
+    /// There is a gap in the log sequence numbers before a WAL chunk.
+    #[error("the uploaded log has a gap: expected frame {expected}, found frame {found}")]
     Missing {
-        /// The first one that is missing.
+        /// The first missing log sequence number.
         expected: u64,
-        /// The first one that is there again.
+        /// The first log sequence number after the gap.
         found: u64,
     },
-    /// The disk refuses.
+    /// A local disk operation failed.
     #[error("{0}")]
     Disk(#[from] OpenError),
 }
 
-/// A directory that is being written.
-pub struct Rebuild {
+/// Writes a new log directory from a checkpoint and a sequence of WAL chunks.
+pub struct LogRebuilder {
     disk: &'static dyn Disk,
     file_len: u64,
     dir: PathBuf,
     checkpoint: Checkpoint,
-    tip: Tip,
+    tip: JournalTip,
     incarnation: u32,
-    /// Number of the next journal file.
+    /// Sequence number of the next journal file.
     next: u64,
-    /// The one that is written, and its bytes.
+    /// The journal file that is being written: path, handle and length.
     file: Option<(PathBuf, Arc<dyn DiskFile>, u64)>,
-    /// What comes behind those.
-    gathered: Vec<u8>,
+    /// Bytes that are not yet written to that file.
+    buffer: Vec<u8>,
 }
 
-impl Rebuild {
-    /// Begins in `dir`, which is empty, with the checkpoint of a [`Base`](crate::Base).
+impl LogRebuilder {
+    /// Starts rebuilding in the empty directory `dir` from the checkpoint of a
+    /// [`LogSnapshot`](crate::LogSnapshot).
     ///
     /// # Errors
-    /// [`RebuildError::Checkpoint`], or [`RebuildError::Disk`].
-    pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<Rebuild, RebuildError> {
+    /// Returns [`RebuildError::Checkpoint`] if the checkpoint is invalid, or
+    /// [`RebuildError::Disk`].
+    pub fn begin(dir: &Path, checkpoint: &[u8]) -> Result<LogRebuilder, RebuildError> {
         let checkpoint = checkpoint::decode(checkpoint).and_then(|(_, content)| content);
         let checkpoint = checkpoint.ok_or(RebuildError::Checkpoint)?;
         OsDisk.make_dir(dir).map_err(|error| OpenError::io("make", dir, &error))?;
-        Ok(Rebuild {
+        Ok(LogRebuilder {
             disk: &OsDisk,
             file_len: FILE_LEN,
-            gathered: Vec::new(),
+            buffer: Vec::new(),
             dir: dir.to_path_buf(),
-            tip: Tip { lsn: checkpoint.journal_lsn, ..Tip::default() },
+            tip: JournalTip { lsn: checkpoint.journal_lsn, ..JournalTip::default() },
             incarnation: checkpoint.incarnation,
             next: checkpoint.journal_from,
             file: None,
@@ -78,41 +80,42 @@ impl Rebuild {
         })
     }
 
-    /// For a log that no crash has to leave whole: it is written to the [`ScratchDisk`].
+    /// Makes the rebuild skip all syncs, for a temporary log that need not survive a crash.
     #[must_use]
-    pub fn as_scratch(self) -> Rebuild {
-        Rebuild { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
+    pub fn as_scratch(self) -> LogRebuilder {
+        LogRebuilder { disk: &ScratchDisk, file_len: SCRATCH_FILE_LEN, ..self }
     }
 
-    /// Log sequence number of the frame that comes next.
-    pub fn next(&self) -> u64 {
+    /// Returns the log sequence number of the next expected frame.
+    pub fn next_lsn(&self) -> u64 {
         self.tip.lsn
     }
 
-    /// Where file `number` of the checkpoint belongs.
+    /// Returns the path at which the caller must put segment `number` of the checkpoint.
     pub fn path(&self, number: u64) -> PathBuf {
         file_path(&self.dir, number)
     }
 
-    /// Adds a cut. What is there already is passed over.
+    /// Appends the frames of a WAL chunk, skipping those that are already present.
     ///
     /// # Errors
-    /// See [`RebuildError`]; frames before the fault are there.
-    pub fn take(&mut self, cut: &[u8]) -> Result<(), RebuildError> {
-        let header = cut.first_chunk().and_then(FileHeader::decode);
+    /// Returns [`RebuildError`] for a corrupt chunk, a gap or a disk failure. The frames before the
+    /// error are kept.
+    pub fn append_chunk(&mut self, chunk: &[u8]) -> Result<(), RebuildError> {
+        let header = chunk.first_chunk().and_then(FileHeader::decode);
         let header = header.filter(|header| header.version == FORMAT_VERSION);
         let header = header.ok_or(RebuildError::Damaged(0))?;
         self.incarnation = self.incarnation.max(header.incarnation);
         let mut at = FILE_HEADER_LEN;
         let number = self.file(&header)?;
-        while at < cut.len() {
+        while at < chunk.len() {
             let damaged = RebuildError::Damaged(at);
-            let frame = cut[at..].first_chunk();
+            let frame = chunk[at..].first_chunk();
             let frame = frame.and_then(|bytes| FrameHeader::decode(bytes, header.sequence));
             let Some(frame) = frame else { return Err(damaged) };
             let from = at + FRAME_HEADER_LEN;
-            let payload = cut.get(from..from + frame.payload_len as usize);
-            let Some(payload) = payload.filter(|payload| frame.holds(payload)) else {
+            let payload = chunk.get(from..from + frame.payload_len as usize);
+            let Some(payload) = payload.filter(|payload| frame.matches_payload(payload)) else {
                 return Err(damaged);
             };
             at = from + payload.len();
@@ -122,20 +125,21 @@ impl Rebuild {
             if frame.lsn > self.tip.lsn {
                 return Err(RebuildError::Missing { expected: self.tip.lsn, found: frame.lsn });
             }
-            self.gathered.extend(frame.encode(number));
-            self.gathered.extend(payload);
-            self.tip = Tip { lsn: frame.lsn + 1, topic: frame.topic, extras: frame.extras };
-            if self.gathered.len() >= WRITE_LEN {
+            self.buffer.extend(frame.encode(number));
+            self.buffer.extend(payload);
+            self.tip = JournalTip { lsn: frame.lsn + 1, topic: frame.topic, extras: frame.extras };
+            if self.buffer.len() >= WRITE_LEN {
                 self.write()?;
             }
         }
         Ok(())
     }
 
-    /// Makes it all durable, the checkpoint last; the latest process start that wrote any of it.
+    /// Syncs the journal files and then writes the checkpoint. Returns the highest incarnation that
+    /// wrote any part of the log.
     ///
     /// # Errors
-    /// [`RebuildError::Disk`].
+    /// Returns [`RebuildError::Disk`] if a write fails.
     pub fn finish(mut self) -> Result<Incarnation, RebuildError> {
         self.close()?;
         let failed =
@@ -144,8 +148,9 @@ impl Rebuild {
         Ok(Incarnation(self.incarnation))
     }
 
-    /// The number of the journal file that takes the next frames.
-    fn file(&mut self, cut: &FileHeader) -> Result<u64, RebuildError> {
+    /// Returns the number of the journal file for the next frames, starting a new file if
+    /// necessary.
+    fn file(&mut self, chunk: &FileHeader) -> Result<u64, RebuildError> {
         if self.file.as_ref().is_some_and(|(.., len)| *len >= self.file_len) {
             self.close()?;
         }
@@ -161,19 +166,19 @@ impl Rebuild {
                 checkpoint: self.checkpoint.id,
                 previous: self.tip.topic,
                 previous_extras: self.tip.extras,
-                ..*cut
+                ..*chunk
             };
-            self.gathered.extend(header.encode());
+            self.buffer.extend(header.encode());
         }
         Ok(self.next - 1)
     }
 
     fn write(&mut self) -> Result<(), RebuildError> {
         let Some((path, file, len)) = &mut self.file else { return Ok(()) };
-        let written = file.write_at(*len, &mut [IoSlice::new(&self.gathered)]);
+        let written = file.write_at(*len, &mut [IoSlice::new(&self.buffer)]);
         written.map_err(|error| OpenError::io("write", path, &error))?;
-        *len += self.gathered.len() as u64;
-        self.gathered.clear();
+        *len += self.buffer.len() as u64;
+        self.buffer.clear();
         Ok(())
     }
 

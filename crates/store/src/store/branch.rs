@@ -1,21 +1,21 @@
-//! Making a branch of a topic.
+//! Creates a branch: a zero-copy fork of a topic.
 
 use super::Store;
 use super::topic_log::TopicLog;
 use crate::error::AppendError;
-use crate::format::lineage::Branch;
-use crate::shared::{Command, Work, Write};
+use crate::format::lineage::BranchRecord;
+use crate::shared::{WritePayload, WriteRequest, WriterCommand};
 use danube_core::{Offset, WalSyncMode};
 use std::sync::Arc;
 use std::sync::mpsc;
 
 impl Store {
-    /// Has `branch`, of which the log has nothing, begin with what `source` has below `end`, or less where that has
-    /// less. No message is copied:
-    /// both have them, and go on alone. One that was branched before stays as it is. Waits for the disk, and for
-    /// background work that is under way.
+    /// Starts the empty topic `branch` with the messages of `source` below offset `end`, which is
+    /// capped at the source's end. No message is copied, and the two topics are independent
+    /// afterwards. Does nothing if `branch` already has data. Blocks for the fsync and for any
+    /// running maintenance.
     ///
-    /// `done` is called once; where writes of `branch` are answered only once another machine has them, so is this.
+    /// `done` is called once, when the branch has reached the persistence level of its topic.
     pub fn branch(
         &self,
         source: &TopicLog,
@@ -24,30 +24,36 @@ impl Store {
         done: impl FnOnce(Result<(), AppendError>) + Send + 'static,
     ) {
         let state = branch.topic.state.lock();
-        let (is_there, level) = (state.recorded, state.persistence);
+        let (exists, level) = (state.recorded, state.persistence);
         drop(state);
-        if is_there {
+        if exists {
             return done(Ok(()));
         }
-        // A recovery takes what the source has not by then for lost.
+        // Recovery would report offsets beyond the source's end as lost.
         let end = end.min(source.bounds().next);
-        let (tell, answer) = mpsc::sync_channel(1);
-        let work = Work::Branch {
+        let (tx, rx) = mpsc::sync_channel(1);
+        let work = WritePayload::Branch {
             source: Arc::clone(&source.topic),
             end: end.0,
-            payload: Branch { source: source.id(), end: end.0 }.encode(),
-            done: Some(Box::new(move |outcome| drop(tell.send(outcome)))),
+            payload: BranchRecord { source: source.id(), end: end.0 }.encode(),
+            done: Some(Box::new(move |outcome| drop(tx.send(outcome)))),
         };
         let (topic, epoch, sync) =
             (Arc::clone(&branch.topic), branch.epoch, WalSyncMode::FsyncBatch);
-        let write = Command::Write(Write { topic, epoch, sync, work, answer: Default::default() });
-        // Until the branch has its files, none of them may go.
+        let write = WriterCommand::Write(WriteRequest {
+            topic,
+            epoch,
+            sync,
+            work,
+            callback_footprint: Default::default(),
+        });
+        // Block maintenance, so that no shared file is deleted before the branch references it.
         let compactor = self.compactor.lock();
-        // A queue that nobody works off any more gives it back, and it goes.
+        // If the writer has exited, the command is dropped and `recv` fails.
         drop(self.shared.commands.push_always(write));
-        let written = answer.recv().unwrap_or(Err(AppendError::Closed));
+        let written = rx.recv().unwrap_or(Err(AppendError::Closed));
         drop(compactor);
-        match (written, self.shared.waits.of(level)) {
+        match (written, self.shared.deferred_acks.queue_for(level)) {
             (Ok(lsn), Some(waiting)) => waiting.push(lsn, Box::new(done)),
             (written, _) => done(written.map(drop)),
         }

@@ -1,21 +1,23 @@
-//! What a branch shares with the topic that it is made of: the files that have its messages, not their bytes.
+//! The in-memory state of a branch, a zero-copy fork that references its source topic's files.
 //!
-//! Law: a branch has what its source had below its end, whatever becomes of the source.
+//! Invariant: a branch keeps the messages that its source had below the branch point, whatever
+//! happens to the source.
 
 use super::TopicState;
-use crate::format::extent::{Batch, Extent};
-use crate::format::lineage::Whose;
+use crate::format::extent::{BatchLocation, Extent};
+use crate::format::lineage::TopicAncestry;
 use danube_core::{SubscriptionId, TopicId};
 
 impl TopicState {
-    /// What a branch has that ends at `end`, if this is the state of topic `id`.
+    /// Returns the initial state of a branch that shares this topic's offsets below `end`. `id` is
+    /// this topic's id.
     pub(crate) fn branch(&self, id: TopicId, end: u64) -> TopicState {
         let end = end.min(self.committed_end);
-        let whose = Whose { topic: id, lineage: self.lineage.clone() };
+        let ancestry = TopicAncestry { topic: id, lineage: self.lineage.clone() };
         let extents = self.extents.iter().filter(|extent| extent.base < end);
         let index = self.index.iter().filter(|batch| batch.first < end);
         let gaps = self.gaps.iter().filter(|(first, _)| *first < end);
-        // What was purged of the source is nobody's any more.
+        // Messages purged from the source stay purged in the branch.
         let purged = self.progress.get(&SubscriptionId::PURGED).cloned();
         TopicState {
             committed_end: end,
@@ -26,14 +28,15 @@ impl TopicState {
             extents: extents.map(|extent| extent.below(end)).collect(),
             index: index.map(|batch| batch.below(end)).collect(),
             gaps: gaps.map(|(first, until)| (*first, end.min(*until))).collect(),
-            lineage: whose.branch(end),
+            lineage: ancestry.branch(end),
             progress: purged.map(|tracked| (SubscriptionId::PURGED, tracked)).into_iter().collect(),
             ..TopicState::default()
         }
     }
 
-    /// Begins with `shared`. What a checkpoint has of it already stays as that says.
-    pub(crate) fn share(&mut self, shared: TopicState) {
+    /// Initializes this topic as a branch with the state `shared`. Anything already restored from a
+    /// checkpoint takes precedence.
+    pub(crate) fn init_branch(&mut self, shared: TopicState) {
         let TopicState { committed_end, time, mut index, .. } = shared;
         self.recorded = true;
         if committed_end == 0 {
@@ -53,8 +56,8 @@ impl TopicState {
         self.synced_mode = true;
     }
 
-    /// The first offset that the journal should have and has not.
-    pub(crate) fn lacks(&self) -> Option<u64> {
+    /// Returns the first offset that should be in the journal but is missing, if any.
+    pub(crate) fn first_missing_offset(&self) -> Option<u64> {
         let begin = if self.extents.is_empty() { self.start() } else { self.sealed };
         let is_gap = |from: u64, to: u64| self.gaps.iter().any(|gap| gap.0 <= from && to <= gap.1);
         let mut next = begin;
@@ -69,7 +72,8 @@ impl TopicState {
 }
 
 impl Extent {
-    /// The part of it that is below `end`, which is above its base. How many bytes that are is known only about.
+    /// Returns the part of the extent below offset `end`, which must be above `base`. Its byte size
+    /// is an estimate.
     pub(crate) fn below(&self, end: u64) -> Extent {
         if self.end <= end {
             return *self;
@@ -81,11 +85,11 @@ impl Extent {
     }
 }
 
-impl Batch {
-    /// The part of it that is below `end`, which is above its first offset.
-    fn below(&self, end: u64) -> Batch {
+impl BatchLocation {
+    /// Returns the part of the batch below offset `end`, which must be above its first offset.
+    fn below(&self, end: u64) -> BatchLocation {
         let count = u64::from(self.count).min(end - self.first);
-        // It was no more than this before.
-        Batch { count: count as u32, ..*self }
+        // The count only shrinks, so it fits.
+        BatchLocation { count: count as u32, ..*self }
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to a small broker with certificates made here, and the rules for addresses.
+//! Tests of TLS connections to a stub broker with generated certificates, and of address parsing.
 
 use super::*;
 use crate::proto::danube as proto;
@@ -14,7 +14,7 @@ use tonic::{Code, Response};
 
 const TOKEN: &str = "eyJ.token";
 
-/// Who signs certificates, and its own.
+/// A test certificate authority.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     ca: Vec<u8>,
@@ -29,7 +29,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), ca }
     }
 
-    /// A certificate for `name`, and its key.
+    /// Issues a certificate for `name`, and returns it with its key.
     fn identity(&self, name: &str, until_year: i32) -> (Vec<u8>, Vec<u8>) {
         let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
         params.not_after = date_time_ymd(until_year, 1, 1);
@@ -39,7 +39,7 @@ impl Authority {
     }
 }
 
-/// Serves lookups to who shows the token, and says what it was asked.
+/// A stub broker that answers partition lookups only for the right token.
 struct Broker;
 
 #[tonic::async_trait]
@@ -65,7 +65,7 @@ impl Discovery for Broker {
     }
 }
 
-/// The port of a broker, with TLS if it has a certificate.
+/// Starts a stub broker, with TLS if configured, and returns its port.
 async fn serve(tls: Option<ServerTlsConfig>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("bound").port();
@@ -82,16 +82,16 @@ fn tls((certificate, key): (Vec<u8>, Vec<u8>)) -> ServerTlsConfig {
     ServerTlsConfig::new().identity(Identity::from_pem(certificate, key))
 }
 
-async fn ask(channel: Channel) -> Result<(), Status> {
+async fn lookup(channel: Channel) -> Result<(), Status> {
     let request = proto::TopicLookupRequest { request_id: 1, topic: "/default/t".into() };
     DiscoveryClient::new(channel).topic_partitions(request).await.map(drop)
 }
 
-/// Connects and asks; what came of it, with the port as `PORT`.
+/// Connects, makes one call and describes the result, with the port replaced by `PORT`.
 async fn attempt(scheme: &str, port: u16, credentials: Credentials) -> String {
     let connector = Connector { credentials, ..Connector::default() };
-    let said = match connector.connect(&format!("{scheme}localhost:{port}")).await {
-        Ok(channel) => match ask(channel).await {
+    let results = match connector.connect(&format!("{scheme}localhost:{port}")).await {
+        Ok(channel) => match lookup(channel).await {
             Ok(()) => "answered".to_owned(),
             Err(status) => match status.source().map(Cause::of) {
                 Some(Cause::Untrusted(why)) => why,
@@ -101,11 +101,11 @@ async fn attempt(scheme: &str, port: u16, credentials: Credentials) -> String {
         },
         Err(error) => error.to_string(),
     };
-    said.replace(&port.to_string(), "PORT")
+    results.replace(&port.to_string(), "PORT")
 }
 
 #[tokio::test]
-async fn a_token_goes_to_a_broker_that_can_prove_who_it_is() {
+async fn token_is_sent_to_a_verified_broker() {
     let authority = Authority::new();
     let port = serve(Some(tls(authority.identity("localhost", 2100)))).await;
     let ca = Some(authority.ca.clone());
@@ -132,16 +132,16 @@ async fn a_token_is_read_again_for_each_call() {
         Credentials { ca: Some(authority.ca), token: Some(token), ..Credentials::default() };
     let connector = Connector { credentials, ..Connector::default() };
     let channel = connector.connect(&format!("localhost:{port}")).await.expect("trusted");
-    let away = ask(channel.clone()).await.expect_err("no token yet");
+    let away = lookup(channel.clone()).await.expect_err("no token yet");
     assert_eq!((away.code(), away.message()), (Code::Unavailable, "no token: not written yet"));
     *renewed.lock().expect("no panic") = Ok("expired".to_owned());
-    assert_eq!(ask(channel.clone()).await.expect_err("a bad one").code(), Code::Unauthenticated);
+    assert_eq!(lookup(channel.clone()).await.expect_err("a bad one").code(), Code::Unauthenticated);
     *renewed.lock().expect("no panic") = Ok(TOKEN.to_owned());
-    ask(channel).await.expect("the new token");
+    lookup(channel).await.expect("the new token");
 }
 
 #[tokio::test]
-async fn a_broker_that_asks_for_it_is_shown_the_clients_certificate() {
+async fn client_certificate_is_sent_for_mutual_tls() {
     let authority = Authority::new();
     let ca = Certificate::from_pem(&authority.ca);
     let port = serve(Some(tls(authority.identity("localhost", 2100)).client_ca_root(ca))).await;
@@ -157,14 +157,14 @@ async fn a_broker_that_asks_for_it_is_shown_the_clients_certificate() {
 }
 
 #[tokio::test]
-async fn what_stops_a_secure_connection_is_said_in_plain_words() {
+async fn tls_failures_are_explained() {
     let (authority, other) = (Authority::new(), Authority::new());
     let trusting = |ca: &[u8]| Credentials { ca: Some(ca.to_vec()), ..Credentials::default() };
     let good = serve(Some(tls(authority.identity("localhost", 2100)))).await;
     let expired = serve(Some(tls(authority.identity("localhost", 2001)))).await;
     let elsewhere = serve(Some(tls(authority.identity("broker.example", 2100)))).await;
     let plain = serve(None).await;
-    let said = [
+    let results = [
         attempt("https://", good, Credentials::default()).await,
         attempt("https://", good, trusting(&other.ca)).await,
         attempt("https://", expired, trusting(&authority.ca)).await,
@@ -176,13 +176,13 @@ async fn what_stops_a_secure_connection_is_said_in_plain_words() {
         no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
         no secure connection to `https://localhost:PORT`: its certificate comes from an authority that is not trusted here; give that authority's certificate (`--ca`), which a broker with `--auth-mode auto-tls` keeps in `<data-dir>/tls/ca.pem`
         no secure connection to `https://localhost:PORT`: its certificate has expired; renew it, and check the clock of this machine
-        no secure connection to `https://localhost:PORT`: its certificate is for other names; connect by a name that is in it, or have this one put in
-        no secure connection to `https://localhost:PORT`: it does not speak TLS; write `http://` if this broker is meant to be without
-        broken"#]].assert_eq(&said.join("\n"));
+        no secure connection to `https://localhost:PORT`: its certificate is for other names; connect with a host name that it lists, or reissue it for this one
+        no secure connection to `https://localhost:PORT`: it does not speak TLS; use `http://` if this broker runs without TLS
+        broken"#]].assert_eq(&results.join("\n"));
 }
 
 #[test]
-fn addresses_say_whether_they_are_encrypted() {
+fn scheme_follows_address_and_credentials() {
     let none = Credentials::default();
     let tls = Credentials { tls: true, ..Credentials::default() };
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
@@ -215,7 +215,7 @@ fn addresses_say_whether_they_are_encrypted() {
 }
 
 #[test]
-fn what_a_broker_names_is_as_secure_as_itself() {
+fn redirects_inherit_the_tls_requirement() {
     let token = Credentials { token: Some(Token::fixed(TOKEN)), ..Credentials::default() };
     for (first, then, leads_to) in [
         ("broker:1", "http://other:1", "https://other:1/"),
@@ -229,7 +229,7 @@ fn what_a_broker_names_is_as_secure_as_itself() {
 }
 
 #[test]
-fn what_is_no_pem_is_refused_by_name() {
+fn invalid_pem_is_rejected() {
     let authority = Authority::new();
     let (certificate, key) = authority.identity("client", 2100);
     let (_, other_key) = authority.identity("client", 2100);
@@ -239,7 +239,7 @@ fn what_is_no_pem_is_refused_by_name() {
     };
     identity(&certificate, &key).check().expect("they belong together");
     let broken = b"-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n".to_vec();
-    let said = [
+    let results = [
         Credentials { ca: Some(b"notes".to_vec()), ..Credentials::default() },
         Credentials { ca: Some(broken), ..Credentials::default() },
         identity(b"", &key),
@@ -252,7 +252,7 @@ fn what_is_no_pem_is_refused_by_name() {
         the certificates or the key cannot be used: Error parsing TLS certificate.
         the client's certificate is not in PEM form: there is no line `-----BEGIN … CERTIFICATE-----` in it
         the client's key is not in PEM form: there is no line `-----BEGIN … PRIVATE KEY-----` in it
-        the certificates or the key cannot be used: keys may not be consistent: KeyMismatch"#]].assert_eq(&said.join("\n"));
+        the certificates or the key cannot be used: keys may not be consistent: KeyMismatch"#]].assert_eq(&results.join("\n"));
 }
 
 #[test]

@@ -1,19 +1,19 @@
-//! What makes a namespace what a manifest declares of it, and limits wherever they are declared.
+//! Plans namespace changes, and limit changes for namespaces and topics.
 
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
 use crate::change::{CreateNamespace, SetNamespacePolicies};
-use crate::manifest::live;
+use crate::object_fields;
 use crate::settings::{Limit, Limits};
 use danube_core::fault::Fault;
 use danube_core::name::NamespaceName;
 
-/// The limits among the changes: those that are set, and those that no longer are.
-pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
+/// Returns the limits to set and the limits to clear.
+pub(super) fn limits(difference: &ObjectDiff<'_>) -> (Limits, Vec<Limit>) {
     let mut set = Limits::default();
     let mut clear = Vec::new();
     for change in &difference.changes {
-        let name = change.field.strip_prefix(&live::policy(""));
+        let name = change.field.strip_prefix(&object_fields::policy(""));
         let Some(limit) = name.and_then(|name| Limit::parse(name).ok()) else { continue };
         match change.new.as_ref().and_then(as_u32) {
             Some(value) => set.set(limit, Some(value)),
@@ -23,8 +23,11 @@ pub(super) fn limits(difference: &Difference<'_>) -> (Limits, Vec<Limit>) {
     (set, clear)
 }
 
-pub(super) fn work(name: &NamespaceName, difference: &Difference<'_>) -> Result<Work, Fault> {
-    let mut work = Work::default();
+pub(super) fn work(
+    name: &NamespaceName,
+    difference: &ObjectDiff<'_>,
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if difference.live.is_none() {
         work.changes.push(CreateNamespace { name: name.clone() }.into());
     }

@@ -1,9 +1,9 @@
-//! Declared fields that have the declared value and must be set again all the same.
+//! Finds fields that already have the declared value but must be set again.
 
 use super::FieldChange;
-use super::planner::Difference;
+use super::planner::ObjectDiff;
 use super::topic::as_u32;
-use crate::manifest::live::policy;
+use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
 use crate::{Catalog, ObjectKey};
 use danube_core::name::PrincipalName;
@@ -12,7 +12,7 @@ use danube_core::name::PrincipalName;
 /// the schedules whose creator may no longer publish. Returns a warning for each.
 pub(super) fn fields(
     catalog: &Catalog,
-    difference: &mut Difference<'_>,
+    difference: &mut ObjectDiff<'_>,
     super_admins: &[PrincipalName],
 ) -> Vec<String> {
     let key = &difference.declared.key;

@@ -1,11 +1,11 @@
-//! What makes a subscription what a manifest declares of it.
+//! Plans changes to subscriptions.
 
 use super::FieldChange;
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::as_u32;
 use crate::Catalog;
 use crate::change::{Change, CreateSubscription, SetDispatchConfig, SetFailurePolicy, Stamp};
-use crate::manifest::live;
+use crate::object_fields;
 use danube_core::fault::Fault;
 use danube_core::ids::WallMs;
 use danube_core::intent::PoisonPolicy;
@@ -18,10 +18,10 @@ pub(super) fn work(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     busy: Option<&str>,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     if difference.has("type") || difference.live.is_none() {
         if let (Some(why), true) = (busy, difference.live.is_some()) {
             return Err(Fault::precondition(format!(
@@ -44,7 +44,7 @@ pub(super) fn work(
         work.changes.push(set.into());
     }
     if difference.has("dispatch.") {
-        match difference.becomes("dispatch.max_unacked_messages").and_then(as_u32) {
+        match difference.new_value("dispatch.max_unacked_messages").and_then(as_u32) {
             Some(max_unacked_messages) => {
                 let set = SetDispatchConfig {
                     topic: topic.clone(),
@@ -61,15 +61,16 @@ pub(super) fn work(
     Ok(work)
 }
 
-/// By subscription of `topic` whose policy no person has set: its policy with what it inherited in the
-/// catalog `before` replaced by what it inherits in `after`.
+/// Returns each subscription's failure policy with the values inherited in `before` replaced by
+/// those inherited in `after`. Skips policies set by an operator.
 pub(super) fn inherit(
     before: &Catalog,
     after: &Catalog,
     topic: &TopicName,
 ) -> Vec<(SubscriptionName, FailurePolicy)> {
-    let own = |catalog| live::first(catalog, topic)?.own_policy(topic);
-    let (Some(old), Some(new), Some(found)) = (own(before), own(after), live::first(after, topic))
+    let own = |catalog| object_fields::first(catalog, topic)?.default_failure_policy(topic);
+    let (Some(old), Some(new), Some(found)) =
+        (own(before), own(after), object_fields::first(after, topic))
     else {
         return Vec::new();
     };
@@ -83,7 +84,7 @@ pub(super) fn inherit(
         }
         serde_json::from_value(Value::Object(followed)).expect("fields of two policies are one")
     };
-    let known = found.subscriptions.iter().filter(|(_, known)| !known.policy_by_hand);
+    let known = found.subscriptions.iter().filter(|(_, known)| !known.policy_set_manually);
     let with_policy =
         known.filter_map(|(name, known)| Some((name, known.failure_policy.as_ref()?)));
     with_policy.map(|(name, policy)| (name.clone(), follow(policy))).collect()
@@ -96,14 +97,15 @@ fn document(policy: &FailurePolicy) -> serde_json::Map<String, Value> {
     }
 }
 
-/// The policy of a subscription with some fields changed; `None` where it has none.
-pub(super) fn with(
+/// Returns a change that applies `changes` to a subscription's failure policy; `None` if it has no
+/// policy.
+pub(super) fn failure_policy_change(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
     changes: &[FieldChange],
 ) -> Option<Change> {
-    let mut fields = document(live::first(catalog, topic)?.failure_policy(subscription)?);
+    let mut fields = document(object_fields::first(catalog, topic)?.failure_policy(subscription)?);
     for change in changes {
         let field = change.field.strip_prefix("failure_policy.")?;
         fields.insert(field.to_owned(), change.new.clone()?);
@@ -113,13 +115,14 @@ pub(super) fn with(
     Some(SetFailurePolicy { topic, subscription, policy, by_hand: false }.into())
 }
 
-/// The whole policy: what is declared, over what it has or inherits.
+/// Builds the full failure policy by overlaying the declared fields on the current or inherited
+/// one.
 fn policy(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
-    difference: &Difference<'_>,
-    work: &Work,
+    difference: &ObjectDiff<'_>,
+    work: &PlannedChanges,
 ) -> Result<FailurePolicy, Fault> {
     let mut after = catalog.clone();
     for change in &work.changes {
@@ -131,10 +134,10 @@ fn policy(
              can have no failure policy"
         ))
     };
-    let first = live::first(&after, topic).ok_or_else(|| {
+    let first = object_fields::first(&after, topic).ok_or_else(|| {
         Fault::not_found(format!("topic `{topic}` does not exist; declare it too"))
     })?;
-    let own = first.own_policy(topic).ok_or_else(unreliable)?;
+    let own = first.default_failure_policy(topic).ok_or_else(unreliable)?;
     let has = first.failure_policy(subscription).cloned().unwrap_or_else(|| own.clone());
     let mut document = serde_json::to_value(&has).expect("plain data");
     let inherited = serde_json::to_value(&own).expect("plain data");

@@ -1,6 +1,6 @@
-//! What makes a template what a manifest declares of it.
+//! Plans changes to topic templates.
 
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use super::topic::{check_dead_letters, overrides, text};
 use crate::change::SetTemplate;
 use crate::{Catalog, Fields, SchemaConfig, Template};
@@ -12,15 +12,15 @@ use serde_json::Value;
 pub(super) fn work(
     catalog: &Catalog,
     pattern: &TopicPattern,
-    difference: &Difference<'_>,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+    difference: &ObjectDiff<'_>,
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     work.warnings.extend(unchecked_payloads(&difference.wanted));
     if difference.live.is_some() && difference.changes.is_empty() {
         return Ok(work);
     }
-    // It is set as a whole.
+    // A template is replaced as a whole, so merge the changes into its current fields.
     let mut fields = difference.live.clone().unwrap_or_default();
     for change in &difference.changes {
         match &change.new {

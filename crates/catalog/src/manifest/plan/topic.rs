@@ -1,10 +1,10 @@
-//! What makes a topic what a manifest declares of it.
+//! Plans changes to topics.
 
-use super::Options;
+use super::PlanOptions;
 use super::namespace::limits;
-use super::planner::{Difference, Work};
+use super::planner::{ObjectDiff, PlannedChanges};
 use crate::change::{AddPartitions, ConfigureTopic, ConfigureTopicSchema, CreateTopic, SetIntent};
-use crate::manifest::live::policy;
+use crate::object_fields::policy;
 use crate::settings::{LIMITS, Limit};
 use crate::{Catalog, Fields, TopicOverrides};
 use danube_core::fault::Fault;
@@ -18,10 +18,10 @@ use std::collections::BTreeMap;
 pub(super) fn work(
     catalog: &Catalog,
     name: &TopicName,
-    difference: &Difference<'_>,
-    options: &Options,
-) -> Result<Work, Fault> {
-    let mut work = Work::default();
+    difference: &ObjectDiff<'_>,
+    options: &PlanOptions,
+) -> Result<PlannedChanges, Fault> {
+    let mut work = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     match &difference.live {
         None => work.changes.push(create(name, difference)?.into()),
@@ -35,7 +35,7 @@ pub(super) fn work(
 
 pub(super) fn check_dead_letters(
     catalog: &Catalog,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
 ) -> Result<(), Fault> {
     match dead_letters(difference)? {
         Some(target)
@@ -50,9 +50,9 @@ pub(super) fn check_dead_letters(
     }
 }
 
-/// Where its dead letters are to go from now on.
-fn dead_letters(difference: &Difference<'_>) -> Result<Option<TopicName>, Fault> {
-    text(difference.becomes("dlq.topic")).map(TopicName::parse).transpose()
+/// Returns the topic's new dead-letter topic, if the manifest changes it.
+fn dead_letters(difference: &ObjectDiff<'_>) -> Result<Option<TopicName>, Fault> {
+    text(difference.new_value("dlq.topic")).map(TopicName::parse).transpose()
 }
 
 pub(super) fn as_u32(value: &Value) -> Option<u32> {
@@ -63,7 +63,7 @@ pub(super) fn text(value: Option<&Value>) -> Option<&str> {
     value.and_then(Value::as_str)
 }
 
-fn create(name: &TopicName, difference: &Difference<'_>) -> Result<CreateTopic, Fault> {
+fn create(name: &TopicName, difference: &ObjectDiff<'_>) -> Result<CreateTopic, Fault> {
     let declared = &difference.declared.fields;
     let intent = text(declared.get("intent")).map(Intent::parse).transpose()?;
     let delivery = text(declared.get("delivery")).map(Delivery::parse).transpose()?;
@@ -82,12 +82,12 @@ fn create(name: &TopicName, difference: &Difference<'_>) -> Result<CreateTopic, 
 
 fn update(
     name: &TopicName,
-    difference: &Difference<'_>,
-    options: &Options,
-    work: &mut Work,
+    difference: &ObjectDiff<'_>,
+    options: &PlanOptions,
+    work: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     let live = |field| difference.live.as_ref().and_then(|live| text(live.get(field)));
-    if let Some(new) = text(difference.becomes("delivery")) {
+    if let Some(new) = text(difference.new_value("delivery")) {
         return Err(Fault::precondition(format!(
             "delivery is {} and cannot become {new}; declare another topic, or give --replace {name} \
              to make it anew",
@@ -95,7 +95,7 @@ fn update(
         )));
     }
     if difference.has("intent") {
-        match text(difference.becomes("intent")) {
+        match text(difference.new_value("intent")) {
             Some(intent) => {
                 let intent = Intent::parse(intent)?;
                 let (own, has) = (intent.expand(name).delivery, live("delivery"));
@@ -119,7 +119,7 @@ fn update(
             None => work.warnings.push("the intent is no longer declared, and stays".to_owned()),
         }
     }
-    if let Some(wanted) = difference.becomes("partitions").and_then(as_u32) {
+    if let Some(wanted) = difference.new_value("partitions").and_then(as_u32) {
         let live = difference.live.as_ref().and_then(|live| live.get("partitions"));
         let has = live.and_then(as_u32).unwrap_or(0);
         if has == 0 {
@@ -143,7 +143,7 @@ fn update(
     Ok(())
 }
 
-/// The fields that are set beside an intent, as the catalog has them.
+/// Converts manifest fields to a topic's setting overrides.
 pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
     let word = |field: &str| text(fields.get(field));
     let number = |field: &str| fields.get(field).and_then(Value::as_u64);
@@ -162,7 +162,7 @@ pub(super) fn overrides(fields: &Fields) -> Result<TopicOverrides, Fault> {
     })
 }
 
-/// The fields that begin with `prefix`, by the rest of their names.
+/// Returns the fields that start with `prefix`, keyed by the rest of their names.
 fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String, T> {
     let member = |(field, value): (&String, &Value)| {
         Some((field.strip_prefix(prefix)?.to_owned(), T::deserialize(value).ok()?))
@@ -170,13 +170,17 @@ fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String,
     fields.iter().filter_map(member).collect()
 }
 
-fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> Result<(), Fault> {
+fn configure(
+    name: &TopicName,
+    difference: &ObjectDiff<'_>,
+    work: &mut PlannedChanges,
+) -> Result<(), Fault> {
     let changes = difference.changes.iter();
     let now =
         changes.clone().filter_map(|change| Some((change.field.clone(), change.new.clone()?)));
     let mut set = overrides(&now.collect())?;
     if difference.live.is_none() {
-        // It is made with that.
+        // `CreateTopic` already sets the dead-letter topic.
         set.dead_letter_topic = None;
     }
     let (_, cleared) = limits(difference);
@@ -189,7 +193,7 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
         ("dlq.topic", "dead_letter_topic"),
     ];
     for (field, setting) in fields {
-        if difference.has(field) && difference.becomes(field).is_none() {
+        if difference.has(field) && difference.new_value(field).is_none() {
             clear.push(setting.to_owned());
         }
     }
@@ -205,9 +209,9 @@ fn configure(name: &TopicName, difference: &Difference<'_>, work: &mut Work) -> 
 
 fn schema(
     name: &TopicName,
-    difference: &Difference<'_>,
+    difference: &ObjectDiff<'_>,
     by: &str,
-    work: &mut Work,
+    work: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     if !difference.has("schema.") {
         return Ok(());

@@ -1,6 +1,9 @@
-//! Clients that read ahead of their application: nobody is blamed for a message that nobody saw.
+//! Tests of prefetching clients: a message that the application has not seen never uses up an
+//! attempt.
 
-use crate::delivery::{Config, Effect, Event, Item, Progress, Subscription};
+use crate::delivery::{
+    DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress,
+};
 use crate::ids::{ConsumerId, Offset, Tick};
 use crate::intent::PoisonPolicy;
 use crate::policy::{Backoff, FailurePolicy, SubscriptionType};
@@ -10,19 +13,19 @@ const A: ConsumerId = ConsumerId(1);
 const B: ConsumerId = ConsumerId(2);
 const TIMEOUT_MS: u64 = 2_000;
 
-/// A subscription whose connections take everything at once.
-struct Desk {
-    engine: Subscription,
+/// A test driver whose connections drain their send queues immediately.
+struct PrefetchHarness {
+    engine: DeliveryEngine,
     now: Tick,
-    /// Deliveries not looked at yet.
+    /// Deliveries that the test has not inspected yet.
     delivered: Vec<(ConsumerId, u64, u32)>,
-    /// Whose queues hold a delivery that the connection has not taken.
+    /// The consumer of each delivery that has not been drained yet.
     queued: VecDeque<ConsumerId>,
     dead: Vec<u64>,
 }
 
-impl Desk {
-    fn open(kind: SubscriptionType, messages: u64, consumers: &[ConsumerId]) -> Desk {
+impl PrefetchHarness {
+    fn open(kind: SubscriptionType, messages: u64, consumers: &[ConsumerId]) -> PrefetchHarness {
         let policy = FailurePolicy {
             max_redelivery_count: 2,
             ack_timeout_ms: TIMEOUT_MS,
@@ -32,53 +35,58 @@ impl Desk {
             dead_letter_topic: None,
             poison_policy: PoisonPolicy::DeadLetter,
         };
-        let config = Config::new(kind, policy, 100);
-        let engine = Subscription::new(config, Progress::at(Offset(0)), Offset(messages));
-        let mut desk =
-            Desk { engine, now: Tick(0), delivered: vec![], queued: VecDeque::new(), dead: vec![] };
+        let config = EngineConfig::new(kind, policy, 100);
+        let engine = DeliveryEngine::new(config, Progress::at(Offset(0)), Offset(messages));
+        let mut harness = PrefetchHarness {
+            engine,
+            now: Tick(0),
+            delivered: vec![],
+            queued: VecDeque::new(),
+            dead: vec![],
+        };
         for consumer in consumers {
-            desk.connect(*consumer);
+            harness.connect(*consumer);
         }
-        desk
+        harness
     }
 
     fn connect(&mut self, consumer: ConsumerId) {
-        self.tell(Event::Attached { consumer, key_filters: Vec::new() });
-        self.tell(Event::Opened { consumer, room: 1_000 });
-        self.step(Event::ReadsAhead { consumer });
+        self.send(EngineEvent::Attached { consumer, key_filters: Vec::new() });
+        self.send(EngineEvent::Opened { consumer, capacity: 1_000 });
+        self.step(EngineEvent::ReadsAhead { consumer });
     }
 
-    /// One event, and then the connections take what they are given.
-    fn step(&mut self, event: Event) {
-        self.tell(event);
+    /// Sends one event to the engine, then drains all send queues.
+    fn step(&mut self, event: EngineEvent) {
+        self.send(event);
         while let Some(consumer) = self.queued.pop_front() {
-            self.tell(Event::Drained { consumer, count: 1 });
+            self.send(EngineEvent::Drained { consumer, count: 1 });
         }
     }
 
-    fn tell(&mut self, event: Event) {
+    fn send(&mut self, event: EngineEvent) {
         let mut effects = Vec::new();
         self.engine.step(self.now, event, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Fetch { from, max } => {
+                EngineEffect::Fetch { from, max } => {
                     let offsets = from.0..from.0 + u64::from(max);
                     let next = Offset(offsets.end);
-                    let item = |offset| Item {
+                    let item = |offset| FetchedMessage {
                         offset: Offset(offset),
                         key: "k".into(),
                         len: 1,
                         task: None,
                     };
-                    self.tell(Event::Fetched { items: offsets.map(item).collect(), next });
+                    self.send(EngineEvent::Fetched { items: offsets.map(item).collect(), next });
                 }
-                Effect::Deliver { consumer, offset, attempt, .. } => {
+                EngineEffect::Deliver { consumer, offset, attempt, .. } => {
                     self.delivered.push((consumer, offset.0, attempt));
                     self.queued.push_back(consumer);
                 }
-                Effect::DeadLetter { offset, .. } => {
+                EngineEffect::DeadLetter { offset, .. } => {
                     self.dead.push(offset.0);
-                    self.tell(Event::DeadLettered { offset });
+                    self.send(EngineEvent::DeadLettered { offset });
                 }
                 _ => {}
             }
@@ -86,15 +94,15 @@ impl Desk {
     }
 
     fn ack(&mut self, offset: u64) {
-        self.step(Event::Acked { offset: Offset(offset), attempt: None });
+        self.step(EngineEvent::Acked { offset: Offset(offset), attempt: None });
     }
 
-    /// Lets time pass, with every deadline in between.
+    /// Advances the clock by `ms` and fires every deadline on the way.
     fn pass(&mut self, ms: u64) {
         let end = self.now.after_ms(ms);
         while let Some(deadline) = self.engine.next_deadline().filter(|at| *at <= end) {
             self.now = deadline;
-            self.step(Event::Deadline);
+            self.step(EngineEvent::Deadline);
         }
         self.now = end;
     }
@@ -104,64 +112,69 @@ impl Desk {
     }
 }
 
-/// Case U06: fifty messages, half a second each, a timeout of two seconds.
+/// Fifty messages take half a second each, with an ack timeout of two seconds.
 #[test]
 fn waiting_in_the_clients_buffer_is_no_failure() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 50, &[A]);
-    assert_eq!(desk.take().len(), 50, "the client took them all at once");
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 50, &[A]);
+    assert_eq!(harness.take().len(), 50, "the client took them all at once");
     for offset in 0..50 {
-        desk.pass(500);
-        desk.ack(offset);
+        harness.pass(500);
+        harness.ack(offset);
     }
-    assert_eq!((desk.take(), desk.dead.as_slice()), (vec![], [].as_slice()));
-    assert_eq!(desk.engine.progress().cursor(), Offset(50));
+    assert_eq!((harness.take(), harness.dead.as_slice()), (vec![], [].as_slice()));
+    assert_eq!(harness.engine.progress().cursor(), Offset(50));
 }
 
 #[test]
-fn what_the_application_has_runs_out_of_time() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 3, &[A]);
-    desk.take();
-    desk.pass(TIMEOUT_MS + 100);
-    assert_eq!(desk.take(), [(A, 0, 2)], "the first one only: it is what the application has");
-    desk.ack(2);
-    // It spoke of the third, so it has the second as well.
-    desk.pass(TIMEOUT_MS + 100);
-    let again: Vec<u64> = desk.take().iter().map(|(_, offset, _)| *offset).collect();
+fn only_messages_the_application_has_seen_time_out() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 3, &[A]);
+    harness.take();
+    harness.pass(TIMEOUT_MS + 100);
+    assert_eq!(harness.take(), [(A, 0, 2)], "the first one only: it is what the application has");
+    harness.ack(2);
+    // The ack of the third message shows that the application has received the second.
+    harness.pass(TIMEOUT_MS + 100);
+    let again: Vec<u64> = harness.take().iter().map(|(_, offset, _)| *offset).collect();
     assert!(again.contains(&1), "{again:?}");
 }
 
 #[test]
-fn only_what_the_application_can_have_seen_is_blamed_for_its_death() {
-    let mut desk = Desk::open(SubscriptionType::Exclusive, 4, &[A]);
-    desk.take();
-    // The application dies on the first message, again and again (case U03 b).
+fn a_crash_counts_only_against_messages_the_application_has_seen() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Exclusive, 4, &[A]);
+    harness.take();
+    // The application crashes repeatedly on the first message.
     for _ in 0..2 {
-        desk.step(Event::Closed { consumer: A, clean: false });
-        desk.connect(A);
+        harness.step(EngineEvent::Closed { consumer: A, clean: false });
+        harness.connect(A);
     }
-    let last: Vec<(u64, u32)> =
-        desk.take().split_off(4).iter().map(|(_, offset, attempt)| (*offset, *attempt)).collect();
+    let last: Vec<(u64, u32)> = harness
+        .take()
+        .split_off(4)
+        .iter()
+        .map(|(_, offset, attempt)| (*offset, *attempt))
+        .collect();
     assert_eq!(last, [(0, 3), (1, 1), (2, 1), (3, 1)], "the neighbours keep their first attempt");
-    desk.step(Event::Closed { consumer: A, clean: false });
-    desk.connect(A);
-    assert_eq!(desk.dead, [0]);
+    harness.step(EngineEvent::Closed { consumer: A, clean: false });
+    harness.connect(A);
+    assert_eq!(harness.dead, [0]);
     for offset in 1..4 {
-        desk.ack(offset);
+        harness.ack(offset);
     }
-    assert_eq!(desk.engine.progress().cursor(), Offset(4));
+    assert_eq!(harness.engine.progress().cursor(), Offset(4));
 }
 
 #[test]
-fn what_a_stuck_client_holds_goes_to_others() {
-    let mut desk = Desk::open(SubscriptionType::Shared, 6, &[A, B]);
-    for (consumer, offset, _) in desk.take() {
+fn a_stuck_clients_buffer_goes_to_other_consumers() {
+    let mut harness = PrefetchHarness::open(SubscriptionType::Shared, 6, &[A, B]);
+    for (consumer, offset, _) in harness.take() {
         if consumer == B {
-            desk.ack(offset);
+            harness.ack(offset);
         }
     }
-    desk.pass(TIMEOUT_MS);
-    // A let the first of its three run out; the other two are offered to both, unblamed.
-    let again = desk.take();
+    harness.pass(TIMEOUT_MS);
+    // The first of A's three messages timed out. The other two are offered to both consumers,
+    // without counting an attempt.
+    let again = harness.take();
     let to_b = again.iter().filter(|(consumer, ..)| *consumer == B).count();
     assert!(to_b >= 1, "{again:?}");
     assert!(again.iter().all(|(_, _, attempt)| *attempt == 1), "{again:?}");

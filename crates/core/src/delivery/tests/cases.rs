@@ -1,11 +1,11 @@
-//! The users' cases: scripts drawn from what people reported of other brokers.
+//! Scripted scenarios for common failure modes of message delivery.
 
 use super::script::check;
 use expect_test::expect;
 
-/// U01: the late ack settles the message; the second owner's ack is harmless and its nack too.
+/// A late ack finishes the message, and the second consumer's ack or nack then has no effect.
 #[test]
-fn u01_a_late_ack_settles_the_message_wherever_it_is() {
+fn a_late_ack_finishes_a_redelivered_message() {
     for end in ["ack 0", "nack 0"] {
         let script = format!(
             "shared 5,1000,100,1000,dlq
@@ -48,9 +48,9 @@ fn u01_a_late_ack_settles_the_message_wherever_it_is() {
     }
 }
 
-/// U02: a dead consumer's messages are with another at once, in order.
+/// A crashed consumer's messages are redelivered to another consumer immediately and in order.
 #[test]
-fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
+fn a_crashed_consumers_messages_are_redelivered_at_once() {
     for (end, expected) in [
         (
             "kill a",
@@ -78,9 +78,9 @@ fn u02_a_consumer_that_dies_gives_its_messages_back_at_once() {
     }
 }
 
-/// U03 a: the attempt number survives a restart.
+/// The attempt count survives a restart.
 #[test]
-fn u03_attempts_survive_a_restart() {
+fn attempts_survive_a_restart() {
     check(
         "shared 5,2000,100,500,dlq
         join a
@@ -118,9 +118,10 @@ fn u03_attempts_survive_a_restart() {
     );
 }
 
-/// U03 b: a worker that dies right after each receive wears the message out; others flow.
+/// A worker that crashes after each delivery exhausts the message's attempts, and later messages
+/// are then delivered.
 #[test]
-fn u03_silent_deaths_count() {
+fn consumer_crashes_count_as_attempts() {
     check(
         "shared 2,2000,100,500,dlq window=1
         publish p q
@@ -143,9 +144,10 @@ fn u03_silent_deaths_count() {
     );
 }
 
-/// U04: three deliveries each, one dead-letter copy each, and nothing after a restart.
+/// Each message gets three deliveries and one dead-letter copy, and none is repeated after a
+/// restart.
 #[test]
-fn u04_exact_number_of_deliveries() {
+fn exact_number_of_deliveries() {
     check(
         "exclusive 2,500,50,200,dlq
         join a
@@ -175,7 +177,7 @@ fn u04_exact_number_of_deliveries() {
 }
 
 #[test]
-fn u04_without_redeliveries_the_first_failure_is_final() {
+fn without_redeliveries_the_first_failure_is_final() {
     check(
         "exclusive 0,500,50,200,dlq\njoin a\npublish q\nnack 0\ndead ok 0\n+10s",
         expect![[r#"
@@ -188,9 +190,9 @@ fn u04_without_redeliveries_the_first_failure_is_final() {
     );
 }
 
-/// U05: gaps of 1, 2, 4, 8, 16, 32, 60, 60 seconds, for nacks as for timeouts.
+/// Redelivery delays are 1, 2, 4, 8, 16, 32, 60 and 60 seconds.
 #[test]
-fn u05_exact_delays_after_nacks() {
+fn exact_delays_after_nacks() {
     check(
         "exclusive 8,30000,1000,60000,block
         join a
@@ -231,7 +233,7 @@ fn u05_exact_delays_after_nacks() {
 }
 
 #[test]
-fn u05_exact_delays_after_timeouts() {
+fn exact_delays_after_timeouts() {
     check(
         "exclusive 8,2000,1000,60000,block\njoin a\npublish m\n+600s",
         expect![[r#"
@@ -242,9 +244,9 @@ fn u05_exact_delays_after_timeouts() {
     );
 }
 
-/// U06: fifty messages wait in a queue that is drained slowly; no attempt is burnt.
+/// Messages that wait in a slowly drained send queue use up no attempts.
 #[test]
-fn u06_waiting_in_an_undrained_queue_burns_nothing() {
+fn waiting_in_the_send_queue_uses_no_attempt() {
     check(
         "exclusive 2,2000,100,500,dlq
         join a room=4
@@ -261,7 +263,7 @@ fn u06_waiting_in_an_undrained_queue_burns_nothing() {
             join a room=4          |
             publish m*4            | a<-0#1 a<-1#1 a<-2#1 a<-3#1
             +25s                   |
-            why                    | offset 0 is queued for consumer `1`, whose connection takes nothing
+            why                    | offset 0 is queued for consumer `1`, whose connection is not reading
             drain a 1              |
             +1s                    |
             ack 0                  | done:0
@@ -279,10 +281,10 @@ fn u06_waiting_in_an_undrained_queue_burns_nothing() {
     );
 }
 
-/// U09: the holder dies with two of its key; the new owner gets them first, in order. k2 belongs
-/// to a, k0 to b (see the pinned owners of the ring).
+/// When a key's consumer crashes, the new owner first receives the unacknowledged messages, in
+/// order. The hash ring assigns k2 to a and k0 to b.
 #[test]
-fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
+fn a_keys_next_owner_starts_with_the_unacked_messages() {
     check(
         "keyshared
         join a; join b; join c
@@ -319,9 +321,9 @@ fn u09_the_next_owner_of_a_key_starts_with_what_the_dead_one_held() {
     );
 }
 
-/// U10: a nack holds its key and only that; so does a block, until a seek or another policy.
+/// In `KeyShared`, a nacked message holds up only its own key.
 #[test]
-fn u10_a_nack_holds_its_key_only() {
+fn a_nack_holds_its_key_only() {
     check(
         "keyshared 2,5000,1000,4000,block
         join a
@@ -350,7 +352,7 @@ fn u10_a_nack_holds_its_key_only() {
 }
 
 #[test]
-fn u10_a_block_holds_its_key_only() {
+fn a_block_holds_its_key_only() {
     for (end, expected) in [
         (
             "seek 1",
@@ -370,7 +372,7 @@ fn u10_a_block_holds_its_key_only() {
                 ack 0                  |
                 ack 1                  | done:1 a<-2#1
                 ack 2                  | done:2
-                why                    | offset 3 is with consumer `1`, not acknowledged; it comes back in 5.0 s
+                why                    | offset 3 is in flight to consumer `1`; its ack timeout expires in 5.0 s
             "#]],
         ),
         (
@@ -456,10 +458,10 @@ fn u10_a_block_holds_its_key_only() {
     }
 }
 
-/// U11: one active consumer; the standby starts where the dead one stopped; the returned one does
-/// not take over; after a seek each message is with one consumer.
+/// `Failover` has one active consumer. The standby continues where the crashed one stopped, a
+/// returning consumer does not take over, and a seek delivers each message to one consumer only.
 #[test]
-fn u11_failover_has_one_active_consumer() {
+fn failover_has_one_active_consumer() {
     check(
         "failover
         join b
@@ -489,9 +491,10 @@ fn u11_failover_has_one_active_consumer() {
     );
 }
 
-/// U12: a seek voids what is in flight, queued and timed; room comes back as it is drained.
+/// A seek cancels in-flight deliveries, queued entries and timers. Queue capacity returns as the
+/// entries are drained.
 #[test]
-fn u12_a_seek_voids_everything_under_way() {
+fn a_seek_cancels_all_deliveries() {
     check(
         "exclusive 0,1000,100,1000,dlq
         join a room=4
@@ -523,9 +526,10 @@ fn u12_a_seek_voids_everything_under_way() {
     );
 }
 
-/// What is purged is finished wherever it is: waiting, queued, out, or blocked. The rest goes on as it was.
+/// A purge finishes earlier messages whether they are ready, queued, in flight or blocked, and
+/// leaves later ones unchanged.
 #[test]
-fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
+fn a_purge_finishes_only_earlier_messages() {
     check(
         "exclusive 0,1000,100,1000,block
         join a room=3
@@ -550,14 +554,14 @@ fn a_purge_takes_what_is_below_it_and_leaves_the_rest() {
             ack 4                  | done:4
             restart                |
             join a                 | a<-5#1 a<-6#1 a<-7#1 a<-8#1
-            why                    | offset 5 is with consumer `1`, not acknowledged; it comes back in 1.0 s
+            why                    | offset 5 is in flight to consumer `1`; its ack timeout expires in 1.0 s
         "#]],
     );
 }
 
-/// U15: all acked except one, then a restart: that one comes again and nothing else.
+/// If all messages but one are acked before a restart, only that one is redelivered.
 #[test]
-fn u15_an_ack_hole_survives_a_restart_alone() {
+fn only_the_unacked_message_is_redelivered_after_a_restart() {
     check(
         "shared 5,30000,1000,60000,block
         join a
@@ -583,7 +587,8 @@ fn u15_an_ack_hole_survives_a_restart_alone() {
     );
 }
 
-/// A block survives a restart, and an ack releases it before it is even read again.
+/// A blocked message stays blocked after a restart, and an ack releases it even before it is read
+/// again.
 #[test]
 fn a_block_survives_a_restart() {
     check(
@@ -610,14 +615,14 @@ fn a_block_survives_a_restart() {
             stats                  | backlog=2 blocked=1
             ack 0                  | done:0
             join a                 | a<-1#1
-            why                    | offset 1 is with consumer `1`, not acknowledged; it comes back in 30.0 s
+            why                    | offset 1 is in flight to consumer `1`; its ack timeout expires in 30.0 s
         "#]],
     );
 }
 
-/// Found by a random history: a policy that changed before the blocking message was read again.
+/// A policy change must apply to a blocked message that has not been read since the restart.
 #[test]
-fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
+fn a_policy_change_after_a_restart_unblocks_unread_messages() {
     check(
         "exclusive 0,30000,1000,60000,block window=1
         join a
@@ -639,9 +644,9 @@ fn a_policy_change_after_a_restart_releases_what_is_not_read_yet() {
     );
 }
 
-/// Found by a random history: a window full of dead letters under way was called a missing consumer.
+/// A window filled by pending dead-letter copies must not be reported as a missing consumer.
 #[test]
-fn a_window_full_of_dead_letters_says_so() {
+fn a_window_full_of_dead_letters_is_reported() {
     check(
         "keyshared 0,30000,1000,60000,dlq window=1
         join a

@@ -1,11 +1,11 @@
-//! Delayed messages hold up nobody but their own key; and offsets that no message has hold up
-//! nobody either.
+//! Tests that messages waiting for redelivery hold up only their own key, and that gaps in the log
+//! hold up nothing.
 
 use super::script::check;
 use expect_test::expect;
 
 #[test]
-fn delayed_messages_take_no_place_of_the_window() {
+fn delayed_messages_do_not_count_against_the_window() {
     check(
         "shared 5,30000,1000,60000,block window=2 lookahead=4
         join a
@@ -22,7 +22,7 @@ fn delayed_messages_take_no_place_of_the_window() {
             publish m*9            | a<-0#1 a<-1#1
             nack 0..8 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3 a<-5#1 failed:4#1 evict:4 a<-6#1 failed:5#1 evict:5 a<-7#1 failed:6#1 evict:6 a<-8#1 failed:7#1 evict:7
             ack 8                  | done:8
-            why                    | offset 0 waits for its re-delivery in 60.0 s
+            why                    | offset 0 will be redelivered in 60.0 s
             stats                  | backlog=8 waiting=8 consumers=1 attached=1
             publish m              | a<-9#1
             ack 9                  | done:9
@@ -46,7 +46,7 @@ fn one_message_at_a_time_keeps_the_order_over_retries() {
             join a                 |
             publish m*3            | a<-0#1
             nack 0 delay=5000      | failed:0#1
-            why                    | offset 0 waits for its re-delivery in 5.0 s
+            why                    | offset 0 will be redelivered in 5.0 s
             +5s                    | 5.000s:a<-0#2
             ack 0                  | done:0 a<-1#1
             ack 1                  | done:1 a<-2#1
@@ -70,9 +70,9 @@ fn beyond_their_limit_delayed_messages_fill_the_window() {
             join a                 |
             publish m*9            | a<-0#1 a<-1#1
             nack 0..4 delay=60000  | failed:0#1 a<-2#1 failed:1#1 a<-3#1 failed:2#1 evict:2 a<-4#1 failed:3#1 evict:3
-            why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
+            why                    | more than 3 messages have failed and wait for redelivery: delivery resumes when some of them are due or acknowledged
             nack 4 delay=60000     | failed:4#1 evict:4
-            why                    | more than 3 messages have failed and wait for their next delivery: others go when some of these are due or acknowledged
+            why                    | more than 3 messages have failed and wait for redelivery: delivery resumes when some of them are due or acknowledged
             ack 0                  | done:0 a<-5#1
             +60s                   | 30.000s:failed:5#1(ack timeout) 30.000s:evict:5 31.000s:a<-6#1 31.000s:read:5..6 60.000s:a<-1#2
         "#]],
@@ -100,7 +100,7 @@ fn a_delayed_message_holds_its_key_and_no_other() {
             nack 1 delay=5000      | failed:1#1 evict:1 a<-2#1
             nack 2 delay=5000      | failed:2#1 evict:2 a<-6#1
             ack 6                  | done:6
-            why                    | offset 0 waits for its re-delivery in 5.0 s
+            why                    | offset 0 will be redelivered in 5.0 s
             +5s                    | 5.000s:a<-0#2
             ack 0                  | done:0 a<-3#1 read:1..3
             ack 3                  | done:3 a<-1#2
@@ -108,7 +108,7 @@ fn a_delayed_message_holds_its_key_and_no_other() {
     );
 }
 
-/// What is late anyway keeps nobody waiting for the disk; its own order is that of the log.
+/// Other messages do not wait for the refetch of evicted redeliveries, which keep their log order.
 #[test]
 fn others_go_while_delayed_messages_are_read_again() {
     check(
@@ -141,7 +141,7 @@ fn others_go_while_delayed_messages_are_read_again() {
 }
 
 #[test]
-fn what_was_delayed_and_evicted_is_judged_by_the_present_policy() {
+fn a_policy_change_applies_to_evicted_delayed_messages() {
     check(
         "shared 5,30000,1000,60000,block window=1
         join a
@@ -166,7 +166,7 @@ fn what_was_delayed_and_evicted_is_judged_by_the_present_policy() {
 }
 
 #[test]
-fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
+fn restored_delays_do_not_hold_up_other_messages() {
     check(
         "shared 5,30000,1000,60000,block window=1 lookahead=2
         join a
@@ -192,10 +192,10 @@ fn delays_go_on_after_a_restart_and_hold_up_nobody_then() {
     );
 }
 
-/// A power loss took promised offsets: they are no backlog, before and after a seek, and what is
-/// recorded of them is recorded with the message behind them.
+/// Offsets lost in a power failure are not backlog, before or after a seek. They are journaled as
+/// finished together with the next message.
 #[test]
-fn offsets_that_were_promised_and_never_written_are_no_backlog() {
+fn lost_offsets_are_not_backlog() {
     check(
         "exclusive
         publish m*2

@@ -1,11 +1,12 @@
-//! Leases and claims: who says which delivery it speaks of is heard exactly while it holds it.
+//! Tests of leases: an ack, nack or extension that names a delivery attempt is accepted only while
+//! that attempt is current.
 
 use super::script::check;
 use expect_test::expect;
 
-/// U25, first run: lost is lost. The extension counts from the moment of the call.
+/// An extension counts from the time of the request, and an expired lease cannot be revived.
 #[test]
-fn u25_a_lease_that_was_lost_stays_lost() {
+fn an_expired_lease_cannot_be_revived() {
     check(
         "shared 5,2000,100,1000,dlq
         join a
@@ -31,23 +32,23 @@ fn u25_a_lease_that_was_lost_stays_lost() {
             +1500ms                |
             claim a 0#1 extend=2000 | Extended { for_ms: 2000 }
             +1900ms                |
-            why                    | offset 0 is with consumer `1`, not acknowledged; it comes back in 0.1 s
+            why                    | offset 0 is in flight to consumer `1`; its ack timeout expires in 0.1 s
             join b                 |
             +300ms                 | 3.500s:failed:0#1(ack timeout) 3.600s:b<-0#2
             claim a 0#1 extend=2000 | Stale
             claim a 0#1 nack       | Stale
             claim a 0#1 ack        | Stale
             stats                  | backlog=1 in_flight=1 consumers=2 attached=2
-            claim b 0#2 ack        | done:0 Taken
+            claim b 0#2 ack        | done:0 Applied
             claim b 0#2 ack        | Stale
             why                    | drained: every message is finished
         "#]],
     );
 }
 
-/// U25, second run: extensions end at the bound of their sum, and each has its own.
+/// Each lease extension is capped, and so is the total lease time.
 #[test]
-fn u25_extensions_are_bounded_one_by_one_and_in_total() {
+fn extensions_are_capped_individually_and_in_total() {
     check(
         "shared 5,2000,100,1000,dlq lease=5000 total=12000
         join a
@@ -85,7 +86,7 @@ fn u25_extensions_are_bounded_one_by_one_and_in_total() {
     );
 }
 
-/// The clock decides when a lease is over, not which event comes first.
+/// A lease expires by the clock, even if the extension is handled before the deadline event.
 #[test]
 fn an_extension_that_comes_with_the_timer_is_too_late() {
     check(
@@ -105,10 +106,10 @@ fn an_extension_that_comes_with_the_timer_is_too_late() {
     );
 }
 
-/// An extension of nothing gives the message back, and the delivery does not count; whoever had
-/// it then is not heard for the next one, though that has the same number.
+/// Extending by 0 releases the message without counting the attempt. The previous consumer cannot
+/// ack the next delivery, although it has the same attempt number.
 #[test]
-fn a_release_burns_no_attempt() {
+fn a_release_uses_no_attempt() {
     check(
         "shared 0,2000,100,1000,drop
         join a
@@ -121,16 +122,16 @@ fn a_release_burns_no_attempt() {
             join a                 |
             join b                 |
             publish t              | a<-0#1
-            claim a 0#1 extend=0   | b<-0#1 Taken
+            claim a 0#1 extend=0   | b<-0#1 Applied
             claim a 0#1 ack        | Stale
-            claim b 0#1 ack        | done:0 Taken
+            claim b 0#1 ack        | done:0 Applied
         "#]],
     );
 }
 
-/// After a seek the numbers start anew, and the claims of before are void.
+/// A seek resets the attempt numbers and invalidates earlier attempt ids.
 #[test]
-fn claims_of_before_a_seek_are_void() {
+fn a_seek_invalidates_earlier_attempt_ids() {
     check(
         "exclusive
         join a
@@ -145,20 +146,20 @@ fn claims_of_before_a_seek_are_void() {
         expect![[r#"
             join a                 |
             publish m*2            | a<-0#1 a<-1#1
-            claim a 0#1 nack       | failed:0#1 Taken
+            claim a 0#1 nack       | failed:0#1 Applied
             seek 0                 | moved:0 a<-0#1 a<-1#1
             claim a 0#1 ack epoch=0 | Stale
             claim a 1#1 extend=5000 epoch=0 | Stale
             claim a 1#1 nack epoch=0 | Stale
-            claim a 0#1 ack        | done:0 Taken
-            claim a 1#1 ack        | done:1 Taken
+            claim a 0#1 ack        | done:0 Applied
+            claim a 1#1 ack        | done:1 Applied
         "#]],
     );
 }
 
-/// The client may be faster than the news that the connection took the message.
+/// A client's response may arrive before the `Drained` event for its delivery.
 #[test]
-fn a_claim_may_come_before_the_drain() {
+fn a_response_may_arrive_before_the_drain() {
     check(
         "shared 5,2000,100,1000,dlq
         join a room=5
@@ -174,9 +175,9 @@ fn a_claim_may_come_before_the_drain() {
         expect![[r#"
             join a room=5          |
             publish m*3            | a<-0#1 a<-1#1 a<-2#1
-            claim a 0#1 ack        | void:a<-0 done:0 Taken
+            claim a 0#1 ack        | void:a<-0 done:0 Applied
             claim a 1#1 extend=3000 | Extended { for_ms: 3000 }
-            claim a 2#1 nack       | void:a<-2 failed:2#1 Taken
+            claim a 2#1 nack       | void:a<-2 failed:2#1 Applied
             claim b 1#1 ack        | Stale
             drain a 3              |
             stats                  | backlog=2 in_flight=1 waiting=1 consumers=1 attached=1
@@ -186,9 +187,10 @@ fn a_claim_may_come_before_the_drain() {
     );
 }
 
-/// The compatible wire cannot claim; it may still ask for more time, while the message is out.
+/// The compatible API cannot name an attempt, but can still extend the lease of an in-flight
+/// message.
 #[test]
-fn without_a_claim_whatever_is_out_is_extended() {
+fn an_extension_without_an_attempt_id_applies_to_the_current_delivery() {
     check(
         "shared 5,2000,100,1000,dlq
         join a

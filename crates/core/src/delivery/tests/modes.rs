@@ -1,4 +1,4 @@
-//! Who receives what: one script per rule of a subscription type.
+//! Tests of how each subscription type distributes messages among consumers.
 
 use super::script::check;
 use expect_test::expect;
@@ -21,7 +21,7 @@ fn shared_is_a_strict_round_robin() {
 }
 
 #[test]
-fn shared_passes_over_a_consumer_without_room_and_comes_back_to_it() {
+fn shared_skips_a_full_consumer_and_returns_to_it() {
     check(
         "shared
         join a room=1
@@ -34,7 +34,7 @@ fn shared_passes_over_a_consumer_without_room_and_comes_back_to_it() {
             join a room=1          |
             join b                 |
             publish k*4            | a<-0#1 b<-1#1 b<-2#1 b<-3#1
-            why                    | offset 0 is queued for consumer `1`, whose connection takes nothing
+            why                    | offset 0 is queued for consumer `1`, whose connection is not reading
             drain a 1              |
             publish k*2            | a<-4#1 b<-5#1
         "#]],
@@ -42,7 +42,7 @@ fn shared_passes_over_a_consumer_without_room_and_comes_back_to_it() {
 }
 
 #[test]
-fn the_window_bounds_what_is_out_and_an_ack_lets_the_next_go() {
+fn the_window_limits_unacked_messages() {
     check(
         "shared 5,30000,1000,60000,block window=2
         join a
@@ -54,7 +54,7 @@ fn the_window_bounds_what_is_out_and_an_ack_lets_the_next_go() {
         expect![[r#"
             join a                 |
             publish k*4            | a<-0#1 a<-1#1
-            why                    | window full: 2 messages are out unacknowledged
+            why                    | window full: 2 messages are unacknowledged
             ack 1                  | done:1 a<-2#1
             window 3               | a<-3#1
             ack 0 2 3              | done:0 done:2 done:3
@@ -92,7 +92,7 @@ fn exclusive_delivers_in_order_and_refuses_another_name_while_the_holder_lives()
 }
 
 #[test]
-fn a_takeover_by_the_same_name_gets_at_once_what_it_held() {
+fn a_reconnecting_consumer_gets_its_unacked_messages_at_once() {
     check(
         "exclusive
         join a
@@ -161,7 +161,7 @@ fn without_consumers_nothing_is_read() {
             join a                 |
             why                    | reading the log
             answer                 | a<-0#1 a<-1#1
-            why                    | offset 0 is with consumer `1`, not acknowledged; it comes back in 30.0 s
+            why                    | offset 0 is in flight to consumer `1`; its ack timeout expires in 30.0 s
             kill a                 | failed:0#1(consumer gone) failed:1#1(consumer gone)
             why                    | no consumer has an open stream
         "#]],
@@ -169,7 +169,7 @@ fn without_consumers_nothing_is_read() {
 }
 
 #[test]
-fn key_shared_keeps_keys_apart_and_one_message_of_a_key_out() {
+fn key_shared_has_one_message_per_key_in_flight() {
     check(
         "keyshared
         join a
@@ -192,7 +192,7 @@ fn key_shared_keeps_keys_apart_and_one_message_of_a_key_out() {
 }
 
 #[test]
-fn key_shared_sends_to_whom_asks_for_the_key_and_skips_what_nobody_wants() {
+fn key_shared_routes_by_filter_and_skips_unmatched_keys() {
     check(
         "keyshared
         join a filters=eu-*
@@ -230,7 +230,7 @@ fn a_key_waits_for_an_attached_consumer_without_a_stream() {
             attach b filters=b*    |
             publish a1 b1 b2       | a<-0#1
             ack 0                  | done:0
-            why                    | offset 1 has key `b1`, which only consumers without a stream want
+            why                    | offset 1 has key `b1`, which matches only disconnected consumers
             open b                 | b<-1#1 b<-2#1
             kill b                 | failed:1#1(consumer gone) failed:2#1(consumer gone)
             detach b               | unmatched:1 unmatched:2 done:1..3
@@ -256,7 +256,7 @@ fn a_full_owner_holds_its_keys_and_no_others() {
             join b filters=b*      |
             publish a1 a2 a3 b1 b2 | a<-0#1 b<-3#1 b<-4#1
             ack 3 4                | done:3 done:4
-            why                    | consumers have no room: they do not read fast enough
+            why                    | consumers have no capacity: they do not read fast enough
             drain a 1              | a<-1#1
             drain a 1              | a<-2#1
             ack 0..3               | done:0 done:1 void:a<-2 done:2
@@ -265,7 +265,7 @@ fn a_full_owner_holds_its_keys_and_no_others() {
 }
 
 #[test]
-fn new_filters_move_keys_that_are_not_out() {
+fn new_filters_move_keys_that_are_not_in_flight() {
     check(
         "keyshared 5,30000,1000,60000,block window=1
         join a filters=x*

@@ -1,13 +1,12 @@
-//! Many topics that nobody uses: what they cost in memory, and how long a start takes.
-//!
-//! The start is measured in a process of its own, so that nothing else is in its memory.
+//! Measures the memory use and recovery time of many idle topics, in a separate process so that
+//! nothing else counts toward its memory.
 
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing, open};
+use super::{Scale, Scratch, announce, close, open};
 use crate::failure::Failure;
 use crate::output;
 use bytes::Bytes;
-use danube_core::delivery::progress::{ProgressRecord, Step};
+use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Offset, SubscriptionId, TopicId, WalSyncMode};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -15,29 +14,29 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
-/// The process that starts on idle topics
+/// Child process of `bench log` that opens a log of idle topics
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Its journal
+    /// Log directory
     dir: PathBuf,
-    /// How many topics it has
+    /// Number of topics in the log
     topics: u32,
 }
 
-/// Messages of each topic.
+/// Number of messages written to each idle topic.
 const MESSAGES: u64 = 3;
 
-/// Measures memory and time.
+/// Measures memory per idle topic and the time to recover all of them.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let topics = scale.idle_topics;
-    doing("idle topics");
+    announce("idle topics");
     let dir = scratch.sub("idle");
     fill(&dir, topics)?;
     let seen = start(&dir, topics)?;
-    let figure = |key: &str| {
+    let number = |key: &str| {
         seen[key].as_f64().ok_or_else(|| Failure::refused(format!("no `{key}` was measured")))
     };
-    let bytes = (figure("after_kib")? - figure("before_kib")?) * 1024.0;
+    let bytes = (number("after_kib")? - number("before_kib")?) * 1024.0;
     let share = f64::from(topics) / 20_000.0;
     Ok(vec![
         Row {
@@ -52,7 +51,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "memory of all idle topics",
             limit_name: "the budget for as many",
             unit: "MiB",
-            engine: figure("after_kib")? / 1024.0,
+            engine: number("after_kib")? / 1024.0,
             limit: 400.0 * share,
             target: Target::AtMost(1.0),
         },
@@ -60,33 +59,33 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "recovery of all idle topics",
             limit_name: "the budget for as many",
             unit: "ms",
-            engine: figure("recovery_ms")?,
+            engine: number("recovery_ms")?,
             limit: 5_000.0 * share,
             target: Target::AtMost(1.0),
         },
     ])
 }
 
-/// Writes a few messages to each topic, and how far a subscription has come.
+/// Writes a few messages and one subscription progress record to each topic.
 fn fill(dir: &Path, topics: u32) -> Result<(), Failure> {
     let store = open(dir, 1)?;
     let record = Bytes::from(vec![b'd'; 256]);
     for id in 1..=topics {
         let log = store.topic(TopicId(id), Epoch(1));
-        let (tell, answers) = mpsc::sync_channel(2);
-        let told = tell.clone();
+        let (tx, rx) = mpsc::sync_channel(2);
+        let append_tx = tx.clone();
         let records = vec![record.clone(); MESSAGES as usize];
         log.append(records, WalSyncMode::OsCacheFlush, move |outcome| {
-            let _ = told.send(outcome.map(drop).map_err(|error| error.to_string()));
+            let _ = append_tx.send(outcome.map(drop).map_err(|error| error.to_string()));
         });
-        let step = Step::Finished { first: Offset(0), end: Offset(1) };
+        let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
         let records = vec![ProgressRecord { subscription: SubscriptionId(1), step }];
         log.record(records, WalSyncMode::OsCacheFlush, move |outcome| {
-            let _ = tell.send(outcome.map_err(|error| error.to_string()));
+            let _ = tx.send(outcome.map_err(|error| error.to_string()));
         });
         for _ in 0..2 {
             let answer: Result<(), String> =
-                answers.recv().map_err(|_| Failure::refused("an append was never answered"))?;
+                rx.recv().map_err(|_| Failure::refused("an append was never answered"))?;
             answer.map_err(Failure::refused)?;
         }
     }
@@ -108,10 +107,7 @@ fn start(dir: &Path, topics: u32) -> Result<Value, Failure> {
     })
 }
 
-/// Starts on the topics and prints what that took.
-///
-/// # Errors
-/// When the log does not open.
+/// Opens the log and prints its recovery time and memory use as JSON.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let before = resident_kib();
     let begun = Instant::now();
@@ -132,7 +128,7 @@ pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     close(&store)
 }
 
-/// Memory of this process, from `/proc`; 0 where there is none.
+/// Returns this process's resident memory in KiB, or 0 without `/proc`.
 fn resident_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

@@ -1,8 +1,8 @@
-//! Appends that wait for the disk: one at a time, many at a time, a thousand topics at a time.
+//! Measures fsynced appends: one at a time, many in flight, and across 1,000 topics.
 
-use super::limit::BareSync;
+use super::baseline::BareSync;
 use super::report::{Row, Target};
-use super::{Scale, Scratch, close, doing, median, open};
+use super::{Scale, Scratch, announce, close, median, open};
 use crate::failure::Failure;
 use bytes::Bytes;
 use danube_core::{Epoch, TopicId, WalSyncMode};
@@ -12,22 +12,22 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::time::{Duration, Instant};
 
-/// Appends in flight where there are many.
+/// Number of appends in flight in the throughput test.
 const IN_FLIGHT: usize = 256;
-/// Topics of a round.
+/// Number of topics appended to in each round.
 const TOPICS: u32 = 1_000;
 /// Size of a message, in bytes.
 const SIZE: usize = 1024;
-/// Turns that the engine and the bare disk take.
+/// Number of times the log and baseline measurements alternate.
 const TURNS: u32 = 10;
 
-/// Measures all of them.
+/// Measures the latency and throughput of fsynced appends against their baselines.
 pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let mut bare_file = BareSync::make(&scratch.sub("bare-sync"))?;
     let store = open(&scratch.sub("sync"), 1)?;
     let log = store.topic(TopicId(1), Epoch(1));
 
-    doing("fsync_batch, one append in flight");
+    announce("fsync_batch, one append in flight");
     let (mut bare, mut one, mut rounds) = (Vec::new(), Vec::new(), Vec::new());
     append(&log)?;
     for _ in 0..TURNS {
@@ -40,10 +40,10 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     }
     let alone = f64::from(scale.syncs) / one.iter().sum::<Duration>().as_secs_f64();
 
-    doing("fsync_batch, 256 appends in flight");
+    announce("fsync_batch, 256 appends in flight");
     let many = throughput(&log, scale.syncs as usize * 50)?;
 
-    doing("fsync_batch, a message to each of 1,000 topics per round");
+    announce("fsync_batch, a message to each of 1,000 topics per round");
     let topics: Vec<TopicLog> =
         (2..2 + TOPICS).map(|id| store.topic(TopicId(id), Epoch(1))).collect();
     round(&topics)?;
@@ -87,62 +87,61 @@ fn finish(store: Store) -> Result<(), Failure> {
     close(&store)
 }
 
-type Told = Result<(), String>;
+type AppendResult = Result<(), String>;
 
-fn send(log: &TopicLog, record: Bytes, tell: SyncSender<Told>) {
+fn send(log: &TopicLog, record: Bytes, tx: SyncSender<AppendResult>) {
     log.append(vec![record], WalSyncMode::FsyncBatch, move |outcome| {
-        // The receiver is gone only when the run has failed already.
-        let _ = tell.send(outcome.map(drop).map_err(|error| error.to_string()));
+        // The receiver is dropped only after the run has failed.
+        let _ = tx.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
 }
 
-fn wait(answers: &Receiver<Told>) -> Result<(), Failure> {
-    answers
-        .recv()
+fn wait(rx: &Receiver<AppendResult>) -> Result<(), Failure> {
+    rx.recv()
         .map_err(|_| Failure::refused("an append was never answered"))?
         .map_err(Failure::refused)
 }
 
 fn append(log: &TopicLog) -> Result<Duration, Failure> {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let begun = Instant::now();
-    send(log, Bytes::from(vec![b'd'; SIZE]), tell);
-    wait(&answers)?;
+    send(log, Bytes::from(vec![b'd'; SIZE]), tx);
+    wait(&rx)?;
     Ok(begun.elapsed())
 }
 
-/// Appends per second.
+/// Returns the appends per second achieved with [`IN_FLIGHT`] appends in flight.
 fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
-    let (tell, answers) = mpsc::sync_channel(IN_FLIGHT);
+    let (tx, rx) = mpsc::sync_channel(IN_FLIGHT);
     let record = Bytes::from(vec![b'd'; SIZE]);
     let begun = Instant::now();
     for at in 0..count + IN_FLIGHT {
         if at >= IN_FLIGHT {
-            wait(&answers)?;
+            wait(&rx)?;
         }
         if at < count {
-            send(log, record.clone(), tell.clone());
+            send(log, record.clone(), tx.clone());
         }
     }
     Ok(count as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// A message to each of `topics`. Whoever waits is woken once, when the last one is answered: to be woken
-/// for each would be measured with the log.
+/// Times one append to each of `topics`. The caller wakes only once, after the last completes, so
+/// that wake-ups are not measured.
 fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
-    let (tell, failures) = mpsc::sync_channel::<String>(topics.len());
+    let (tx, failures) = mpsc::sync_channel::<String>(topics.len());
     let stored = Arc::new(AtomicUsize::new(0));
     let record = Bytes::from(vec![b'd'; SIZE]);
     let begun = Instant::now();
     for log in topics {
-        let (tell, stored) = (tell.clone(), Arc::clone(&stored));
+        let (tx, stored) = (tx.clone(), Arc::clone(&stored));
         log.append(vec![record.clone()], WalSyncMode::FsyncBatch, move |outcome| match outcome {
             Ok(_) => drop(stored.fetch_add(1, Relaxed)),
-            // The receiver is gone only when the run has failed already.
-            Err(error) => drop(tell.send(error.to_string())),
+            // The receiver is dropped only after the run has failed.
+            Err(error) => drop(tx.send(error.to_string())),
         });
     }
-    drop(tell);
+    drop(tx);
     if let Ok(failure) = failures.recv() {
         return Err(Failure::refused(failure));
     }

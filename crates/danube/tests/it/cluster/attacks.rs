@@ -5,7 +5,7 @@ use crate::harness::{Node, command, danube};
 use crate::wire::within;
 use danube_keys::{BrokerTrust, TokenKey};
 use danube_wire::connect::{Channel, Connector, Credentials, Token};
-use danube_wire::peer::{ASK, AWAY, INSPECT, LOAD, Letter, PUBLISH, TAKE, TUNNEL};
+use danube_wire::peer::JsonBody;
 use danube_wire::proto::danube::consumer_service_client::ConsumerServiceClient;
 use danube_wire::proto::danube::{ConsumerRequest, ReceiveRequest};
 use danube_wire::unary::Client;
@@ -15,6 +15,14 @@ use std::fs::{read, write};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use tonic::{Code, Request, Status};
+
+const ASK: &str = "/danube.peer.v1.Peer/Ask";
+const AWAY: &str = "/danube.peer.v1.Peer/Away";
+const INSPECT: &str = "/danube.peer.v1.Peer/Inspect";
+const LOAD: &str = "/danube.peer.v1.Peer/Load";
+const PUBLISH: &str = "/danube.peer.v1.Peer/Publish";
+const TAKE: &str = "/danube.peer.v1.Peer/Take";
+const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 
 const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
@@ -55,7 +63,7 @@ impl Authority {
 
 fn introduction(ca: &[u8], secret: &[u8], host: &str) -> String {
     let key = TokenKey::new(&secret.to_vec().into()).expect("long enough");
-    BrokerTrust::new(ca, key).expect("an authority").introduction(host)
+    BrokerTrust::new(ca, key).expect("an authority").peer_credential(host)
 }
 
 async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Channel {
@@ -67,7 +75,10 @@ async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Cha
 }
 
 async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
-    Client::new(channel).call::<_, Letter>(path, Request::new(Letter::default())).await.map(drop)
+    Client::new(channel)
+        .call::<_, JsonBody>(path, Request::new(JsonBody::default()))
+        .await
+        .map(drop)
 }
 
 /// Subscribes with all that brokers of this and of the official product say to each other.
@@ -149,7 +160,10 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         flags(&[ServerAuth])
     );
     let run = danube(&start.split(' ').collect::<Vec<_>>());
-    assert!(run.code != 0 && run.stderr.contains("not for both servers and clients"), "{run:?}");
+    assert!(
+        run.code != 0 && run.stderr.contains("must allow both server and client authentication"),
+        "{run:?}"
+    );
     let _node = Node::start_with(&flags(BOTH).split(' ').collect::<Vec<_>>());
 
     let ask = async |identity, says: &str| {
@@ -163,11 +177,11 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
     );
     ask(Some(good.clone()), &says).await.expect("that is a broker");
     for (identity, why) in [
-        (None, "no certificate"),
-        (Some(authority.issue("two", &[ClientAuth], 2200)), "not for both"),
-        (Some(authority.issue("two", BOTH, 2020)), "not valid now"),
+        (None, "no TLS client certificate"),
+        (Some(authority.issue("two", &[ClientAuth], 2200)), "must allow both"),
+        (Some(authority.issue("two", BOTH, 2020)), "has expired or is not valid yet"),
         (Some(Authority::new().issue("two", BOTH, 2200)), "not issued by"),
-        (Some(authority.issue("printer", BOTH, 2200)), "other names"),
+        (Some(authority.issue("printer", BOTH, 2200)), "not valid for this host name"),
     ] {
         refused(ask(identity, &says).await, Code::Unauthenticated, why);
     }
@@ -183,7 +197,7 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         "secret",
     );
     let plain = connect(&raft, Credentials::default(), Some(&says)).await;
-    refused(call(plain, ASK).await, Code::Unauthenticated, "no certificate");
+    refused(call(plain, ASK).await, Code::Unauthenticated, "no TLS client certificate");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,11 +231,11 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
                 refused(
                     subscribe(client.clone(), topic, "s").await,
                     Code::Unauthenticated,
-                    "no broker",
+                    "not a broker",
                 );
             }
             for path in [TAKE, PUBLISH, LOAD, AWAY, TUNNEL, INSPECT] {
-                refused(call(client.clone(), path).await, Code::Unauthenticated, "no broker");
+                refused(call(client.clone(), path).await, Code::Unauthenticated, "not a broker");
             }
         }
         assert!(
@@ -278,7 +292,9 @@ fn attack_19_a_broker_with_another_secret_or_none_stays_out_and_says_why() {
         let mut lines =
             BufReader::new(stranger.stderr.take().expect("piped")).lines().map_while(Result::ok);
         let said = lines.find(|line| {
-            line.contains("do not trust") || line.contains("catalog yet") || line.contains("ready")
+            line.contains("do not trust")
+                || line.contains("replicate the catalog")
+                || line.contains("ready")
         });
         stranger.kill().and_then(|()| stranger.wait()).expect("our own child");
         assert!(

@@ -78,7 +78,7 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m before"));
     let force = format!("topics force-move {JOBS} --accept-loss");
-    cluster.refused(&force, "is there, so nothing has to be lost");
+    cluster.refused(&force, "is reachable, so nothing has to be lost");
     let owner = cluster.owner(JOBS);
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
@@ -87,7 +87,7 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     cluster.refused(&format!("cluster remove-node --node-id {}", cluster.ids[owner]), "force-move");
     cluster.refused(&format!("topics force-move {JOBS}"), "--accept-loss");
     assert_eq!(cluster.owner(JOBS), owner);
-    assert!(cluster.ok(&force).starts_with("2 topics go on"));
+    assert!(cluster.ok(&force).starts_with("2 topics continue"));
     cluster.ok(&format!("topics publish {JOBS} -m after"));
     assert_eq!(cluster.payloads(JOBS), ["after"]);
     cluster.nodes[owner].restart();
@@ -119,7 +119,7 @@ async fn an_owner_that_wakes_and_reaches_nobody_acknowledges_nothing_and_says_wh
     others.iter().for_each(|other| other.signal(Signal::CONT));
     let late = late.await.expect("no panic").expect("the client finds the heir");
     assert!(late.offset() > 1 << 32, "the old owner has acknowledged {}", late.offset());
-    cluster.until("it is back", |_| get(&ready).contains("200 OK"));
+    cluster.until("has rejoined the cluster", |_| get(&ready).contains("200 OK"));
     assert_eq!(cluster.payloads(JOBS), ["heir", "late"]);
 }
 
@@ -133,7 +133,9 @@ fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
     cluster.until_away(leader);
     cluster.nodes[leader].signal(Signal::CONT);
     cluster.until_healthy();
-    assert!(!cluster.nodes[leader].stderr().contains("nothing is heard of a broker"));
+    assert!(
+        !cluster.nodes[leader].stderr().contains("a broker is unreachable; its topics fail over")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +149,7 @@ async fn without_its_lease_a_broker_delivers_only_what_two_may() {
     let shared = client.consumer(JOBS, "any").subscribe().await.expect("joins");
     let mut worker = Puppet::start(&client, JOBS).await;
     let producer = client.producer(JOBS).open().await.expect("opens");
-    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease has ended").count();
+    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease expired").count();
     let before = ends(&cluster);
     for other in [1, 2] {
         cluster.nodes[(owner + other) % 3].kill();
@@ -265,7 +267,7 @@ fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
     let anywhere = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let own = ["--data-dir", data, "--raft-addr", &cluster.raft[0]];
     let early = crate::harness::danube(&[&anywhere[..], &own, &recovers].concat());
-    assert!(early.stderr.contains(&format!("it answers at {}", cluster.raft[2])), "{early:?}");
+    assert!(early.stderr.contains(&format!("it responds at {}", cluster.raft[2])), "{early:?}");
     cluster.nodes[2].kill();
     cluster.nodes[0].add_flags(&recovers);
     cluster.nodes[0].restart();

@@ -101,7 +101,7 @@ fn the_load_manager_gives_an_empty_broker_its_share_as_a_manifest_says() {
     std::fs::write(&manifest, keys).expect("written");
     let apply = format!("apply -f {}", manifest.display());
     assert!(cluster.ok(&apply).contains("1 updated") && cluster.ok(&apply).contains("0 updated"));
-    cluster.refused("cluster load-manager --check-interval-seconds 0", "1 s to a year");
+    cluster.refused("cluster load-manager --check-interval-seconds 0", "between 1 s and one year");
     let set = cluster.ok("cluster load-manager --rebalance");
     assert!(set.contains("assignment_strategy: fair") && set.contains("rebalance: true"), "{set}");
     cluster.until("it has its share", |it| it.member(0)["topics"] == 4);
@@ -143,8 +143,10 @@ fn the_store_stays_while_any_broker_has_history_only_there() {
     cluster.ok("cluster wal --retention-size-mb 1");
     cluster.until("files have left", |it| files_away(it.nodes[owner].data_dir()) > 0);
     let local = "cluster storage local --force";
-    cluster
-        .refused(local, &format!("of broker {} are in the present store only", cluster.ids[owner]));
+    cluster.refused(
+        local,
+        &format!("of broker {} exist only in the current object store", cluster.ids[owner]),
+    );
     cluster.ok("cluster wal --clear-retention");
     cluster.until("they are back", |it| it.ctl(local).code == 0);
     assert!(cluster.ok(&format!("topics peek {JOBS} --from earliest -n 1")).contains("xxx"));

@@ -71,7 +71,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("write_buffer: {enabled: true, endpoints: [v:6379]}", "such as redis://"),
     ("write_buffer: {endpoints: [redis://v:6379]}", "has no `enabled`"),
     ("load_manager: {assignment_strategy: fast}", "weighted_load"),
-    ("load_manager: {rebalancing: {check_interval_seconds: 0}}", "1 s to a year"),
+    ("load_manager: {rebalancing: {check_interval_seconds: 0}}", "between 1 s and one year"),
     ("load_manger: {}", "did you mean `load_manager`?"),
     ("topics: [{name: t, storage_mode: s3}]", "known are local, cloud_tiered"),
     ("topics: [{name: t, dispatch_strategy: fast}]", "unknown delivery `fast`"),
@@ -81,11 +81,11 @@ const REFUSED: &[(&str, &str)] = &[
     ("topics: [{name: t, partitions: some}]", "`partitions`: `some` is not a number"),
     (
         "topics: [{name: t, delivery: Reliable, dispatch_strategy: reliable}]",
-        "`dispatch_strategy` says what `delivery` says in line 2",
+        "`dispatch_strategy` duplicates `delivery` in line 2",
     ),
     (
         "topics: [{name: t, schema: {subject: s}, schema_subject: s}]",
-        "`schema_subject` says what `schema` says in line 2",
+        "`schema_subject` duplicates `schema` in line 2",
     ),
     (
         "topics: [{name: t, intent: realtime, dispatch_strategy: reliable}]",
@@ -142,12 +142,15 @@ fn a_store_is_declared_tried_and_used_by_topics_of_the_same_manifest() {
     );
     let nowhere = manifest.replace(&root.to_string(), "/there/is/none");
     let refused = ctl(&node, &["apply", "-f", "-"], &nowhere);
-    assert!(refused.code == 1 && refused.stderr.contains("cannot be opened"), "{refused:?}");
+    assert!(
+        refused.code == 1 && refused.stderr.contains("cannot open the object store"),
+        "{refused:?}"
+    );
     assert!(!ctl(&node, &["topics", "list"], "").stdout.contains("kept"), "nothing was changed");
     let applied = ctl(&node, &["apply", "-f", "-"], &manifest);
     assert_eq!(applied.code, 0, "{applied:?}");
     let status = ctl(&node, &["cluster", "storage", "status"], "").stdout;
-    assert!(status.contains("shared_fs") && status.contains("Topics: 2,"), "{status}");
+    assert!(status.contains("shared_fs") && status.contains("Topics: 2 require"), "{status}");
     let again = ctl(&node, &["apply", "-f", "-"], &manifest);
     assert!(again.stdout.contains("0 created, 0 updated"), "{again:?}");
 }

@@ -214,7 +214,7 @@ async fn namespaces_and_topics(admin: &mut Admin) {
     let storage = "TopicAdmin/UpdateTopicStorageMode";
     admin.says(storage, &[t(1, JOBS), t(2, "local")], &["1:1"]).await;
     let tiered = [t(1, JOBS), t(2, "cloud_tiered"), n(3, 1)];
-    admin.refuses(storage, &tiered, Code::FailedPrecondition, "needs a shared store").await;
+    admin.refuses(storage, &tiered, Code::FailedPrecondition, "needs shared storage").await;
     admin.refuses(storage, &[t(1, JOBS), t(2, "moon")], invalid, "`moon`").await;
     let branch = [t(1, JOBS), t(2, "/default/twin"), n(3, 7)];
     let branching = "TopicAdmin/BranchTopic";
@@ -336,7 +336,7 @@ async fn brokers(admin: &mut Admin) {
 
     let logs = "BrokerAdmin/GetBrokerLogs";
     let created = [t(1, "info"), t(2, "danube_broker"), t(3, "CREATED"), n(4, 1), n(5, 1)];
-    let line = ["1:1 2:[1:", " 2:INFO 3:danube_broker::", " 5:[1:topics 2:[\"/default/poison\""];
+    let line = ["1:1 2:[1:", " 2:INFO 3:danube_broker_", " 5:[1:topics 2:[\"/default/poison\""];
     admin.says(logs, &created, &line).await;
     admin.refuses(logs, &[t(1, "loud")], Code::InvalidArgument, "`loud`").await;
 
@@ -377,12 +377,14 @@ async fn cluster(admin: &mut Admin) {
     admin.refuses(storage, &nowhere, Code::InvalidArgument, "is not a bucket").await;
     let gone = [t(1, "filesystem"), t(2, "/there/is/none")];
     let object_store = "ClusterAdmin/ConfigureObjectStore";
-    admin.refuses(object_store, &gone, Code::FailedPrecondition, "cannot be opened").await;
+    admin
+        .refuses(object_store, &gone, Code::FailedPrecondition, "cannot open the object store")
+        .await;
     admin.says("ClusterAdmin/GetObjectStoreConfig", &[], &[]).await;
     let buffer = "ClusterAdmin/ConfigureWriteBuffer";
     admin.says(buffer, &[n(1, 0)], &["1:1 "]).await;
     let nobody = [n(1, 1), t(2, "redis://127.0.0.1:1")];
-    admin.refuses(buffer, &nobody, Code::FailedPrecondition, "can be reached").await;
+    admin.refuses(buffer, &nobody, Code::FailedPrecondition, "write buffer is unreachable").await;
 
     let (plan, apply) = ("ClusterAdmin/PlanDesiredState", "ClusterAdmin/ApplyDesiredState");
     let one = || t(1, "topics:\n  - name: /default/declared\n    intent: task_queue\n");
@@ -422,6 +424,8 @@ async fn security(admin: &mut Admin) {
     admin.says("SecurityAdmin/DeleteRole", &[name()], &["1:1"]).await;
 
     let token = [t(1, "ann"), t(2, "user"), n(3, 60)];
-    admin.refuses("SecurityAdmin/IssueToken", &token, precondition, "asks nobody").await;
+    admin
+        .refuses("SecurityAdmin/IssueToken", &token, precondition, "does not require tokens")
+        .await;
     admin.says("SecurityAdmin/RevokeToken", &[t(1, "ann")], &["1:1 2:", "`ann`"]).await;
 }

@@ -1,22 +1,22 @@
-//! `cluster storage local`.
+//! `cluster storage local`: turns remote storage off.
 
-use super::{Configured, configure};
+use super::{StorageConfigured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Keep messages on the brokers' own disks only; what the store has stays there
+/// Keep messages only on the brokers' local disks; data already in remote storage is left there
 #[derive(Debug, clap::Args)]
 pub struct Local {
-    /// Also where topics promise that their messages are in the store; they do no more then
+    /// Proceed even if topics require remote persistence; they lose that guarantee
     #[arg(long)]
     force: bool,
 }
 
 impl Operation for Local {
-    type Output = Configured;
+    type Output = StorageConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "local"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureClusterStorage"),
@@ -24,7 +24,7 @@ impl Operation for Local {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
         let mode = "local".to_owned();
         let request =
             ConfigureClusterStorageRequest { mode, force: self.force, ..Default::default() };

@@ -1,4 +1,5 @@
-//! Operations on the log's second home: an object store, a file system that several machines share, or none.
+//! Operations that configure remote storage for the log: an object store, a shared file system, or
+//! none.
 
 mod local;
 mod object_store;
@@ -19,37 +20,39 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long the broker may take, which tries the store.
-const TRIAL_TIMEOUT: Duration = Duration::from_mins(1);
+/// RPC timeout. It is long because the broker tests the remote storage before it accepts the
+/// change.
+const CONFIGURE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Where the log is stored from now on.
+/// The storage mode now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
-    /// `local`, `shared_fs` or `object_store`.
+pub struct StorageConfigured {
+    /// Storage mode: `local`, `shared_fs` or `object_store`.
     mode: String,
-    /// What that means.
+    /// A description of the new storage configuration.
     message: String,
 }
 
-impl Output for Configured {
+impl Output for StorageConfigured {
     fn text(&self) -> String {
         self.message.clone()
     }
 }
 
-/// What new topics promise, as the option that says so.
-fn level(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
+/// Converts `--persistence` into the storage option that sets the default persistence level of new
+/// topics.
+fn persistence_option(persistence: Option<String>) -> impl Iterator<Item = (String, String)> {
     persistence.into_iter().map(|level| ("persistence".to_owned(), level))
 }
 
 async fn configure(
     session: &Session,
     request: ConfigureClusterStorageRequest,
-) -> Result<Configured, OpError> {
+) -> Result<StorageConfigured, OpError> {
     let mut cluster = session.cluster().await?;
-    let asked = cluster.configure_cluster_storage(session.request(request));
-    let answer = call_within(TRIAL_TIMEOUT, asked).await;
-    let answer = answer
+    let rpc = cluster.configure_cluster_storage(session.request(request));
+    let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
+    let response = response
         .map_err(|status| channel::error("storage of the cluster cannot be configured", &status))?;
-    Ok(Configured { mode: answer.active_mode, message: answer.message })
+    Ok(StorageConfigured { mode: response.active_mode, message: response.message })
 }

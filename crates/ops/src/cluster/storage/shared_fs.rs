@@ -1,29 +1,29 @@
-//! `cluster storage shared-fs`.
+//! `cluster storage shared-fs`: configures a shared directory as remote storage.
 
-use super::{Configured, configure, level};
+use super::{StorageConfigured, configure, persistence_option};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureClusterStorageRequest;
 
-/// Store the log in a directory that outlives the machine as well, such as an NFS mount
+/// Also store the log in a directory that survives the loss of the machine, such as an NFS mount
 #[derive(Debug, clap::Args)]
 pub struct SharedFs {
-    /// The directory; it must be there
+    /// Path of the directory, which must already exist
     #[arg(long, value_name = "PATH")]
     root: String,
-    /// What new topics with an intent promise of it [default: wal_shipped]
-    #[arg(long, value_name = "LEVEL", value_parser = words::persistence())]
+    /// Default persistence level of new topics that have an intent [default: wal_shipped]
+    #[arg(long, value_name = "LEVEL", value_parser = choices::persistence())]
     persistence: Option<String>,
-    /// Also where topics promise that their messages are in the present store
+    /// Proceed even if topics rely on the current remote storage for their persistence guarantee
     #[arg(long)]
     force: bool,
 }
 
 impl Operation for SharedFs {
-    type Output = Configured;
+    type Output = StorageConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster storage", "shared-fs"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureClusterStorage"),
@@ -31,12 +31,12 @@ impl Operation for SharedFs {
         example: "--root /mnt/shared/danube",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<StorageConfigured, OpError> {
         let request = ConfigureClusterStorageRequest {
             mode: "shared_fs".to_owned(),
             root: self.root,
             force: self.force,
-            options: level(self.persistence).collect(),
+            options: persistence_option(self.persistence).collect(),
             ..Default::default()
         };
         configure(session, request).await

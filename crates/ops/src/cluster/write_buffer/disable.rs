@@ -1,18 +1,18 @@
-//! `cluster write-buffer disable`.
+//! `cluster write-buffer disable`: turns the write buffer off.
 
-use super::{Configured, configure};
+use super::{WriteBufferConfigured, configure};
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::ConfigureWriteBufferRequest;
 
-/// Do without a write buffer; topics that promise it promise wal_shipped then
+/// Disable the write buffer; topics that require it fall back to persistence level wal_shipped
 #[derive(Debug, clap::Args)]
 pub struct Disable {}
 
 impl Operation for Disable {
-    type Output = Configured;
+    type Output = WriteBufferConfigured;
     const SPEC: Spec = Spec {
         path: ("cluster write-buffer", "disable"),
         access: access::of("/danube_admin.ClusterAdmin/ConfigureWriteBuffer"),
@@ -20,7 +20,7 @@ impl Operation for Disable {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Configured, OpError> {
+    async fn run(self, session: &Session) -> Result<WriteBufferConfigured, OpError> {
         configure(session, ConfigureWriteBufferRequest::default()).await
     }
 }

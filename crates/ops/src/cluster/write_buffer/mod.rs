@@ -1,4 +1,5 @@
-//! Operations on the write buffer, where what was published is until the shared store has it.
+//! Operations on the write buffer, a Valkey server that holds published messages until they reach
+//! remote storage.
 
 mod disable;
 mod enable;
@@ -17,19 +18,20 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::time::Duration;
 
-/// How long the broker may take, which tries the servers.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(30);
+/// RPC timeout. It is long because the broker tests the Valkey servers before it accepts the
+/// change.
+const CONFIGURE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What there is now.
+/// The write buffer configuration now in effect.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Configured {
+pub struct WriteBufferConfigured {
     enabled: bool,
-    /// `ha`, `dev` or `custom`; empty without a buffer.
+    /// Replication profile: `ha`, `dev` or `custom`. Empty if the write buffer is disabled.
     profile: String,
     message: String,
 }
 
-impl Output for Configured {
+impl Output for WriteBufferConfigured {
     fn text(&self) -> String {
         self.message.clone()
     }
@@ -38,15 +40,15 @@ impl Output for Configured {
 async fn configure(
     session: &Session,
     request: ConfigureWriteBufferRequest,
-) -> Result<Configured, OpError> {
+) -> Result<WriteBufferConfigured, OpError> {
     let mut cluster = session.cluster().await?;
-    let asked = cluster.configure_write_buffer(session.request(request));
-    let answer = call_within(TRIAL_TIMEOUT, asked).await;
-    let answer = answer
+    let rpc = cluster.configure_write_buffer(session.request(request));
+    let response = call_within(CONFIGURE_TIMEOUT, rpc).await;
+    let response = response
         .map_err(|status| channel::error("the write buffer cannot be configured", &status))?;
-    Ok(Configured {
-        enabled: answer.enabled,
-        profile: answer.effective_profile,
-        message: answer.message,
+    Ok(WriteBufferConfigured {
+        enabled: response.enabled,
+        profile: response.effective_profile,
+        message: response.message,
     })
 }

@@ -1,4 +1,4 @@
-//! `cluster write-buffer status`.
+//! `cluster write-buffer status`: shows the state of the write buffer.
 
 use crate::channel::{self, call};
 use crate::error::OpError;
@@ -9,23 +9,23 @@ use danube_wire::proto::control::DescribeStorageRequest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Print whether there is a write buffer, and whether it takes what is published
+/// Show whether a write buffer is enabled and whether it is accepting writes
 #[derive(Debug, clap::Args)]
 pub struct Status {}
 
-/// A write buffer.
+/// The status of the write buffer.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct Buffer {
+pub struct WriteBufferReport {
     enabled: bool,
-    /// `ha`, `dev` or `custom`.
+    /// Replication profile: `ha`, `dev` or `custom`.
     profile: Option<String>,
     endpoints: Vec<String>,
-    /// Why it takes nothing, if that is so.
+    /// Why the buffer is not accepting writes; absent while it is healthy.
     why: Option<String>,
 }
 
 impl Operation for Status {
-    type Output = Buffer;
+    type Output = WriteBufferReport;
     const SPEC: Spec = Spec {
         path: ("cluster write-buffer", "status"),
         access: access::of("/danube.control.v1.Control/DescribeStorage"),
@@ -33,13 +33,13 @@ impl Operation for Status {
         example: "",
     };
 
-    async fn run(self, session: &Session) -> Result<Buffer, OpError> {
+    async fn run(self, session: &Session) -> Result<WriteBufferReport, OpError> {
         let mut control = session.control().await?;
-        let answer = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
-        let answer =
-            answer.map_err(|status| channel::error("the write buffer cannot be read", &status))?;
-        let buffer = answer.write_buffer;
-        Ok(Buffer {
+        let response = call(control.describe_storage(DescribeStorageRequest { costs: 0 })).await;
+        let response = response
+            .map_err(|status| channel::error("the write buffer cannot be read", &status))?;
+        let buffer = response.write_buffer;
+        Ok(WriteBufferReport {
             enabled: buffer.is_some(),
             profile: buffer.as_ref().map(|buffer| buffer.profile.clone()),
             endpoints: buffer.as_ref().map(|buffer| buffer.endpoints.clone()).unwrap_or_default(),
@@ -48,14 +48,14 @@ impl Operation for Status {
     }
 }
 
-impl Output for Buffer {
+impl Output for WriteBufferReport {
     fn text(&self) -> String {
         let Some(profile) = &self.profile else {
             return "there is no write buffer".to_owned();
         };
         let state = match &self.why {
-            None => "it has what is published until the shared store does".to_owned(),
-            Some(why) => format!("it takes nothing now: {why}"),
+            None => "holding published messages until they reach remote storage".to_owned(),
+            Some(why) => format!("not accepting writes: {why}"),
         };
         format!("Profile: {profile}\nEndpoints: {}\nState: {state}", self.endpoints.join(", "))
     }

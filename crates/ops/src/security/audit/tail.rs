@@ -1,6 +1,6 @@
-//! `security audit tail`.
+//! `security audit tail`: shows the latest audit log entries.
 
-use super::{NO_LINE, read, topic};
+use super::{EMPTY_LOG, audit_log_topic, response_if_exists};
 use crate::channel::call;
 use crate::error::OpError;
 use crate::operation::{Operation, Output, Spec};
@@ -14,46 +14,48 @@ use serde::Serialize;
 
 const COUNT_DEFAULT: u32 = 20;
 
-/// Print what was changed of late, by whom, and who was denied what
+/// Show the latest audit log entries: who changed what, and which requests were denied
 #[derive(Debug, clap::Args)]
 pub struct Tail {
-    /// How many lines
+    /// Number of entries to show
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=500))]
     count: u32,
-    /// Whose log, in a cluster, where each broker has one of its own
+    /// Read this broker's audit log; in a cluster each broker has its own [default: the connected
+    /// broker]
     #[arg(long, value_name = "ID")]
     broker_id: Option<u64>,
 }
 
-/// The last lines, the newest at the end.
+/// The latest audit log entries, oldest first.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(transparent)]
-pub struct Lines(Vec<Line>);
+pub struct AuditRows(Vec<AuditRow>);
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Line {
-    /// Counted from 1.
+struct AuditRow {
+    /// Sequence number of the entry, starting at 1.
     number: u64,
-    /// In milliseconds since 1970.
+    /// Time of the call, in milliseconds since the Unix epoch.
     at: u64,
-    /// Nobody knows who called without a good token.
+    /// The calling principal; absent if the caller had no valid token.
     who: Option<String>,
     /// The address that the call came from.
     from: Option<String>,
-    /// The call, as the wire names it.
+    /// The full name of the RPC method.
     call: String,
-    /// What it was about.
+    /// The resource that the call targeted.
     on: String,
-    /// `ok`, or the kind of refusal.
+    /// `ok`, or the kind of error with which the call was rejected.
     outcome: String,
-    /// Why it was refused.
+    /// Why the call was rejected.
     why: Option<String>,
-    /// Denials before it that have no line, as there were too many.
+    /// Number of denied calls before this entry that were not recorded because too many arrived at
+    /// once.
     missed: u64,
 }
 
 impl Operation for Tail {
-    type Output = Lines;
+    type Output = AuditRows;
     const SPEC: Spec = Spec {
         path: ("security audit", "tail"),
         access: access::of("/danube_admin.TopicAdmin/SampleTopicJson"),
@@ -61,26 +63,26 @@ impl Operation for Tail {
         example: "-n 50",
     };
 
-    async fn run(self, session: &Session) -> Result<Lines, OpError> {
-        let topic = topic(session, self.broker_id).await?;
+    async fn run(self, session: &Session) -> Result<AuditRows, OpError> {
+        let topic = audit_log_topic(session, self.broker_id).await?;
         let request = SampleTopicJsonRequest { topic, count: self.count };
         let mut topics = session.topics().await?;
-        let answer = read(call(topics.sample_topic_json(request)).await)?;
-        let samples = answer.map(|answer| answer.json_samples).unwrap_or_default();
+        let response = response_if_exists(call(topics.sample_topic_json(request)).await)?;
+        let samples = response.map(|response| response.json_samples).unwrap_or_default();
         let lines = samples.iter().map(|text| {
             let line: Result<AuditLine, _> = serde_json::from_str(text);
-            line.map(Line::from).map_err(|why| {
-                OpError::refused(format!("the audit log has a line that is none of ours: {why}"))
-                    .help("`danube ctl security audit verify` says where")
+            line.map(AuditRow::from).map_err(|why| {
+                OpError::refused(format!("the audit log contains a malformed line: {why}"))
+                    .help("`danube ctl security audit verify` shows where")
             })
         });
-        lines.collect::<Result<_, _>>().map(Lines)
+        lines.collect::<Result<_, _>>().map(AuditRows)
     }
 }
 
-impl From<AuditLine> for Line {
-    fn from(AuditLine { number, entry, .. }: AuditLine) -> Line {
-        Line {
+impl From<AuditLine> for AuditRow {
+    fn from(AuditLine { number, entry, .. }: AuditLine) -> AuditRow {
+        AuditRow {
             number,
             at: entry.at.0,
             who: entry.who,
@@ -94,19 +96,19 @@ impl From<AuditLine> for Line {
     }
 }
 
-impl Output for Lines {
+impl Output for AuditRows {
     fn text(&self) -> String {
         if self.0.is_empty() {
             return String::new();
         }
         let mut table = Table::new(&["TIME", "WHO", "FROM", "CALL", "ON", "OUTCOME"]);
         for line in &self.0 {
-            let known = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), one_line);
+            let or_dash = |text: &Option<String>| text.as_deref().map_or("-".to_owned(), one_line);
             let (_, verb) = line.call.rsplit_once('/').unwrap_or(("", &line.call));
             table.row([
                 view::time(line.at),
-                known(&line.who),
-                known(&line.from),
+                or_dash(&line.who),
+                or_dash(&line.from),
                 one_line(verb),
                 one_line(&line.on),
                 match &line.why {
@@ -120,10 +122,10 @@ impl Output for Lines {
 
     fn notes(&self) -> Vec<String> {
         if self.0.is_empty() {
-            return vec![NO_LINE.to_owned()];
+            return vec![EMPTY_LOG.to_owned()];
         }
         let missed: u64 = self.0.iter().map(|line| line.missed).sum();
-        let note = format!("{missed} more denials have no line: there were too many at once");
+        let note = format!("{missed} more denials were not recorded: too many arrived at once");
         if missed == 0 { Vec::new() } else { vec![note] }
     }
 }
@@ -134,15 +136,15 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn it_says_who_did_what_and_who_was_denied() {
+    fn the_table_shows_changes_and_denials() {
         let golden = include_str!("../../../../../docs/formats/golden/audit.jsonl");
         let lines = golden.lines().map(serde_json::from_str::<AuditLine>);
-        let lines = Lines(lines.map(|line| line.expect("ours").into()).collect());
+        let lines = AuditRows(lines.map(|line| line.expect("ours").into()).collect());
         expect![[r#"
             TIME                      WHO       FROM      CALL         ON            OUTCOME
             2023-11-14T22:13:20.000Z  user:ann  10.0.0.7  DeleteTopic  topic `/a/b`  ok
             2023-11-14T22:13:20.000Z  -         10.0.0.7  DeleteTopic  topic `/a/c`  permission_denied: `user:bob` lacks Produce
             2023-11-14T22:13:20.000Z  user:ann  10.0.0.7  DeleteTopic  the cluster   ok"#]].assert_eq(&lines.text());
-        assert_eq!(lines.notes(), ["3 more denials have no line: there were too many at once"]);
+        assert_eq!(lines.notes(), ["3 more denials were not recorded: too many arrived at once"]);
     }
 }

@@ -1,26 +1,26 @@
-//! `security bindings create`.
+//! `security bindings create`: grants roles to a principal.
 
 use super::{Binding, BindingArg};
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{BindingDefinition, CreateBindingRequest};
 
-/// Give somebody roles: on the cluster, in a namespace, or on topics
+/// Grant roles to a principal on the cluster, in a namespace, or on topics
 #[derive(Debug, clap::Args)]
 pub struct Create {
     #[command(flatten)]
     binding: BindingArg,
-    /// Whether it is a person or a program
-    #[arg(long, value_name = "TYPE", value_parser = words::principal_type())]
+    /// Whether the principal is a person or a program
+    #[arg(long, value_name = "TYPE", value_parser = choices::principal_type())]
     principal_type: String,
-    /// Who gets them, as their tokens name them
+    /// Name of the principal, as it appears in its tokens
     #[arg(long, value_name = "NAME")]
     principal_name: String,
-    /// Which roles; `security roles list` shows those that there are
+    /// Roles to grant; `security roles list` shows the available roles
     #[arg(long, value_name = "ROLES", value_delimiter = ',', required = true)]
     roles: Vec<String>,
 }
@@ -46,9 +46,9 @@ impl Operation for Create {
         };
         let request = CreateBindingRequest { binding: Some(binding.clone()) };
         let mut security = session.security().await?;
-        let made = call(security.create_binding(session.request(request))).await;
-        made.map_err(|status| {
-            channel::error(&format!("binding `{}` cannot be made", binding.id), &status)
+        let response = call(security.create_binding(session.request(request))).await;
+        response.map_err(|status| {
+            channel::error(&format!("binding `{}` cannot be created", binding.id), &status)
         })?;
         Ok(binding.into())
     }

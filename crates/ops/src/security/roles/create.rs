@@ -1,27 +1,27 @@
-//! `security roles create`.
+//! `security roles create`: creates or replaces a role.
 
 use super::Role;
 use crate::channel::{self, call};
+use crate::choices;
 use crate::error::OpError;
 use crate::operation::{Operation, Spec};
 use crate::session::Session;
-use crate::words;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::danube_admin::{CreateRoleRequest, RoleDefinition};
 
-/// Make a role, or set what an existing one allows everybody who has it
+/// Create a role, or replace the permissions of an existing role for every principal that has it
 #[derive(Debug, clap::Args)]
 pub struct Create {
-    /// Its name
+    /// Role name
     #[arg(value_name = "NAME")]
     name: String,
-    /// What it allows
+    /// Permissions that the role grants
     #[arg(
         long,
         value_name = "PERMISSIONS",
         value_delimiter = ',',
         required = true,
-        value_parser = words::permission()
+        value_parser = choices::permission()
     )]
     permissions: Vec<String>,
 }
@@ -40,9 +40,9 @@ impl Operation for Create {
         let role = RoleDefinition { name, permissions, system: false };
         let request = CreateRoleRequest { role: Some(role.clone()) };
         let mut security = session.security().await?;
-        let made = call(security.create_role(session.request(request))).await;
-        made.map_err(|status| {
-            channel::error(&format!("role `{}` cannot be made", role.name), &status)
+        let response = call(security.create_role(session.request(request))).await;
+        response.map_err(|status| {
+            channel::error(&format!("role `{}` cannot be created", role.name), &status)
         })?;
         Ok(role.into())
     }

@@ -1,10 +1,12 @@
-//! Goals with alternatives: which ones are already met, which alternatives remain, and in which order
-//! they are tried.
+//! Resolves the solver's disjunctions: drops those already satisfied, prunes impossible
+//! alternatives and orders the rest for the search.
 
-use super::{Branch, Found, Goal, Solver, TOO_MUCH, TOO_MUCH_WHY, better};
+use super::{
+    BUDGET_EXCEEDED, BUDGET_EXCEEDED_REASON, Branch, Goal, SolveResult, Solver, merge_unsure,
+};
 use crate::json::node::{Form, Node, TypeSet, node, not};
 
-/// Pairs of schemas that are checked for overlap in the time of one step.
+/// Number of schema pair overlap checks charged as one solver step.
 const PAIRS_PER_STEP: usize = 8;
 
 /// A goal of which one alternative has to hold.
@@ -26,15 +28,16 @@ impl Choice {
 }
 
 impl Solver<'_> {
-    /// Works on the choices that are left. An alternative that already fails with what is certain,
-    /// other choices left aside, fails with them too.
-    pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> Found {
+    /// Searches the open choices of `branch`. Alternatives that fail even without the other choices
+    /// are pruned first.
+    pub(super) fn choose(&mut self, mut branch: Branch, location: &[Goal]) -> SolveResult {
         let mut choices = std::mem::take(&mut branch.choices);
         choices.retain(|choice| !self.is_met(&choice.goal, &branch));
         if choices.is_empty() {
-            return self.settle(&branch, location);
+            return self.solve_literals(&branch, location);
         }
-        // What must not hold is the likeliest to have no alternative, which ends the search.
+        // Check negative goals first: they are the most likely to have no alternative, which ends
+        // the search.
         let mut order: Vec<usize> = (0..choices.len()).collect();
         order.sort_by_key(|at| choices[*at].goal.positive);
         let lookahead = choices.len() > 1;
@@ -44,14 +47,14 @@ impl Solver<'_> {
             let known = choice.alternatives.take();
             let Some(mut left) = known.or_else(|| self.alternatives(&choice.goal, branch.types))
             else {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             };
             left.retain(|alternative| {
                 branch.allows(alternative)
                     && !(lookahead && self.fails(alternative, &branch, location, &mut unsure))
             });
             if left.is_empty() {
-                return Found::No;
+                return SolveResult::No;
             }
             choice.alternatives = Some(left);
         }
@@ -59,17 +62,17 @@ impl Solver<'_> {
         // before them unless they leave no choice.
         choices.sort_by_key(|choice| (choice.len() > 1, !choice.goal.positive, choice.len()));
         let first = choices.remove(0);
-        let mut answer = Found::No;
+        let mut answer = SolveResult::No;
         for alternative in first.alternatives.unwrap_or_default() {
             let mut next = branch.clone();
             next.choices = choices.clone();
             match self.expand(vec![alternative], next, location) {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
             if self.work_left == 0 {
-                return better(answer, unsure.unwrap_or(TOO_MUCH_WHY), None);
+                return merge_unsure(answer, unsure.unwrap_or(BUDGET_EXCEEDED_REASON), None);
             }
         }
         answer
@@ -83,13 +86,14 @@ impl Solver<'_> {
         unsure: &mut Option<&'static str>,
     ) -> bool {
         let found = self.expand(vec![alternative.clone()], branch.clone(), location);
-        if let Found::Unsure(why, _) = found {
+        if let SolveResult::Unsure(why, _) = found {
             *unsure = Some(why);
         }
         found.is_no()
     }
 
-    /// Returns whether `goal` excludes a schema that the value cannot be in anyway.
+    /// Returns whether `goal` is a negated schema that is disjoint from `branch`, and so already
+    /// satisfied.
     fn is_met(&mut self, goal: &Goal, branch: &Branch) -> bool {
         !goal.positive
             && self.spend((branch.within.len() / PAIRS_PER_STEP) as u64)
@@ -128,7 +132,7 @@ impl Solver<'_> {
         })
     }
 
-    /// Returns the indexes of the pairs that may share a value of `types`.
+    /// Returns the index pairs of those `nodes` that may both match a value of one of `types`.
     fn overlapping(&mut self, nodes: &[Node], types: TypeSet) -> Option<Vec<(usize, usize)>> {
         let mut pairs = Vec::new();
         for (first, a) in nodes.iter().enumerate() {

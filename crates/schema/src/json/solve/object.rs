@@ -1,63 +1,65 @@
-//! Objects: schemas for names, names that must or must not be there, and things that some property
-//! has to have.
+//! Constructs a JSON object that satisfies constraints on properties, names and size.
 //!
-//! Names that the schemas spell out are tried one by one. All other names fall into classes by the
-//! patterns they match; for each class a name is looked for, and a class that fails whatever its
-//! name is does not need one.
+//! Property names that the schemas list are tried one by one. All other names are grouped into
+//! classes by the patterns they match, and a concrete name is generated only for a class that can
+//! have a value.
 
-use super::{Declared, Found, Goal, Side, Solver, TOO_MUCH, better};
-use crate::json::node::{Form, Node, Props, TypeSet, node};
+use super::{BUDGET_EXCEEDED, DeclaredProperties, Goal, Side, SolveResult, Solver, merge_unsure};
+use crate::json::node::{Form, Node, PropertySchemas, TypeSet, node};
 use crate::json::pattern::{COMPARE_MATCH_STEPS_MAX, Pattern};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Things that some property has to have.
+/// Maximum number of "some property must" requirements on one object; with more, the result is
+/// undecided.
 const NEEDS_MAX: usize = 5;
-/// Patterns that names are told apart by.
+/// Maximum number of property name patterns on one object; the search tries every combination of
+/// them.
 const PATTERNS_MAX: usize = 6;
-/// Properties that can be seen to be the same in the time of one step.
-const GLANCES_PER_STEP: u64 = 32;
-/// Properties that are added to reach a minimum.
+/// Number of cheap property comparisons or regex steps charged as one solver step.
+const COMPARISONS_PER_STEP: u64 = 32;
+/// Largest `minProperties` for which the solver builds an object.
 const FILL_MAX: u64 = 100;
 
-struct Shape<'n> {
-    boxes: Vec<(&'n Props, Side)>,
-    name_boxes: Vec<Goal>,
+struct ObjectConstraints<'n> {
+    property_schemas: Vec<(&'n PropertySchemas, Side)>,
+    name_goals: Vec<Goal>,
     required: BTreeSet<&'n str>,
     forbidden: BTreeSet<&'n str>,
     min: u64,
     max: Option<u64>,
-    needs: Vec<Need<'n>>,
-    /// Every name that is spelled out somewhere.
-    spelled: BTreeSet<&'n str>,
+    needs: Vec<PropertyRequirement<'n>>,
+    /// Every property name that the constraints mention explicitly.
+    listed_names: BTreeSet<&'n str>,
     patterns: Vec<&'n Pattern>,
-    writer_declares: Vec<Arc<Declared>>,
-    reader_declares: Vec<Arc<Declared>>,
+    writer_declares: Vec<Arc<DeclaredProperties>>,
+    reader_declares: Vec<Arc<DeclaredProperties>>,
 }
 
 #[derive(Clone, Copy)]
-enum Need<'n> {
-    /// A property that breaks this.
-    Breaks(&'n Props, Side),
-    /// A name that is not in this.
+enum PropertyRequirement<'n> {
+    /// Some property must violate these property schemas.
+    Breaks(&'n PropertySchemas, Side),
+    /// Some property name must violate this `propertyNames` schema.
     BadName(&'n Node, Side),
 }
 
-/// What has been decided of the object: a name and what its value has to meet besides the boxes.
-type Placed = BTreeMap<String, Vec<Goal>>;
+/// The properties chosen for an object so far, each with the goals for its value in addition to the
+/// property schemas.
+type ChosenProperties = BTreeMap<String, Vec<Goal>>;
 
-/// A name, or the patterns that a name without a spelling matches.
-enum Kind<'s> {
-    Spelled(&'s str),
+/// A concrete property name, or a class of unlisted names given by which patterns they match.
+enum PropertyKey<'s> {
+    Named(&'s str),
     Class(&'s [bool]),
 }
 
 impl Solver<'_> {
-    pub(super) fn object(&mut self, literals: &[Goal], location: &[Goal]) -> Found {
-        let Some(mut shape) = Shape::gather(literals) else { return Found::No };
+    pub(super) fn object(&mut self, literals: &[Goal], location: &[Goal]) -> SolveResult {
+        let Some(mut shape) = ObjectConstraints::gather(literals) else { return SolveResult::No };
         if !self.can_match_names(&shape) {
-            return Found::Unsure(
+            return SolveResult::Unsure(
                 "a property name takes too long to match against a pattern",
                 None,
             );
@@ -68,57 +70,61 @@ impl Solver<'_> {
         }
         if shape.required.iter().any(|name| shape.forbidden.contains(name) || shape.is_unused(name))
         {
-            return Found::No;
+            return SolveResult::No;
         }
         if shape.max.is_some_and(|max| shape.min.max(shape.required.len() as u64) > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         if shape.needs.len() > NEEDS_MAX {
-            return Found::Unsure("the objects are too complex to compare", None);
+            return SolveResult::Unsure("the objects are too complex to compare", None);
         }
-        let mut placed = Placed::new();
+        let mut placed = ChosenProperties::new();
         self.place_property(&shape, 0, &mut placed, literals)
     }
 
-    /// Returns whether every pattern that backtracks decides every spelled name within its limit.
-    fn can_match_names(&mut self, shape: &Shape<'_>) -> bool {
+    /// Returns whether every backtracking pattern can be matched against every listed property name
+    /// within the step limit.
+    fn can_match_names(&mut self, shape: &ObjectConstraints<'_>) -> bool {
         shape.patterns.iter().filter(|pattern| pattern.backtracks()).all(|pattern| {
-            shape.spelled.iter().all(|name| {
+            shape.listed_names.iter().all(|name| {
                 let mut left = COMPARE_MATCH_STEPS_MAX;
                 let found = pattern.is_match(name, &mut left);
-                self.spend((COMPARE_MATCH_STEPS_MAX - left) / GLANCES_PER_STEP) && found.is_some()
+                self.spend((COMPARE_MATCH_STEPS_MAX - left) / COMPARISONS_PER_STEP)
+                    && found.is_some()
             })
         })
     }
 
-    /// Gives need number `at` a property, in every way, then fills the object.
+    /// Tries each property for the requirement at index `at` and for those after it, then fills in
+    /// the object.
     fn place_property(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         literals: &[Goal],
-    ) -> Found {
+    ) -> SolveResult {
         let Some(need) = shape.needs.get(at) else {
             return self.fill_properties(shape, placed, literals);
         };
-        let mut answer = Found::No;
-        // Between two versions most properties are the same; those are passed over in a glance.
-        if let Need::Breaks(props, _) = need
-            && !self.spend(props.named.len() as u64 / GLANCES_PER_STEP)
+        let mut answer = SolveResult::No;
+        // Most properties are identical in both versions and are skipped cheaply.
+        if let PropertyRequirement::Breaks(props, _) = need
+            && !self.spend(props.named.len() as u64 / COMPARISONS_PER_STEP)
         {
-            return TOO_MUCH;
+            return BUDGET_EXCEEDED;
         }
         let mut names: BTreeSet<String> = match need {
-            // Only names that the literal spells out can break its named part; any can break the rest.
-            Need::Breaks(props, _)
+            // Without patterns or `additionalProperties`, only a listed name can violate the
+            // schema.
+            PropertyRequirement::Breaks(props, _)
                 if props.patterns.is_empty() && matches!(props.rest.form, Form::True) =>
             {
                 let named = props.named.iter().map(|(name, _)| name);
-                named.filter(|name| !shape.keeps(props, name)).cloned().collect()
+                named.filter(|name| !shape.implies_property(props, name)).cloned().collect()
             }
             _ => shape
-                .spelled
+                .listed_names
                 .iter()
                 .map(|name| (*name).to_owned())
                 .chain(placed.keys().cloned())
@@ -127,7 +133,7 @@ impl Solver<'_> {
         names.retain(|name| !shape.forbidden.contains(name.as_str()) && !shape.is_unused(name));
         for name in names {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             let found = match self.need_at(shape, need, &name) {
                 Some(alternatives) => {
@@ -136,31 +142,37 @@ impl Solver<'_> {
                 None => continue,
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
-        if let Need::Breaks(props, _) = need
+        if let PropertyRequirement::Breaks(props, _) = need
             && props.patterns.is_empty()
             && matches!(props.rest.form, Form::True)
         {
             return answer;
         }
-        match self.unspelled(shape, need, at, placed, literals) {
-            Found::Yes(value) => Found::Yes(value),
-            Found::Unsure(why, value) => better(answer, why, value),
-            Found::No => answer,
+        match self.try_unlisted_names(shape, need, at, placed, literals) {
+            SolveResult::Yes(value) => SolveResult::Yes(value),
+            SolveResult::Unsure(why, value) => merge_unsure(answer, why, value),
+            SolveResult::No => answer,
         }
     }
 
-    /// What the property `name` may do for the need: alternatives, each one goal for its value.
-    fn need_at(&mut self, shape: &Shape<'_>, need: &Need<'_>, name: &str) -> Option<Vec<Goal>> {
+    /// Returns the ways in which property `name` can meet the requirement, each as a goal for its
+    /// value; `None` if it cannot.
+    fn need_at(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        need: &PropertyRequirement<'_>,
+        name: &str,
+    ) -> Option<Vec<Goal>> {
         match need {
-            Need::Breaks(props, side) => Some(
+            PropertyRequirement::Breaks(props, side) => Some(
                 props.of_name(name).iter().map(|inner| Goal::new(inner, false, *side)).collect(),
             ),
-            Need::BadName(inner, side) => {
+            PropertyRequirement::BadName(inner, side) => {
                 let value = Value::String(name.to_owned());
                 let bad = self.meets(&value, &[Goal::new(inner, false, *side)]) != Some(false);
                 let _ = shape;
@@ -171,24 +183,24 @@ impl Solver<'_> {
 
     fn try_name(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         name: &str,
         alternatives: Vec<Goal>,
         literals: &[Goal],
-    ) -> Found {
-        let mut answer = Found::No;
+    ) -> SolveResult {
+        let mut answer = SolveResult::No;
         for goal in alternatives {
             let before = placed.get(name).cloned();
             let goals = placed.entry(name.to_owned()).or_default();
             goals.push(goal);
             let mut wanted = goals.clone();
-            wanted.extend(shape.goals_of(&Kind::Spelled(name)));
-            // The property alone first: most fail here, whatever the rest is.
+            wanted.extend(shape.goals_of(&PropertyKey::Named(name)));
+            // Solve this property alone first: most fail regardless of the other properties.
             let alone = self.solve(wanted);
             let found = if alone.is_no() {
-                Found::No
+                SolveResult::No
             } else {
                 self.place_property(shape, at + 1, placed, literals)
             };
@@ -197,33 +209,33 @@ impl Solver<'_> {
                 None => placed.remove(name),
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
     }
 
-    /// Names that no schema spells out.
-    fn unspelled(
+    /// Tries to meet the requirement with a property name that no schema lists.
+    fn try_unlisted_names(
         &mut self,
-        shape: &Shape<'_>,
-        need: &Need<'_>,
+        shape: &ObjectConstraints<'_>,
+        need: &PropertyRequirement<'_>,
         at: usize,
-        placed: &mut Placed,
+        placed: &mut ChosenProperties,
         literals: &[Goal],
-    ) -> Found {
-        if matches!(need, Need::Breaks(props, _) if shape.keeps_unspelled(props)) {
-            return Found::No;
+    ) -> SolveResult {
+        if matches!(need, PropertyRequirement::Breaks(props, _) if shape.implies_unlisted(props)) {
+            return SolveResult::No;
         }
         if shape.patterns.len() > PATTERNS_MAX {
-            return Found::Unsure("too many patterns of property names to compare", None);
+            return SolveResult::Unsure("too many patterns of property names to compare", None);
         }
-        let mut answer = Found::No;
+        let mut answer = SolveResult::No;
         for bits in 0..1_usize << shape.patterns.len() {
             if !self.spend(1) {
-                return TOO_MUCH;
+                return BUDGET_EXCEEDED;
             }
             let class: Vec<bool> =
                 (0..shape.patterns.len()).map(|at| bits >> at & 1 == 1).collect();
@@ -231,19 +243,19 @@ impl Solver<'_> {
                 continue;
             }
             let alternatives: Vec<Goal> = match need {
-                Need::Breaks(props, side) => shape
+                PropertyRequirement::Breaks(props, side) => shape
                     .of_class(props, &class)
                     .into_iter()
                     .map(|inner| Goal::new(inner, false, *side))
                     .collect(),
-                Need::BadName(_, side) => {
+                PropertyRequirement::BadName(_, side) => {
                     vec![Goal { node: node(Form::True), positive: true, side: *side }]
                 }
             };
             // Does any alternative have a value in this class at all?
             let mut alive = Vec::new();
             for goal in alternatives {
-                let mut wanted = shape.goals_of(&Kind::Class(&class));
+                let mut wanted = shape.goals_of(&PropertyKey::Class(&class));
                 wanted.push(goal.clone());
                 if !self.solve(wanted).is_no() {
                     alive.push(goal);
@@ -253,35 +265,38 @@ impl Solver<'_> {
                 continue;
             }
             let bad_name = match need {
-                Need::BadName(inner, side) => Some(Goal::new(inner, false, *side)),
-                Need::Breaks(..) => None,
+                PropertyRequirement::BadName(inner, side) => Some(Goal::new(inner, false, *side)),
+                PropertyRequirement::Breaks(..) => None,
             };
             let found = match self.fresh_name(shape, &class, bad_name, placed) {
-                Found::Yes(Value::String(name)) => {
+                SolveResult::Yes(Value::String(name)) => {
                     self.try_name(shape, at, placed, &name, alive, literals)
                 }
-                Found::No => Found::No,
-                Found::Unsure(why, _) => Found::Unsure(why, None),
-                Found::Yes(_) => Found::Unsure("a property name could not be found", None),
+                SolveResult::No => SolveResult::No,
+                SolveResult::Unsure(why, _) => SolveResult::Unsure(why, None),
+                SolveResult::Yes(_) => {
+                    SolveResult::Unsure("a property name could not be found", None)
+                }
             };
             match found {
-                Found::Yes(value) => return Found::Yes(value),
-                Found::Unsure(why, value) => answer = better(answer, why, value),
-                Found::No => {}
+                SolveResult::Yes(value) => return SolveResult::Yes(value),
+                SolveResult::Unsure(why, value) => answer = merge_unsure(answer, why, value),
+                SolveResult::No => {}
             }
         }
         answer
     }
 
-    /// A name of a class that is neither spelled out nor taken.
+    /// Generates a property name in the pattern class `class` that is neither listed in a schema
+    /// nor already used.
     fn fresh_name(
         &mut self,
-        shape: &Shape<'_>,
+        shape: &ObjectConstraints<'_>,
         class: &[bool],
         extra: Option<Goal>,
-        placed: &Placed,
-    ) -> Found {
-        let mut goals: Vec<Goal> = shape.name_boxes.clone();
+        placed: &ChosenProperties,
+    ) -> SolveResult {
+        let mut goals: Vec<Goal> = shape.name_goals.clone();
         goals.extend(extra);
         let mut add = |form: Form, positive: bool| {
             goals.push(Goal { node: node(form), positive, side: Side::Writer });
@@ -291,14 +306,14 @@ impl Solver<'_> {
             add(Form::Pattern((*pattern).clone()), *matches);
         }
         let taken: BTreeSet<&str> =
-            shape.spelled.iter().copied().chain(placed.keys().map(String::as_str)).collect();
+            shape.listed_names.iter().copied().chain(placed.keys().map(String::as_str)).collect();
         let mut taken: Vec<Value> = taken.into_iter().map(Value::from).collect();
         // "z" reads better in a witness than "a".
         if class.iter().all(|matches| !matches) && goals.len() == shape.patterns.len() + 1 {
             for name in ["z", "y", "x", "w", "v", "u"] {
                 let value = Value::from(name);
                 if !taken.contains(&value) && self.meets(&value, &goals) == Some(true) {
-                    return Found::Yes(value);
+                    return SolveResult::Yes(value);
                 }
             }
         }
@@ -307,30 +322,36 @@ impl Solver<'_> {
         self.solve(goals)
     }
 
-    /// Values for everything placed and required, and more properties where a minimum asks.
-    fn fill_properties(&mut self, shape: &Shape<'_>, placed: &Placed, literals: &[Goal]) -> Found {
+    /// Builds an object with values for all chosen and required properties, adding more to reach
+    /// `minProperties`.
+    fn fill_properties(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        placed: &ChosenProperties,
+        literals: &[Goal],
+    ) -> SolveResult {
         let mut wanted = placed.clone();
         for name in &shape.required {
             wanted.entry((*name).to_owned()).or_default();
         }
         if shape.max.is_some_and(|max| wanted.len() as u64 > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         let mut unsure = None;
         let mut entries = Map::new();
         for (name, mut goals) in wanted {
             match self.name_allowed(shape, &name) {
                 Some(true) => {}
-                Some(false) => return Found::No,
+                Some(false) => return SolveResult::No,
                 None => unsure = Some("a property name could not be judged"),
             }
-            goals.extend(shape.goals_of(&Kind::Spelled(&name)));
+            goals.extend(shape.goals_of(&PropertyKey::Named(&name)));
             match self.solve(goals) {
-                Found::No => return Found::No,
-                Found::Yes(value) => {
+                SolveResult::No => return SolveResult::No,
+                SolveResult::Yes(value) => {
                     entries.insert(name, value);
                 }
-                Found::Unsure(why, value) => {
+                SolveResult::Unsure(why, value) => {
                     unsure = Some(why);
                     entries.insert(name, value.unwrap_or(Value::Null));
                 }
@@ -338,43 +359,55 @@ impl Solver<'_> {
         }
         if (entries.len() as u64) < shape.min {
             match self.add_more(shape, &mut entries) {
-                Found::Yes(_) => {}
+                SolveResult::Yes(_) => {}
                 other => return other,
             }
         }
         let value = Value::Object(entries);
         match (unsure, self.meets(&value, literals)) {
-            (None, Some(true)) => Found::Yes(value),
-            (Some(why), _) => Found::Unsure(why, Some(value)),
-            (None, _) => self.another(shape, value, literals),
+            (None, Some(true)) => SolveResult::Yes(value),
+            (Some(why), _) => SolveResult::Unsure(why, Some(value)),
+            (None, _) => self.retry_with_extra_property(shape, value, literals),
         }
     }
 
-    /// The value is one of those that are excluded as a whole: try it with one more property.
-    fn another(&mut self, shape: &Shape<'_>, value: Value, literals: &[Goal]) -> Found {
-        let Value::Object(mut entries) = value else { return Found::No };
-        let more =
-            Shape { min: entries.len() as u64 + 1, ..shape.clone_for(entries.len() as u64 + 1) };
-        if let Found::Yes(_) = self.add_more(&more, &mut entries) {
+    /// Retries with one more property when the constructed object is excluded by a negated `enum`
+    /// or `const`.
+    fn retry_with_extra_property(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        value: Value,
+        literals: &[Goal],
+    ) -> SolveResult {
+        let Value::Object(mut entries) = value else { return SolveResult::No };
+        let more = ObjectConstraints {
+            min: entries.len() as u64 + 1,
+            ..shape.clone_for(entries.len() as u64 + 1)
+        };
+        if let SolveResult::Yes(_) = self.add_more(&more, &mut entries) {
             let value = Value::Object(entries);
             if self.meets(&value, literals) == Some(true) {
-                return Found::Yes(value);
+                return SolveResult::Yes(value);
             }
         }
-        Found::Unsure("whole objects are excluded by value", None)
+        SolveResult::Unsure("whole objects are excluded by value", None)
     }
 
-    fn add_more(&mut self, shape: &Shape<'_>, entries: &mut Map<String, Value>) -> Found {
+    fn add_more(
+        &mut self,
+        shape: &ObjectConstraints<'_>,
+        entries: &mut Map<String, Value>,
+    ) -> SolveResult {
         if shape.min > FILL_MAX {
-            return Found::Unsure("the witness would have too many properties", None);
+            return SolveResult::Unsure("the witness would have too many properties", None);
         }
         if shape.max.is_some_and(|max| shape.min > max) {
-            return Found::No;
+            return SolveResult::No;
         }
         let mut unsure = false;
-        for name in shape.spelled.clone() {
+        for name in shape.listed_names.clone() {
             if entries.len() as u64 >= shape.min {
-                return Found::Yes(Value::Null);
+                return SolveResult::Yes(Value::Null);
             }
             if entries.contains_key(name) || shape.forbidden.contains(name) || shape.is_unused(name)
             {
@@ -383,32 +416,33 @@ impl Solver<'_> {
             if self.name_allowed(shape, name) != Some(true) {
                 continue;
             }
-            match self.solve(shape.goals_of(&Kind::Spelled(name))) {
-                Found::Yes(value) => {
+            match self.solve(shape.goals_of(&PropertyKey::Named(name))) {
+                SolveResult::Yes(value) => {
                     entries.insert(name.to_owned(), value);
                 }
-                Found::Unsure(..) => unsure = true,
-                Found::No => {}
+                SolveResult::Unsure(..) => unsure = true,
+                SolveResult::No => {}
             }
         }
         for bits in 0..1_usize << shape.patterns.len().min(PATTERNS_MAX) {
             let class: Vec<bool> =
                 (0..shape.patterns.len()).map(|at| bits >> at & 1 == 1).collect();
-            let value = match self.solve(shape.goals_of(&Kind::Class(&class))) {
-                Found::Yes(value) => value,
-                Found::No => continue,
-                Found::Unsure(..) => {
+            let value = match self.solve(shape.goals_of(&PropertyKey::Class(&class))) {
+                SolveResult::Yes(value) => value,
+                SolveResult::No => continue,
+                SolveResult::Unsure(..) => {
                     unsure = true;
                     continue;
                 }
             };
             while (entries.len() as u64) < shape.min {
-                let taken: Placed = entries.keys().map(|name| (name.clone(), Vec::new())).collect();
+                let taken: ChosenProperties =
+                    entries.keys().map(|name| (name.clone(), Vec::new())).collect();
                 match self.fresh_name(shape, &class, None, &taken) {
-                    Found::Yes(Value::String(name)) => {
+                    SolveResult::Yes(Value::String(name)) => {
                         entries.insert(name, value.clone());
                     }
-                    Found::No => break,
+                    SolveResult::No => break,
                     _ => {
                         unsure = true;
                         break;
@@ -417,29 +451,32 @@ impl Solver<'_> {
             }
         }
         match (entries.len() as u64 >= shape.min, unsure || shape.patterns.len() > PATTERNS_MAX) {
-            (true, _) => Found::Yes(Value::Null),
-            (false, true) => Found::Unsure("the number of properties could not be compared", None),
-            (false, false) => Found::No,
+            (true, _) => SolveResult::Yes(Value::Null),
+            (false, true) => {
+                SolveResult::Unsure("the number of properties could not be compared", None)
+            }
+            (false, false) => SolveResult::No,
         }
     }
 
-    fn name_allowed(&mut self, shape: &Shape<'_>, name: &str) -> Option<bool> {
-        self.meets(&Value::String(name.to_owned()), &shape.name_boxes)
+    fn name_allowed(&mut self, shape: &ObjectConstraints<'_>, name: &str) -> Option<bool> {
+        self.meets(&Value::String(name.to_owned()), &shape.name_goals)
     }
 }
 
-impl<'n> Shape<'n> {
-    /// `None` when no object will do.
-    fn gather(literals: &'n [Goal]) -> Option<Shape<'n>> {
-        let mut shape = Shape {
-            boxes: Vec::new(),
-            name_boxes: Vec::new(),
+impl<'n> ObjectConstraints<'n> {
+    /// Collects the object constraints from `literals`. Returns `None` if no object can satisfy
+    /// them.
+    fn gather(literals: &'n [Goal]) -> Option<ObjectConstraints<'n>> {
+        let mut shape = ObjectConstraints {
+            property_schemas: Vec::new(),
+            name_goals: Vec::new(),
             required: BTreeSet::new(),
             forbidden: BTreeSet::new(),
             min: 0,
             max: None,
             needs: Vec::new(),
-            spelled: BTreeSet::new(),
+            listed_names: BTreeSet::new(),
             patterns: Vec::new(),
             writer_declares: Vec::new(),
             reader_declares: Vec::new(),
@@ -451,22 +488,24 @@ impl<'n> Shape<'n> {
                 (Form::MaxProps(len), true) => shape.lower(*len),
                 (Form::MaxProps(len), false) => shape.min = shape.min.max(len.saturating_add(1)),
                 (Form::Required(name), positive) => {
-                    shape.spelled.insert(name);
+                    shape.listed_names.insert(name);
                     let set = if positive { &mut shape.required } else { &mut shape.forbidden };
                     set.insert(name.as_str());
                 }
                 (Form::Props(props), true) => {
                     shape.mention(props);
-                    shape.boxes.push((props, goal.side));
+                    shape.property_schemas.push((props, goal.side));
                 }
                 (Form::Props(props), false) => {
                     shape.mention(props);
-                    shape.needs.push(Need::Breaks(props, goal.side));
+                    shape.needs.push(PropertyRequirement::Breaks(props, goal.side));
                 }
                 (Form::Names(inner), true) => {
-                    shape.name_boxes.push(Goal::new(inner, true, goal.side))
+                    shape.name_goals.push(Goal::new(inner, true, goal.side))
                 }
-                (Form::Names(inner), false) => shape.needs.push(Need::BadName(inner, goal.side)),
+                (Form::Names(inner), false) => {
+                    shape.needs.push(PropertyRequirement::BadName(inner, goal.side))
+                }
                 _ => {}
             }
         }
@@ -477,8 +516,8 @@ impl<'n> Shape<'n> {
         self.max = Some(self.max.map_or(len, |known| known.min(len)));
     }
 
-    fn mention(&mut self, props: &'n Props) {
-        self.spelled.extend(props.named.iter().map(|(name, _)| name.as_str()));
+    fn mention(&mut self, props: &'n PropertySchemas) {
+        self.listed_names.extend(props.named.iter().map(|(name, _)| name.as_str()));
         for (pattern, _) in &props.patterns {
             if !self.patterns.iter().any(|known| known.text == pattern.text) {
                 self.patterns.push(pattern);
@@ -486,33 +525,33 @@ impl<'n> Shape<'n> {
         }
     }
 
-    fn clone_for(&self, min: u64) -> Shape<'n> {
-        Shape {
-            boxes: self.boxes.clone(),
-            name_boxes: self.name_boxes.clone(),
+    fn clone_for(&self, min: u64) -> ObjectConstraints<'n> {
+        ObjectConstraints {
+            property_schemas: self.property_schemas.clone(),
+            name_goals: self.name_goals.clone(),
             required: self.required.clone(),
             forbidden: self.forbidden.clone(),
             min,
             max: self.max,
             needs: Vec::new(),
-            spelled: self.spelled.clone(),
+            listed_names: self.listed_names.clone(),
             patterns: self.patterns.clone(),
             writer_declares: self.writer_declares.clone(),
             reader_declares: self.reader_declares.clone(),
         }
     }
 
-    /// What the boxes ask of the value of a property.
-    fn goals_of(&self, kind: &Kind<'_>) -> Vec<Goal> {
+    /// Returns the goals that the object's property schemas impose on the value of one property.
+    fn goals_of(&self, kind: &PropertyKey<'_>) -> Vec<Goal> {
         let mut goals = Vec::new();
-        for (props, side) in &self.boxes {
+        for (props, side) in &self.property_schemas {
             match kind {
-                Kind::Spelled(name) => {
+                PropertyKey::Named(name) => {
                     goals.extend(
                         props.of_name(name).iter().map(|inner| Goal::new(inner, true, *side)),
                     );
                 }
-                Kind::Class(class) => {
+                PropertyKey::Class(class) => {
                     goals.extend(
                         self.of_class(props, class)
                             .into_iter()
@@ -524,25 +563,27 @@ impl<'n> Shape<'n> {
         goals
     }
 
-    /// Whether some box has for this name the very node that is to be broken.
-    fn keeps(&self, props: &Props, name: &str) -> bool {
+    /// Returns whether the object must already satisfy the same schema for `name` as `props` has,
+    /// so that this property cannot violate `props`.
+    fn implies_property(&self, props: &PropertySchemas, name: &str) -> bool {
         let Some(wanted) = props.named(name) else { return false };
-        self.boxes.iter().any(|(known, _)| match known.named(name) {
+        self.property_schemas.iter().any(|(known, _)| match known.named(name) {
             Some(inner) => inner.id == wanted.id,
             None => known.patterns.is_empty() && known.rest.id == wanted.id,
         })
     }
 
-    /// Returns whether some box asks the same of names without a spelling as `props` does.
-    fn keeps_unspelled(&self, props: &Props) -> bool {
+    /// Returns whether the object must already satisfy the same constraints on unlisted names as
+    /// `props` has.
+    fn implies_unlisted(&self, props: &PropertySchemas) -> bool {
         let key = |(pattern, inner): &(Pattern, Node)| (Arc::clone(&pattern.text), inner.id);
-        self.boxes.iter().any(|(known, _)| {
+        self.property_schemas.iter().any(|(known, _)| {
             known.rest.id == props.rest.id
                 && known.patterns.iter().map(key).eq(props.patterns.iter().map(key))
         })
     }
 
-    fn of_class<'p>(&self, props: &'p Props, class: &[bool]) -> Vec<&'p Node> {
+    fn of_class<'p>(&self, props: &'p PropertySchemas, class: &[bool]) -> Vec<&'p Node> {
         let mut nodes: Vec<&Node> = Vec::new();
         for (pattern, inner) in &props.patterns {
             let at = self.patterns.iter().position(|known| known.text == pattern.text);
@@ -556,7 +597,8 @@ impl<'n> Shape<'n> {
         nodes
     }
 
-    /// The lenient level: only the reader declares it, and the writer leaves its objects open.
+    /// Returns whether the lenient level assumes that the writer never sends `name`: only the
+    /// reader declares it, and the writer allows additional properties.
     fn is_unused(&self, name: &str) -> bool {
         self.reader_declares.iter().any(|declared| declared.has(name))
             && !self.writer_declares.iter().any(|declared| declared.has(name))
@@ -564,7 +606,7 @@ impl<'n> Shape<'n> {
     }
 
     fn is_class_unused(&self, class: &[bool]) -> bool {
-        let declared_by = |by: &[Arc<Declared>]| {
+        let declared_by = |by: &[Arc<DeclaredProperties>]| {
             self.patterns.iter().zip(class).any(|(pattern, matches)| {
                 *matches
                     && by.iter().any(|declared| {
@@ -577,12 +619,12 @@ impl<'n> Shape<'n> {
             && self.writer_is_open()
     }
 
-    /// Whether the writer says nothing of the names that it does not declare.
+    /// Returns whether the writer schema leaves undeclared properties unconstrained.
     fn writer_is_open(&self) -> bool {
-        self.boxes
+        self.property_schemas
             .iter()
             .filter(|(_, side)| *side == Side::Writer)
             .all(|(props, _)| matches!(props.rest.form, Form::True))
-            && self.name_boxes.iter().all(|goal| goal.side != Side::Writer)
+            && self.name_goals.iter().all(|goal| goal.side != Side::Writer)
     }
 }

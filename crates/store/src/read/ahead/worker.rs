@@ -1,150 +1,149 @@
-//! The thread that reads what is to come.
-//!
-//! Law: there are never more buffers than were made; each is either free, on its way, or held by
-//! whoever reads.
+//! The read-ahead thread and its fixed pool of buffers.
 
 use crate::disk::UncachedFile;
-use crate::disk::large::{LARGE_BYTES, Large};
+use crate::disk::huge_page::{HUGE_PAGE_BYTES, HugePageBuffer};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{Builder, JoinHandle};
 
-/// Buffers: two that what is read may lie in, and two on their way.
+/// Number of read-ahead buffers: two that the current read may span, and two in flight.
 const BUFFERS: usize = 4;
 
-/// What is to be read.
-pub(super) struct Wanted {
-    /// By whom.
+/// A request for one direct read.
+pub(super) struct DirectRead {
+    /// Id of the read-ahead stream that submitted the request.
     pub stream: u64,
-    /// From what.
     pub file: Arc<dyn UncachedFile>,
-    /// From which byte on.
+    /// File offset of the read.
     pub at: u64,
-    /// How many.
     pub len: usize,
 }
 
-/// What was read.
-pub(super) struct Window {
-    /// For whom.
+/// A buffer with the result of one direct read.
+pub(super) struct ReadAheadWindow {
+    /// Id of the read-ahead stream that submitted the read.
     pub stream: u64,
-    /// From which byte on.
+    /// File offset of the first byte.
     pub at: u64,
     len: usize,
-    buffer: Large,
-    /// What the disk said.
+    buffer: HugePageBuffer,
+    /// The number of bytes read, or the I/O error.
     outcome: io::Result<usize>,
 }
 
-impl Window {
-    fn read(Wanted { stream, file, at, len }: Wanted, mut buffer: Large) -> Window {
+impl ReadAheadWindow {
+    fn read(
+        DirectRead { stream, file, at, len }: DirectRead,
+        mut buffer: HugePageBuffer,
+    ) -> ReadAheadWindow {
         let outcome = file.read_at(at, buffer.bytes_mut(len));
-        Window { stream, at, len, buffer, outcome }
+        ReadAheadWindow { stream, at, len, buffer, outcome }
     }
 
-    /// Byte behind it.
+    /// Returns the file offset of the end of the window.
     pub fn end(&self) -> u64 {
         self.at + self.len as u64
     }
 
-    /// Whether all of it is there.
-    pub fn is_whole(&self) -> bool {
+    /// Returns whether the read succeeded in full.
+    pub fn is_complete(&self) -> bool {
         self.outcome.as_ref().is_ok_and(|filled| *filled == self.len)
     }
 
-    /// Its bytes.
     pub fn bytes(&self) -> &[u8] {
         self.buffer.bytes(self.len)
     }
 }
 
-/// Most bytes of a window.
-pub(super) const WINDOW_MAX: u64 = LARGE_BYTES as u64;
+/// Maximum size of one direct read in bytes.
+pub(super) const WINDOW_MAX: u64 = HUGE_PAGE_BYTES as u64;
 
-/// Reads windows, in the order in which they were wanted.
-pub(super) struct Worker {
-    free: Vec<Large>,
-    on_their_way: usize,
-    by: By,
+/// Performs direct reads in the order in which they are submitted.
+pub(super) struct ReadAheadWorker {
+    free: Vec<HugePageBuffer>,
+    in_flight: usize,
+    executor: Executor,
 }
 
-enum By {
+enum Executor {
     Thread {
-        wanted: Option<SyncSender<(Wanted, Large)>>,
-        read: Receiver<Window>,
+        requests: Option<SyncSender<(DirectRead, HugePageBuffer)>>,
+        read: Receiver<ReadAheadWindow>,
         thread: Option<JoinHandle<()>>,
     },
-    /// Whoever asks, where there are no threads.
-    Caller(VecDeque<Window>),
+    /// Reads run on the submitting thread; used when background threads are disabled.
+    Caller(VecDeque<ReadAheadWindow>),
 }
 
-impl Worker {
-    /// One with its buffers, and a thread if `background`.
+impl ReadAheadWorker {
+    /// Allocates the buffers and, if `background` is set, spawns the thread.
     ///
     /// # Errors
-    /// When there is no memory for it, or no thread.
-    pub fn begin(background: bool) -> io::Result<Worker> {
-        let free = (0..BUFFERS).map(|_| Large::new()).collect::<io::Result<_>>()?;
+    /// Fails if allocation or spawning fails.
+    pub fn begin(background: bool) -> io::Result<ReadAheadWorker> {
+        let free = (0..BUFFERS).map(|_| HugePageBuffer::new()).collect::<io::Result<_>>()?;
         let by = if background {
-            let (wanted, todo) = sync_channel::<(Wanted, Large)>(BUFFERS);
+            let (wanted, todo) = sync_channel::<(DirectRead, HugePageBuffer)>(BUFFERS);
             let (done, read) = sync_channel(BUFFERS);
             let work = move || {
-                for (wanted, buffer) in todo {
-                    if done.send(Window::read(wanted, buffer)).is_err() {
+                for (request, buffer) in todo {
+                    if done.send(ReadAheadWindow::read(request, buffer)).is_err() {
                         break;
                     }
                 }
             };
             let thread = Builder::new().name("journal-ahead".into()).spawn(work)?;
-            By::Thread { wanted: Some(wanted), read, thread: Some(thread) }
+            Executor::Thread { requests: Some(wanted), read, thread: Some(thread) }
         } else {
-            By::Caller(VecDeque::new())
+            Executor::Caller(VecDeque::new())
         };
-        Ok(Worker { free, on_their_way: 0, by })
+        Ok(ReadAheadWorker { free, in_flight: 0, executor: by })
     }
 
-    /// Whether anything can be asked for.
-    pub fn has_room(&self) -> bool {
+    /// Returns whether a buffer is free for another read.
+    pub fn has_free_buffer(&self) -> bool {
         !self.free.is_empty()
     }
 
-    /// Asks for `wanted`, if there is room for it.
-    pub fn ask(&mut self, wanted: Wanted) {
+    /// Submits a read. Does nothing if no buffer is free.
+    pub fn submit(&mut self, request: DirectRead) {
         let Some(buffer) = self.free.pop() else { return };
-        match &mut self.by {
-            By::Caller(read) => read.push_back(Window::read(wanted, buffer)),
-            By::Thread { wanted: to, .. } => {
-                // There is room for as many as there are buffers; a thread that is gone is told by `next`.
+        match &mut self.executor {
+            Executor::Caller(read) => read.push_back(ReadAheadWindow::read(request, buffer)),
+            Executor::Thread { requests: to, .. } => {
+                // The channel has a slot per buffer, so this never blocks. `next` detects a dead
+                // thread.
                 if let Some(to) = to {
-                    let _ = to.send((wanted, buffer));
+                    let _ = to.send((request, buffer));
                 }
             }
         }
-        self.on_their_way += 1;
+        self.in_flight += 1;
     }
 
-    /// Waits for what was asked for first; `None` if nothing is on its way, or the thread is gone.
-    pub fn next(&mut self) -> Option<Window> {
-        self.on_their_way = self.on_their_way.checked_sub(1)?;
-        match &mut self.by {
-            By::Caller(read) => read.pop_front(),
-            By::Thread { read, .. } => read.recv().ok(),
+    /// Waits for the oldest submitted read. Returns `None` if none is in flight or the thread has
+    /// exited.
+    pub fn next(&mut self) -> Option<ReadAheadWindow> {
+        self.in_flight = self.in_flight.checked_sub(1)?;
+        match &mut self.executor {
+            Executor::Caller(read) => read.pop_front(),
+            Executor::Thread { read, .. } => read.recv().ok(),
         }
     }
 
-    /// Takes a window back.
-    pub fn give_back(&mut self, window: Window) {
+    /// Returns a window's buffer to the pool.
+    pub fn release(&mut self, window: ReadAheadWindow) {
         self.free.push(window.buffer);
     }
 }
 
-impl Drop for Worker {
+impl Drop for ReadAheadWorker {
     fn drop(&mut self) {
-        if let By::Thread { wanted, thread, .. } = &mut self.by {
+        if let Executor::Thread { requests: wanted, thread, .. } = &mut self.executor {
             drop(wanted.take());
-            // It ends with what is on its way; what it has read is of use to nobody.
+            // The thread exits after its in-flight reads, whose results are discarded.
             let _ = thread.take().map(JoinHandle::join);
         }
     }

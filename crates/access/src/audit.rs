@@ -1,0 +1,128 @@
+//! The queue of the audit log, which records administrative changes and denied calls.
+//!
+//! A call submits an entry and waits until it is stored. One task appends the entries to the audit
+//! topic, which clients may read but not write. [`danube_keys::Chain`] defines the tamper-evident
+//! format.
+//!
+//! Invariant: no administrative change starts while the audit log is known to be unwritable.
+//! Denials above a rate limit are only counted, so they cannot fill the disk.
+
+use danube_core::{Fault, WallMs};
+use danube_keys::AuditEntry;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::sync::{mpsc, oneshot};
+
+/// Capacity of the queue of audit entries that wait to be written.
+const QUEUED_ENTRIES_MAX: usize = 1_024;
+/// Maximum number of denials per second that get their own audit entry.
+const DENIALS_MAX: u32 = 20;
+
+/// An audit entry and the sender for the result of its write.
+type AuditWrite = (AuditEntry, oneshot::Sender<Result<(), Fault>>);
+
+/// The handle through which calls submit entries to the audit log.
+pub struct Audit {
+    entries: mpsc::Sender<AuditWrite>,
+
+    denials: Mutex<Denials>,
+    /// Whether the most recent write to the audit log failed.
+    is_failing: Arc<AtomicBool>,
+}
+
+/// The writer's end of an [`Audit`].
+pub struct AuditQueue {
+    /// Entries to write, each with the sender for the result of its write.
+    pub entries: mpsc::Receiver<AuditWrite>,
+    /// To be set by the writer while its last write has failed.
+    pub is_failing: Arc<AtomicBool>,
+}
+
+/// Rate limiter for the audit entries of denied calls.
+#[derive(Default)]
+struct Denials {
+    second: u64,
+    written: u32,
+    missed: u64,
+}
+
+impl Denials {
+    /// Returns the number of denials skipped since the last logged one, or `None` if the denial at
+    /// `now` exceeds the rate limit.
+    fn take(&mut self, now: WallMs) -> Option<u64> {
+        if self.second != now.0 / 1_000 {
+            (self.second, self.written) = (now.0 / 1_000, 0);
+        }
+        if self.written == DENIALS_MAX {
+            self.missed += 1;
+            return None;
+        }
+        self.written += 1;
+        Some(std::mem::take(&mut self.missed))
+    }
+}
+
+impl Audit {
+    /// Returns the end for callers and the end for the task that writes the audit topic.
+    pub fn new() -> (Audit, AuditQueue) {
+        let (tx, rx) = mpsc::channel(QUEUED_ENTRIES_MAX);
+        let is_failing = Arc::new(AtomicBool::new(false));
+        let queue = AuditQueue { entries: rx, is_failing: Arc::clone(&is_failing) };
+        (Audit { entries: tx, denials: Mutex::default(), is_failing }, queue)
+    }
+
+    /// Writes a denial to the audit log and waits for the write. Above the rate limit, only counts
+    /// it.
+    pub(crate) async fn denied(&self, entry: AuditEntry) {
+        let missed = self.denials.lock().take(entry.at);
+        if let Some(missed) = missed
+            && let Err(fault) = self.write(AuditEntry { missed, ..entry }).await
+        {
+            tracing::error!(%fault, "cannot write a denied request to the audit log");
+        }
+    }
+
+    /// Queues a denial for the audit log without waiting. Only counts it if the queue is full or
+    /// the rate limit is exceeded.
+    pub(crate) fn denied_without_waiting(&self, entry: AuditEntry) {
+        let mut denials = self.denials.lock();
+        let Some(missed) = denials.take(entry.at) else { return };
+        let (written, _) = oneshot::channel();
+        if self.entries.try_send((AuditEntry { missed, ..entry }, written)).is_err() {
+            denials.missed += missed + 1;
+        }
+    }
+
+    /// Writes an audit entry and waits until it is as durable as the audit topic is configured to
+    /// be.
+    ///
+    /// # Errors
+    /// The write error, or `Retry` if the broker is stopping.
+    pub(crate) async fn write(&self, entry: AuditEntry) -> Result<(), Fault> {
+        let (written, answer) = oneshot::channel();
+        let stopping = || Fault::retry("the broker is stopping; try again");
+        self.entries.send((entry, written)).await.map_err(|_| stopping())?;
+        answer.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    /// Returns whether the most recent write to the audit log failed.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failing.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_denials_is_counted_and_not_written() {
+        let mut denials = Denials::default();
+        let taken: Vec<_> = (0..50).map(|_| denials.take(WallMs(7_100))).collect();
+        assert_eq!(taken.iter().filter(|line| **line == Some(0)).count(), DENIALS_MAX as usize);
+        assert_eq!(denials.take(WallMs(8_000)), Some(30));
+        assert_eq!(denials.take(WallMs(8_001)), Some(0));
+    }
+}

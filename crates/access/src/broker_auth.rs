@@ -1,0 +1,42 @@
+//! Authenticates calls that claim to come from another broker of the cluster.
+
+use crate::peer::Peer;
+use axum::http::HeaderMap;
+use danube_broker_telemetry::Clock;
+use danube_core::{Fault, FaultKind};
+use danube_keys::{BrokerTrust, PeerAuthError};
+use danube_wire::peer::HANDED_ON;
+
+/// Verifies the TLS certificate and the identity header of another broker. If the cluster has no
+/// authentication, accepts every caller.
+pub struct BrokerAuth(Option<BrokerTrust>);
+
+impl BrokerAuth {
+    pub fn new(trust: Option<BrokerTrust>) -> BrokerAuth {
+        BrokerAuth(trust)
+    }
+
+    /// Checks that the caller is a broker of this cluster. Success is cached for the connection.
+    ///
+    /// # Errors
+    /// `Unauthenticated`, with the reason.
+    pub fn admit(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<(), Fault> {
+        let Some(trust) = &self.0 else { return Ok(()) };
+        let peer = peer.ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
+        if !peer.is_broker() {
+            let header =
+                headers.get(HANDED_ON).and_then(|header| header.to_str().ok()).unwrap_or_default();
+            trust.check(peer.certificates(), header, Clock::wall()).map_err(no_broker)?;
+            peer.calls_as_broker();
+        }
+        Ok(())
+    }
+}
+
+/// Builds the `Unauthenticated` error for a caller that falsely claims to be a broker.
+pub(crate) fn no_broker(why: PeerAuthError) -> Fault {
+    Fault::new(
+        FaultKind::Unauthenticated,
+        format!("the caller is not a broker of this cluster: {why}"),
+    )
+}

@@ -1,0 +1,147 @@
+//! The identity of a caller, used to attribute changes and to filter responses.
+//!
+//! A self-reported name proves nothing, so it is recorded with the caller's IP address. A name from
+//! a token is authenticated.
+
+use super::AccessControl;
+use super::StreamAuthorization;
+use super::about::About;
+use crate::peer::{Connection, Peer};
+use danube_catalog::Catalog;
+use danube_catalog::access::Permission;
+use danube_core::NodeId;
+use danube_core::{Fault, NamespaceName, TopicName};
+use danube_keys::TokenClaims;
+use danube_wire::peer::CLIENT_CONNECTION;
+use std::sync::Arc;
+use tonic::Request;
+
+/// Header in which Danube's own tools report their user's name.
+const ACTOR_HEADER: &str = "x-danube-actor";
+/// Header by which a client declares that it uses the native protocol.
+const NATIVE_HEADER: &str = "x-danube-native";
+/// Maximum length of a self-reported user name in characters; longer names are truncated.
+const ACTOR_LEN_MAX: usize = 64;
+
+/// The identity and connection of the client that made a call.
+#[derive(Debug, Clone, Default)]
+pub struct Caller {
+    who: Option<TokenClaims>,
+    name: Option<String>,
+    /// Brokers that did not respond, whose topics this broker reports on in their place.
+    pub answers_for: Option<UnresponsiveBrokers>,
+    /// Whether the client uses the native protocol and so follows redirects to a topic's owner.
+    pub is_native: bool,
+    /// The connection that the call arrived on; `None` for an in-process call.
+    pub peer: Option<Peer>,
+    /// The id of the client's own connection, even if another broker forwarded the call.
+    pub connection: Option<Connection>,
+}
+
+impl Caller {
+    /// Extracts the caller of `request`; `who` is its verified token.
+    pub fn of<T>(request: &Request<T>, who: Option<TokenClaims>) -> Caller {
+        let actor = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
+        let name = match &who {
+            Some(who) => Some(who.principal.to_string()),
+            None => actor.and_then(cleaned),
+        };
+        let is_native = request.metadata().contains_key(NATIVE_HEADER);
+        let answers_for = request.extensions().get().cloned();
+        let peer: Option<Peer> = request.extensions().get().cloned();
+        let forwarded = request
+            .metadata()
+            .get(CLIENT_CONNECTION)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let connection = forwarded.map(Connection).or(peer.as_ref().map(Peer::connection));
+        Caller { who, name, is_native, answers_for, peer, connection }
+    }
+
+    /// Formats the caller for a history entry as "name from address". Uses `claimed_name` if the
+    /// caller has no name.
+    pub fn by(&self, claimed_name: &str) -> String {
+        let name = self.name.clone().or_else(|| cleaned(claimed_name));
+        match (name, self.peer.as_ref().map(|peer| peer.address().ip())) {
+            (Some(name), Some(address)) => format!("{name} from {address}"),
+            (Some(name), None) => name,
+            (None, Some(address)) => address.to_string(),
+            (None, None) => "unknown".to_owned(),
+        }
+    }
+
+    /// Returns the caller's verified token; `None` if authentication is off.
+    pub fn token(&self) -> Option<&TokenClaims> {
+        self.who.as_ref()
+    }
+
+    /// Returns whether a response may reveal to the caller that `topic` exists.
+    pub fn sees(&self, control: &AccessControl, view: &Catalog, topic: &TopicName) -> bool {
+        let about = || About::Topic(topic.clone());
+        self.who.as_ref().is_none_or(|who| control.may(view, who, Permission::Lookup, &about()))
+    }
+
+    /// Returns whether a response may reveal that `namespace` exists.
+    pub fn sees_namespace(
+        &self,
+        control: &AccessControl,
+        view: &Catalog,
+        namespace: &NamespaceName,
+    ) -> bool {
+        let sees = |who: &TokenClaims| {
+            control.is_super_admin(who) || view.may_see_namespace(&who.principal, namespace)
+        };
+        self.who.as_ref().is_none_or(sees)
+    }
+
+    /// Checks an additional permission on `topic` that a handler finds it needs after the call was
+    /// admitted.
+    ///
+    /// # Errors
+    /// `Denied`, with instructions for granting the permission.
+    pub fn check(
+        &self,
+        control: &AccessControl,
+        permission: Permission,
+        topic: &TopicName,
+    ) -> Result<(), Fault> {
+        let Some(who) = &self.who else { return Ok(()) };
+        control.authorize(&control.catalog.view(), who, permission, &About::Topic(topic.clone()))
+    }
+
+    /// Converts the caller into the authorization state of a long-lived stream.
+    pub fn pass(self) -> StreamAuthorization {
+        StreamAuthorization::new(self.who, self.peer)
+    }
+}
+
+fn cleaned(name: &str) -> Option<String> {
+    let name: String =
+        name.trim().chars().filter(|c| !c.is_control()).take(ACTOR_LEN_MAX).collect();
+    (!name.is_empty()).then_some(name)
+}
+
+/// Request extension that lists unresponsive brokers, whose topics the receiving broker reports on
+/// in their place. It is never forwarded.
+#[derive(Debug, Clone)]
+pub struct UnresponsiveBrokers(pub Arc<[NodeId]>);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_written_down_with_its_address() {
+        let mut request = Request::new(());
+        assert_eq!(Caller::of(&request, None).by(""), "unknown");
+        assert_eq!(Caller::of(&request, None).by("danube-py"), "danube-py");
+        request.metadata_mut().insert(ACTOR_HEADER, "ann".parse().expect("text"));
+        request.extensions_mut().insert(Peer::new(
+            "10.0.0.7:4711".parse().expect("an address"),
+            false,
+            Vec::new(),
+        ));
+        let caller = Caller::of(&request, None);
+        assert_eq!(caller.by("danube-py"), "ann from 10.0.0.7");
+        assert_eq!(Caller { name: None, ..caller }.by("\n"), "10.0.0.7");
+    }
+}

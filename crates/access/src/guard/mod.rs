@@ -1,0 +1,437 @@
+//! Authentication and authorization of every call, before its handler runs.
+//!
+//! The token identifies the caller, the [access table](danube_catalog::access) gives the required
+//! permission, and the request names the [resource](about). Without a token key, all checks are
+//! skipped.
+//!
+//! Invariant: a call that no role binding allows is denied before any lookup, so the denial does
+//! not reveal whether the resource exists.
+
+mod about;
+mod caller;
+mod changes;
+mod pass;
+
+pub use caller::{Caller, UnresponsiveBrokers};
+pub use pass::StreamAuthorization;
+
+use crate::audit::Audit;
+use crate::broker_auth::{BrokerAuth, no_broker};
+use crate::options::SecurityOptions;
+use crate::peer::Peer;
+use crate::quota::Quotas;
+use about::About;
+pub use about::Names;
+use axum::http::HeaderMap;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use danube_broker_node::CatalogClient;
+use danube_broker_telemetry::Clock;
+use danube_catalog::Catalog;
+use danube_catalog::access::{self, Access, Permission, Resource};
+use danube_core::{Fault, FaultKind, TopicName};
+use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
+use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
+use danube_wire::status::{code_name, to_status};
+use std::sync::Arc;
+use tonic::Extensions;
+use tonic::metadata::MetadataMap;
+
+/// Access rule of the unary publish RPC, which counts against the publish quota.
+const SEND: Access = access::of_method("ProducerService", "send_message");
+/// Access rule of the RPC that opens a native session.
+const SESSION: Access = access::of_method("Stream", "session");
+
+/// Authenticates and authorizes calls, enforces quotas, and records denials in the audit log.
+pub struct AccessControl {
+    catalog: CatalogClient,
+    clock: Clock,
+    security: SecurityOptions,
+    quotas: Arc<Quotas>,
+    audit: Audit,
+    /// Verifies calls that another broker has forwarded. `None` on a standalone broker.
+    brokers: Option<Arc<BrokerAuth>>,
+}
+
+/// A call that passed authentication and authorization.
+#[derive(Default)]
+pub struct Admitted {
+    /// The caller's verified token; `None` if authentication is off.
+    pub who: Option<TokenClaims>,
+    /// The audit entry to write when the call completes; only for administrative calls.
+    entry: Option<AuditEntry>,
+}
+
+/// The inputs for authorizing a call. The type is not generic, so the authorization code is
+/// compiled once for all RPCs.
+pub struct Question<'a> {
+    headers: &'a HeaderMap,
+    peer: Option<&'a Peer>,
+    about: Result<About, Fault>,
+    besides: Result<Option<(Permission, TopicName)>, Fault>,
+}
+
+impl Question<'_> {
+    /// Extracts the authorization inputs from a gRPC request. Returns `None` if authentication is
+    /// off.
+    pub fn of<'a, R: Names>(
+        control: &AccessControl,
+        request: &'a tonic::Request<R>,
+    ) -> Option<Question<'a>> {
+        control.security.tokens.as_ref()?;
+        Some(Question {
+            headers: request.metadata().as_ref(),
+            peer: request.extensions().get(),
+            about: request.get_ref().about(&control.catalog.view()),
+            besides: request.get_ref().besides(),
+        })
+    }
+
+    /// Extracts the authorization inputs from an HTTP request that needs a cluster-wide permission.
+    /// Returns `None` if authentication is off.
+    pub fn of_page<'a>(control: &AccessControl, request: &'a Parts) -> Option<Question<'a>> {
+        control.security.tokens.as_ref()?;
+        Some(Question {
+            headers: &request.headers,
+            peer: request.extensions.get(),
+            about: Ok(About::Cluster),
+            besides: Ok(None),
+        })
+    }
+}
+
+/// Authenticates and authorizes a call, and records a denial in the audit log.
+///
+/// # Errors
+/// `Unauthenticated` without a valid token, `Denied` without the permission, `Exhausted` over a
+/// quota, and `Invalid` if an authorized caller gives a malformed name.
+pub async fn admit(
+    control: &AccessControl,
+    access: &'static Access,
+    question: Option<Question<'_>>,
+) -> Result<Admitted, Fault> {
+    let Some(Question { headers, peer, about, besides }) = question else {
+        return Ok(Admitted::default());
+    };
+    let who = control.identify(headers, peer);
+    let view = control.catalog.view();
+    let on = about.as_ref().unwrap_or(&About::Unknown);
+    let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| {
+        let Some(who) = who.as_ref().filter(|_| access.resource != Resource::Caller) else {
+            return Ok(());
+        };
+        control.authorize(&view, who, access.permission, on)?;
+        on.check(access)?;
+        about.clone()?;
+        if access.call == SEND.call {
+            control.quotas.publish(&who.principal, control.clock.now(), 1)?;
+        }
+        match besides? {
+            Some((permission, topic)) => {
+                control.authorize(&view, who, permission, &About::Topic(topic))
+            }
+            None => Ok(()),
+        }
+    });
+    let who = who.unwrap_or_default();
+    let entry = || entry(control, access.call, who.as_ref(), origin(headers, peer), on);
+    match allowed {
+        Ok(()) => {
+            let entry = access.is_administration().then(entry);
+            Ok(Admitted { who, entry })
+        }
+        Err(fault) => Err(denied(control, entry(), fault).await),
+    }
+}
+
+/// Authenticates and authorizes the opening of a native session. Operations within it are
+/// authorized separately.
+///
+/// # Errors
+/// As [`admit`].
+pub fn admit_session(
+    control: &AccessControl,
+    request: &Parts,
+) -> Result<StreamAuthorization, Fault> {
+    let peer = request.extensions.get::<Peer>();
+    let who = control.identify(&request.headers, peer);
+    let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| match who {
+        Some(who) => {
+            control.authorize(&control.catalog.view(), who, SESSION.permission, &About::Unknown)
+        }
+        None => Ok(()),
+    });
+    let pass = StreamAuthorization::new(who.unwrap_or_default(), peer.cloned());
+    match allowed {
+        Ok(()) => Ok(pass),
+        Err(fault) => Err(pass.refused(control, &About::Unknown, fault)),
+    }
+}
+
+/// Runs an admitted call. An administrative call is written to the audit log before the response is
+/// sent, and does not run while that log is unwritable.
+///
+/// # Errors
+/// The error of the call or of the audit write.
+pub async fn noted<T>(
+    control: &AccessControl,
+    admitted: Admitted,
+    call: impl Future<Output = Result<T, Fault>>,
+) -> Result<T, Fault> {
+    let Some(entry) = admitted.entry else { return call.await };
+    audit_start(control, &entry).await?;
+    let result = call.await;
+    audit_completion(control, entry, result.as_ref().err()).await?;
+    result
+}
+
+/// If the last audit write failed, writes a "begun" entry first, so that the call runs only if the
+/// audit log works again.
+async fn audit_start(control: &AccessControl, entry: &AuditEntry) -> Result<(), Fault> {
+    if !control.audit.is_failing() {
+        return Ok(());
+    }
+    let begun = AuditEntry { outcome: "begun".to_owned(), ..entry.clone() };
+    control.audit.write(begun).await.map_err(|fault| {
+        Fault::retry(format!(
+            "nothing was changed, because the audit log write failed: {}",
+            fault.message
+        ))
+    })
+}
+
+async fn audit_completion(
+    control: &AccessControl,
+    entry: AuditEntry,
+    refused: Option<&Fault>,
+) -> Result<(), Fault> {
+    control.audit.write(ended(entry, refused)).await.map_err(|fault| {
+        Fault::internal(format!(
+            "the operation succeeded, but is not in the audit log: {}",
+            fault.message
+        ))
+    })
+}
+
+/// Records an authentication or authorization failure in the audit log, and returns `fault`.
+async fn denied(control: &AccessControl, entry: AuditEntry, fault: Fault) -> Fault {
+    if matches!(fault.kind, FaultKind::Unauthenticated | FaultKind::Denied) {
+        control.audit.denied(ended(entry, Some(&fault))).await;
+    }
+    fault
+}
+
+fn entry(
+    control: &AccessControl,
+    call: &str,
+    who: Option<&TokenClaims>,
+    from: Option<String>,
+    on: &About,
+) -> AuditEntry {
+    AuditEntry {
+        at: Clock::wall(),
+        node: control.catalog.node(),
+        who: who.map(|who| who.principal.to_string()),
+        from,
+        call: call.to_owned(),
+        on: on.to_string(),
+        outcome: "ok".to_owned(),
+        why: None,
+        missed: 0,
+    }
+}
+
+fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
+    let at = Clock::wall();
+    match fault {
+        None => AuditEntry { at, ..entry },
+        Some(fault) => AuditEntry {
+            at,
+            outcome: code_name(to_status(fault).code()).to_owned(),
+            why: Some(fault.message.clone()),
+            ..entry
+        },
+    }
+}
+
+/// Returns the topic whose owner must handle `request`, if it names a topic.
+pub fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
+    topic_named(request, view).map(|name| request.answered_at(view).unwrap_or(name))
+}
+
+/// Returns the topic that `request` is authorized against, if any.
+pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
+    match request.about(view).ok()?.resolved() {
+        About::Topic(name) => Some(name.clone()),
+        _ => None,
+    }
+}
+
+/// Returns whether the call has a valid token or authentication is off.
+pub fn is_authenticated(
+    control: &AccessControl,
+    metadata: &MetadataMap,
+    extensions: &Extensions,
+) -> bool {
+    control.identify(metadata.as_ref(), extensions.get()).is_ok()
+}
+
+/// Returns whether the caller has `permission` on `topic`. This is a check before forwarding; the
+/// topic's owner authorizes the call again.
+pub fn may_forward(
+    control: &AccessControl,
+    view: &Catalog,
+    (metadata, extensions): (&MetadataMap, &Extensions),
+    permission: Permission,
+    topic: &TopicName,
+) -> bool {
+    let may = |who: TokenClaims| control.may(view, &who, permission, &About::Topic(topic.clone()));
+    control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|who| who.is_none_or(may))
+}
+
+/// Records a rejected peer RPC in the audit log without waiting for the write.
+pub fn audit_rejected_peer(
+    control: &AccessControl,
+    call: &str,
+    peer: Option<&Peer>,
+    fault: &Fault,
+) {
+    let from = peer.map(|peer| peer.address().ip().to_string());
+    control.audit.denied_without_waiting(ended(
+        entry(control, call, None, from, &About::Cluster),
+        Some(fault),
+    ));
+}
+
+/// Returns the client's IP address. The forwarded-address header is trusted only from an
+/// authenticated broker.
+fn origin(headers: &HeaderMap, peer: Option<&Peer>) -> Option<String> {
+    let peer = peer?;
+    let forwarded = headers.get(CLIENT_ADDRESS).filter(|_| peer.is_broker());
+    let forwarded = forwarded.and_then(|address| address.to_str().ok()?.parse().ok());
+    Some(forwarded.unwrap_or(peer.address().ip()).to_string())
+}
+
+impl AccessControl {
+    pub fn new(
+        catalog: CatalogClient,
+        clock: Clock,
+        security: SecurityOptions,
+        audit: Audit,
+        brokers: Option<Arc<BrokerAuth>>,
+    ) -> AccessControl {
+        let quotas = Arc::new(Quotas::new(security.quota));
+        AccessControl { catalog, clock, security, quotas, audit, brokers }
+    }
+
+    pub fn security(&self) -> &SecurityOptions {
+        &self.security
+    }
+
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    /// Verifies the call's token and counts the connection against its principal's quota. Returns
+    /// `None` if authentication is off.
+    ///
+    /// # Errors
+    /// `Unauthenticated` with the reason, or `Exhausted` over the connection quota.
+    fn identify(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+    ) -> Result<Option<TokenClaims>, Fault> {
+        let Some(key) = &self.security.tokens else { return Ok(None) };
+        if headers.contains_key(HANDED_ON) {
+            let brokers =
+                self.brokers.as_ref().ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
+            brokers.admit(headers, peer)?;
+        }
+        let who = key.verify(bearer(headers)?, Clock::wall());
+        let who = who.map_err(|why| refused(&format!("the token is refused: {why}")))?;
+        self.check_token_valid(&self.catalog.view(), &who)?;
+        peer.map_or(Ok(()), |peer| peer.calls_as(&self.quotas, &who.principal))?;
+        Ok(Some(who))
+    }
+
+    /// Checks that a verified token has neither expired nor been revoked.
+    ///
+    /// # Errors
+    /// `Unauthenticated`, with the reason.
+    fn check_token_valid(&self, view: &Catalog, who: &TokenClaims) -> Result<(), Fault> {
+        if Clock::wall() >= who.expires_at {
+            return Err(refused("the token has expired"));
+        }
+        if view.is_revoked(&who.subject, who.issued_at) {
+            return Err(refused("the token was revoked"));
+        }
+        Ok(())
+    }
+
+    fn is_super_admin(&self, who: &TokenClaims) -> bool {
+        self.security.super_admins.contains(&who.subject)
+    }
+
+    /// Returns whether the token `who` has `permission` on the resource.
+    pub(crate) fn may(
+        &self,
+        view: &Catalog,
+        who: &TokenClaims,
+        permission: Permission,
+        about: &About,
+    ) -> bool {
+        self.is_super_admin(who)
+            || match about.target() {
+                Some(target) => view.allows(&who.principal, permission, target),
+                None => view.allows_somewhere(&who.principal, permission),
+            }
+    }
+
+    /// Checks that the token `who` has `permission` on the resource.
+    ///
+    /// # Errors
+    /// `Denied`, with instructions for granting the permission.
+    fn authorize(
+        &self,
+        view: &Catalog,
+        who: &TokenClaims,
+        permission: Permission,
+        about: &About,
+    ) -> Result<(), Fault> {
+        if permission == Permission::Produce {
+            about.check_written()?;
+        }
+        if self.may(view, who, permission, about) {
+            return Ok(());
+        }
+        let (who, needed, about) = (&who.principal, permission.as_str(), about.as_requested());
+        Err(Fault::new(
+            FaultKind::Denied,
+            format!(
+                "`{who}` lacks {needed} on {about}; a cluster administrator can grant a role \
+                 with this permission: `danube ctl security bindings create`"
+            ),
+        ))
+    }
+}
+
+fn refused(why: &str) -> Fault {
+    Fault::new(
+        FaultKind::Unauthenticated,
+        format!("{why}; get one with `danube ctl security tokens issue` and give it as `--token`"),
+    )
+}
+
+/// Returns the bearer token of a call, which must have exactly one `authorization` header.
+fn bearer(headers: &HeaderMap) -> Result<&str, Fault> {
+    let mut given = headers.get_all(AUTHORIZATION).iter();
+    let (Some(value), None) = (given.next(), given.next()) else {
+        return Err(refused("this broker asks for a token; send exactly one"));
+    };
+    let token = value.to_str().ok().and_then(|text| text.split_once(' '));
+    let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let (_, token) =
+        token.ok_or_else(|| refused("the `authorization` header is not a bearer token"))?;
+    Ok(token.trim())
+}

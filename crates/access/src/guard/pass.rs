@@ -1,0 +1,125 @@
+//! Authorization of long-lived streams.
+//!
+//! A stream can stay open for days, so it remembers its authorization decisions. It ends as soon as
+//! its token expires or is revoked, or a role binding changes one of those decisions. The client
+//! then reconnects and is authorized again.
+
+use super::AccessControl;
+use super::{About, SESSION};
+use crate::peer::Peer;
+use danube_broker_telemetry::Clock;
+use danube_catalog::access::Permission;
+use danube_core::{Fault, TopicName};
+use danube_keys::TokenClaims;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Maximum interval between checks of token expiry, because the wall clock may be adjusted.
+const EXPIRY_CHECK_INTERVAL_MS: u64 = 60_000;
+
+/// The token of an open stream and the authorization decisions made for it.
+#[derive(Debug, Default)]
+pub struct StreamAuthorization {
+    who: Option<TokenClaims>,
+    peer: Option<Peer>,
+    /// Whether each permission checked so far was granted on its topic.
+    decisions: Mutex<BTreeMap<(Permission, TopicName), bool>>,
+}
+
+impl StreamAuthorization {
+    /// Creates the authorization state of a stream that was admitted with the token `who`.
+    pub(crate) fn new(who: Option<TokenClaims>, peer: Option<Peer>) -> StreamAuthorization {
+        StreamAuthorization { who, peer, decisions: Mutex::default() }
+    }
+
+    /// Queues a denial for the audit log without blocking the stream, and returns `fault`.
+    pub(super) fn refused(&self, control: &AccessControl, on: &About, fault: Fault) -> Fault {
+        let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
+        let entry = super::entry(control, SESSION.call, self.who.as_ref(), from, on);
+        control.audit.denied_without_waiting(super::ended(entry, Some(&fault)));
+        fault
+    }
+
+    /// Returns the token of the stream; `None` on a broker without authentication.
+    pub fn token(&self) -> Option<&TokenClaims> {
+        self.who.as_ref()
+    }
+
+    /// Returns whether the stream is subject to authorization, which is so if authentication is on.
+    pub fn is_checked(&self) -> bool {
+        self.who.is_some()
+    }
+
+    /// Checks that the stream has `permission` on `topic`, and remembers the grant.
+    ///
+    /// # Errors
+    /// `Denied`, with instructions for granting the permission.
+    pub fn allow(
+        &self,
+        control: &AccessControl,
+        permission: Permission,
+        topic: &TopicName,
+    ) -> Result<(), Fault> {
+        let Some(who) = &self.who else { return Ok(()) };
+        let on = About::Topic(topic.clone());
+        // Hold the lock while reading the catalog, so that the recheck after a later change sees
+        // this decision.
+        let mut decisions = self.decisions.lock();
+        let allowed = control.authorize(&control.catalog.view(), who, permission, &on);
+        allowed.map_err(|fault| self.refused(control, &on, fault))?;
+        decisions.insert((permission, topic.clone()), true);
+        Ok(())
+    }
+
+    /// Returns whether the stream has `permission` on a topic that the client did not name itself.
+    /// A denial is not audited.
+    pub fn may(&self, control: &AccessControl, permission: Permission, topic: &TopicName) -> bool {
+        let Some(who) = &self.who else { return true };
+        let mut decisions = self.decisions.lock();
+        let may =
+            control.may(&control.catalog.view(), who, permission, &About::Topic(topic.clone()));
+        decisions.insert((permission, topic.clone()), may);
+        may
+    }
+
+    /// Charges `count` messages to the publish quota of the stream's principal.
+    ///
+    /// # Errors
+    /// As [`Quotas::publish`](crate::quota::Quotas::publish).
+    pub fn publish(&self, control: &AccessControl, count: u64) -> Result<(), Fault> {
+        let Some(who) = &self.who else { return Ok(()) };
+        control.quotas.publish(&who.principal, control.clock.now(), count)
+    }
+
+    /// Waits until the stream's token becomes invalid or its permissions change, and returns the
+    /// error to end the stream with.
+    pub async fn ended(&self, control: &AccessControl) -> Fault {
+        let Some(who) = &self.who else { return std::future::pending().await };
+        let mut changes = control.catalog.meta().watch_security();
+        loop {
+            if let Err(fault) = self.check(control, who) {
+                return Fault::retry(format!("{}; connect again", fault.message));
+            }
+            let left =
+                who.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                () = tokio::time::sleep(Duration::from_millis(left)) => {}
+            }
+        }
+    }
+
+    fn check(&self, control: &AccessControl, who: &TokenClaims) -> Result<(), Fault> {
+        let decisions = self.decisions.lock();
+        let view = control.catalog.view();
+        control.check_token_valid(&view, who)?;
+        let is_other = |((permission, topic), may): (&(Permission, TopicName), &bool)| {
+            control.may(&view, who, *permission, &About::Topic(topic.clone())) != *may
+        };
+        if decisions.iter().any(is_other) {
+            return Err(Fault::retry("this client's permissions have changed"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,389 @@
+//! Per-connection state: the client's identity and its open producers and consumers.
+//!
+//! The listener creates a [`Peer`] for each connection and lists it while the connection is open.
+//! Handlers register a [`RoleSource`] once and are queried on demand, so this is not on the message
+//! path.
+
+use crate::quota::{ConnectionQuotaGuard, Quotas};
+use danube_broker_telemetry::Clock;
+use danube_catalog::security::Principal;
+use danube_core::{ConsumerId, Fault, ProducerId, SubscriptionName, TopicId, WallMs};
+use danube_keys::CertificateDer;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use tonic::codegen::http::{HeaderMap, Request, Uri, header};
+
+/// Maximum number of compatible-API producers remembered per connection.
+const PRODUCERS_MAX: usize = 10_000;
+/// Maximum length of a stored `User-Agent` value, in characters.
+const CLIENT_LEN_MAX: usize = 120;
+
+/// The protocol that a client uses. If it uses several, the last variant in this order is reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientProtocol {
+    /// The client has not sent a request yet.
+    Silent,
+    Http,
+    Administration,
+    Compatible,
+    Native,
+}
+
+/// The name of each protocol, indexed by its discriminant.
+const WIRES: [(ClientProtocol, &str); 5] = [
+    (ClientProtocol::Silent, ""),
+    (ClientProtocol::Http, "http"),
+    (ClientProtocol::Administration, "administration"),
+    (ClientProtocol::Compatible, "compatible"),
+    (ClientProtocol::Native, "native"),
+];
+
+impl ClientProtocol {
+    /// Classifies a request by its path, which for gRPC is `/package.Service/Method`.
+    fn of(path: &str) -> ClientProtocol {
+        let begins = |package: &str| path.starts_with(package);
+        match () {
+            () if begins("/danube.stream.") => ClientProtocol::Native,
+            // All kinds of clients use the schema service, so it does not imply the compatible API.
+            () if ["/danube_admin.", "/danube.control.", "/danube_schema."]
+                .into_iter()
+                .any(begins) =>
+            {
+                ClientProtocol::Administration
+            }
+            () if begins("/danube.") => ClientProtocol::Compatible,
+            () => ClientProtocol::Http,
+        }
+    }
+}
+
+/// A producer or consumer that a client has open.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    /// A producer on the given topic.
+    Producer(TopicId),
+    /// A consumer. `id` is `None` for a dormant consumer, whose topic is not loaded and which has
+    /// no messages in flight.
+    Consumer { topic: TopicId, subscription: SubscriptionName, id: Option<ConsumerId> },
+}
+
+impl Role {
+    pub fn topic(&self) -> TopicId {
+        match self {
+            Role::Producer(topic) | Role::Consumer { topic, .. } => *topic,
+        }
+    }
+
+    /// Returns the consumer id; `None` for a producer or a dormant consumer.
+    pub fn consumer(&self) -> Option<ConsumerId> {
+        match self {
+            Role::Producer(_) => None,
+            Role::Consumer { id, .. } => *id,
+        }
+    }
+}
+
+/// A handler that can list the producers and consumers that it serves for a client.
+pub trait RoleSource: Send + Sync {
+    /// Appends the client's open producers and consumers to `roles`.
+    fn append_roles(&self, roles: &mut Vec<Role>);
+}
+
+impl RoleSource for Role {
+    fn append_roles(&self, roles: &mut Vec<Role>) {
+        roles.push(self.clone());
+    }
+}
+
+/// Identifies a client connection, even in calls that another broker forwards. It grants no
+/// permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Connection(pub u64);
+
+/// The client of one connection. Cheap to clone.
+#[derive(Clone)]
+pub struct Peer(Arc<PeerState>);
+
+struct PeerState {
+    address: SocketAddr,
+    connection: Connection,
+    is_exposed: bool,
+    certificates: Vec<CertificateDer<'static>>,
+    is_broker: AtomicBool,
+    since: WallMs,
+    wire: AtomicU8,
+    /// The client's `User-Agent` header.
+    client: OnceLock<String>,
+    /// The URL that the client dialled, which may be a load balancer's.
+    dialled: OnceLock<String>,
+    /// The principal of the first authenticated call on this connection.
+    principal: OnceLock<ConnectionQuotaGuard>,
+    open: Mutex<OpenRoles>,
+}
+
+#[derive(Default)]
+struct OpenRoles {
+    /// The handlers that serve this client. Each is dropped when its stream closes.
+    servers: Vec<Weak<dyn RoleSource>>,
+    /// Producers of the compatible API. They are never closed explicitly; only their topic knows
+    /// whether they are alive.
+    producers: BTreeSet<ProducerId>,
+}
+
+impl fmt::Debug for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Peer").field(&self.0.address).finish()
+    }
+}
+
+impl Peer {
+    /// Creates the state of a new connection. `is_exposed` means that it is plaintext on a TLS
+    /// listener.
+    pub(crate) fn new(
+        address: SocketAddr,
+        is_exposed: bool,
+        certificates: Vec<CertificateDer<'static>>,
+    ) -> Peer {
+        Peer(Arc::new(PeerState {
+            address,
+            connection: Connection(RandomState::new().hash_one(address)),
+            is_exposed,
+            certificates,
+            is_broker: AtomicBool::new(false),
+            since: Clock::wall(),
+            wire: AtomicU8::new(ClientProtocol::Silent as u8),
+            client: OnceLock::new(),
+            dialled: OnceLock::new(),
+            principal: OnceLock::new(),
+            open: Mutex::default(),
+        }))
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.0.address
+    }
+
+    pub fn connection(&self) -> Connection {
+        self.0.connection
+    }
+
+    /// Returns whether this is a plaintext connection to a TLS listener.
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.0.is_exposed
+    }
+
+    /// Returns the time at which the client connected.
+    pub fn since(&self) -> WallMs {
+        self.0.since
+    }
+
+    /// Returns the name of the client's protocol; empty before its first call.
+    pub fn wire(&self) -> &'static str {
+        WIRES.get(usize::from(self.0.wire.load(Relaxed))).map_or("", |(_, name)| name)
+    }
+
+    /// Returns the client's `User-Agent`; empty if it sent none.
+    pub fn client(&self) -> &str {
+        self.0.client.get().map_or("", String::as_str)
+    }
+
+    /// Returns the URL that the client dialled, if a request included it with a port.
+    pub fn dialled(&self) -> Option<&str> {
+        self.0.dialled.get().map(String::as_str)
+    }
+
+    /// Returns the connection's authenticated principal; empty if there is none.
+    pub fn principal(&self) -> &str {
+        self.0.principal.get().map_or("", ConnectionQuotaGuard::name)
+    }
+
+    /// Returns the client's TLS certificate chain. The client holds the key of the first
+    /// certificate, but the issuer is not verified.
+    pub(crate) fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.0.certificates
+    }
+
+    /// Returns whether the peer has authenticated as a broker of this cluster.
+    pub(crate) fn is_broker(&self) -> bool {
+        self.0.is_broker.load(Relaxed)
+    }
+
+    /// Marks the peer as an authenticated broker. Its connection does not count against the quotas
+    /// of clients whose calls it forwards.
+    pub(crate) fn calls_as_broker(&self) {
+        self.0.is_broker.store(true, Relaxed);
+    }
+
+    /// Returns whether the peer has presented a valid token or authenticated as a broker.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.0.principal.get().is_some() || self.is_broker()
+    }
+
+    /// Counts the connection against the quota of `who`, unless it has already authenticated.
+    ///
+    /// # Errors
+    /// As [`Quotas::connect`].
+    pub(crate) fn calls_as(&self, quotas: &Arc<Quotas>, who: &Principal) -> Result<(), Fault> {
+        if self.is_authenticated() {
+            return Ok(());
+        }
+        // Serialize concurrent first calls, or the connection would be counted twice.
+        let _turn = self.0.open.lock();
+        if !self.is_authenticated() {
+            // Cannot fail: the principal is unset and the lock is held.
+            let _ = self.0.principal.set(quotas.connect(who)?);
+        }
+        Ok(())
+    }
+
+    /// Records the client's protocol, dialled URL and `User-Agent`. Does nothing once this protocol
+    /// or a higher-ranked one has been seen.
+    fn observe_request(&self, uri: &Uri, headers: &HeaderMap) {
+        let wire = ClientProtocol::of(uri.path()) as u8;
+        if wire <= self.0.wire.load(Relaxed) {
+            return;
+        }
+        self.0.wire.fetch_max(wire, Relaxed);
+        if let (Some(scheme), Some(host), Some(port)) =
+            (uri.scheme_str(), uri.host(), uri.port_u16())
+        {
+            self.0.dialled.get_or_init(|| format!("{scheme}://{host}:{port}"));
+        }
+        if let Some(client) = headers.get(header::USER_AGENT).and_then(|name| name.to_str().ok()) {
+            self.0.client.get_or_init(|| client.chars().take(CLIENT_LEN_MAX).collect());
+        }
+    }
+
+    /// Registers a handler to be queried for the client's producers and consumers until it is
+    /// dropped.
+    pub fn served_by(&self, server: Weak<dyn RoleSource>) {
+        let servers = &mut self.0.open.lock().servers;
+        if servers.len() == servers.capacity() {
+            servers.retain(|server| server.strong_count() > 0);
+        }
+        servers.push(server);
+    }
+
+    /// Records that this connection uses a producer of the compatible API.
+    pub fn publishes_as(&self, producer: ProducerId) {
+        let producers = &mut self.0.open.lock().producers;
+        if producers.insert(producer) && producers.len() > PRODUCERS_MAX {
+            producers.pop_first();
+        }
+    }
+
+    /// Returns the client's open producers and consumers. `lives` reports whether a compatible-API
+    /// producer still exists.
+    pub fn roles(&self, lives: impl Fn(ProducerId) -> bool) -> Vec<Role> {
+        let (servers, mut producers) = {
+            let open = self.0.open.lock();
+            (open.servers.clone(), open.producers.clone())
+        };
+        producers.retain(|producer| lives(*producer));
+        let topics = producers.into_iter().filter_map(ProducerId::topic);
+        let mut roles = topics.map(Role::Producer).collect();
+        for server in servers.iter().filter_map(Weak::upgrade) {
+            server.append_roles(&mut roles);
+        }
+        roles
+    }
+}
+
+/// Records the client details of `request` in its connection's [`Peer`], and returns the request
+/// unchanged.
+pub fn observe_request<B>(request: Request<B>) -> Request<B> {
+    if let Some(peer) = request.extensions().get::<Peer>() {
+        peer.observe_request(request.uri(), request.headers());
+    }
+    request
+}
+
+/// The registry of a listener's open connections.
+#[derive(Debug, Default)]
+pub struct Peers(Mutex<(u64, BTreeMap<u64, Peer>)>);
+
+impl Peers {
+    /// Registers `peer` until the returned guard is dropped.
+    pub(crate) fn enter(self: &Arc<Peers>, peer: Peer) -> PeerRegistration {
+        let (last, open) = &mut *self.0.lock();
+        *last += 1;
+        open.insert(*last, peer.clone());
+        PeerRegistration { peer, number: *last, peers: Arc::clone(self) }
+    }
+
+    /// Returns all open connections, oldest first.
+    pub(crate) fn all(&self) -> Vec<Peer> {
+        self.0.lock().1.values().cloned().collect()
+    }
+}
+
+/// Guard that keeps a connection listed in [`Peers`] until it is dropped.
+pub(crate) struct PeerRegistration {
+    pub(crate) peer: Peer,
+    number: u64,
+    peers: Arc<Peers>,
+}
+
+impl Drop for PeerRegistration {
+    fn drop(&mut self) {
+        self.peers.0.lock().1.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer() -> Peer {
+        Peer::new("10.0.0.7:4711".parse().expect("an address"), false, Vec::new())
+    }
+
+    #[test]
+    fn a_peer_reports_its_highest_ranked_protocol() {
+        for (at, (wire, _)) in WIRES.iter().enumerate() {
+            assert_eq!(*wire as usize, at);
+        }
+        let (peer, mut headers) = (peer(), HeaderMap::new());
+        headers.insert(header::USER_AGENT, "danube/1".parse().expect("text"));
+        assert_eq!((peer.wire(), peer.client()), ("", ""));
+        for (path, wire) in [
+            ("/danube_admin.TopicAdmin/DeleteTopic", "administration"),
+            ("/danube.Discovery/TopicLookup", "compatible"),
+            ("/danube.stream.v1.Stream/Session", "native"),
+            ("/danube.control.v1.Control/Overview", "native"),
+        ] {
+            peer.observe_request(&Uri::from_static(path), &headers);
+            assert_eq!((peer.wire(), peer.client()), (wire, "danube/1"), "{path}");
+        }
+    }
+
+    #[test]
+    fn closed_roles_are_not_listed() {
+        let peer = peer();
+        let [one, other] = [1, 2].map(|topic| Arc::new(Role::Producer(TopicId(topic))));
+        for role in [&one, &other] {
+            let server: Weak<Role> = Arc::downgrade(role);
+            peer.served_by(server);
+        }
+        let gone = ProducerId::derive(TopicId(3), "gone");
+        let lives = ProducerId::derive(TopicId(4), "lives");
+        [gone, lives].into_iter().for_each(|id| peer.publishes_as(id));
+        drop(one);
+        let topics = peer.roles(|id| id != gone).iter().map(Role::topic).collect::<Vec<_>>();
+        assert_eq!(topics, [TopicId(4), TopicId(2)]);
+    }
+
+    #[test]
+    fn a_peer_is_listed_while_it_is_there() {
+        let peers = Arc::new(Peers::default());
+        let present = peers.enter(peer());
+        assert_eq!(peers.all().len(), 1);
+        drop(present);
+        assert!(peers.all().is_empty());
+    }
+}

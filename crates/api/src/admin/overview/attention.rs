@@ -1,0 +1,265 @@
+//! Finds the problems that need an operator's attention: a failing log, damaged topics, blocked
+//! messages, backlogs without consumers, and pending dead letters.
+//!
+//! To bound the cost, only a limited number of topics whose gauges suggest a problem are queried.
+
+use super::PartitionSnapshot;
+use crate::admin::deps::AdminDeps;
+use danube_broker_topics::topic::{SubscriptionDescription, TopicGaugeSnapshot};
+use danube_core::delivery::FailingMessage;
+use danube_wire::proto::control::Attention;
+use futures::future::join_all;
+use std::sync::Arc;
+
+/// Maximum number of attention items in a response.
+const ATTENTION_ITEMS_MAX: usize = 50;
+/// Number of failed delivery attempts from which a message is reported.
+const ATTEMPTS_MIN: u32 = 3;
+
+/// Returns the most urgent attention items and the total count before truncation.
+pub(super) async fn collect(
+    deps: &Arc<AdminDeps>,
+    parts: &[PartitionSnapshot<'_>],
+) -> (Vec<Attention>, u64) {
+    let mut lines: Vec<Attention> = log_attention(deps).into_iter().collect();
+    let mut suspects: Vec<&PartitionSnapshot<'_>> = Vec::new();
+    for part in parts {
+        if let Some(damage) = part.log.as_ref().and_then(danube_store::TopicLog::damage) {
+            lines.push(attention_item(
+                "damaged",
+                part,
+                &damage.to_string(),
+                part.vital.sums.backlog,
+            ));
+        }
+        match part.pending_dead_letters() {
+            0 => {}
+            count => {
+                lines.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
+            }
+        }
+        if problem_score(&part.vital) > 0 {
+            suspects.push(part);
+        }
+    }
+    suspects.sort_by_key(|part| {
+        std::cmp::Reverse((problem_score(&part.vital), part.vital.sums.backlog))
+    });
+    let rest = suspects.split_off(suspects.len().min(ATTENTION_ITEMS_MAX));
+    let certain = rest.iter().filter(|part| problem_score(&part.vital) > 1).count();
+    for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await
+    {
+        lines.extend(found);
+    }
+    let total = (lines.len() + certain) as u64;
+    lines.sort_by(|a, b| {
+        (rank(&a.code), b.backlog, &a.topic).cmp(&(rank(&b.code), a.backlog, &b.topic))
+    });
+    lines.truncate(ATTENTION_ITEMS_MAX);
+    (lines, total)
+}
+
+/// Returns an attention item if the local log is failing or the disk is full, which affects every
+/// topic.
+fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
+    let (code, why) = match deps.status.log_failing() {
+        Some(why) => ("log_failing", why),
+        None if deps.store.is_full() => {
+            let why = "the disk is full: large messages are refused, what is small is still taken";
+            ("disk_full", why.to_owned())
+        }
+        None => return None,
+    };
+    Some(Attention { code: code.to_owned(), why, ..Attention::default() })
+}
+
+fn dead_letters_text(count: u64) -> String {
+    match count {
+        1 => "1 dead letter waits to be fixed and replayed, or left".to_owned(),
+        _ => format!("{count} dead letters wait to be fixed and replayed, or left"),
+    }
+}
+
+/// Scores how strongly a topic's gauges indicate a problem: 0 is none, 1 is possible, and higher is
+/// certain.
+fn problem_score(vital: &TopicGaugeSnapshot) -> u8 {
+    let sums = &vital.sums;
+    match () {
+        () if sums.blocked > 0 => 4,
+        () if sums.unattended > 0 => 3,
+        () if sums.dead_lettering > 0 || sums.waiting > 0 => 1,
+        () if sums.backlog > 0 && vital.finished_rate == 0 => 1,
+        () => 0,
+    }
+}
+
+/// Returns the sort rank of a reason code, lowest first, or `None` if it needs no attention.
+fn rank(code: &str) -> Option<u8> {
+    Some(match code {
+        "log_failing" | "disk_full" | "damaged" => 0,
+        "stalled" | "read_failing" => 1,
+        "dead_letter_failing" => 2,
+        "key_blocked" | "blocked" => 3,
+        "failing" => 4,
+        "no_consumer" | "no_consumer_for_key" => 5,
+        "awaiting_drain" | "consumers_full" | "window_full" | "delayed_full" | "deferred_full" => 6,
+        "dead_letters" => 7,
+        _ => return None,
+    })
+}
+
+fn attention_item(code: &str, part: &PartitionSnapshot<'_>, why: &str, backlog: u64) -> Attention {
+    Attention {
+        code: code.to_owned(),
+        topic: part.name.to_string(),
+        subscription: None,
+        why: why.to_owned(),
+        backlog,
+    }
+}
+
+/// Returns attention items for a partition's subscriptions, from its actor or, if it is not loaded,
+/// from the log.
+async fn inspect_subscriptions(
+    deps: &Arc<AdminDeps>,
+    part: &PartitionSnapshot<'_>,
+) -> Vec<Attention> {
+    let of = |name: &str, (code, why): (&'static str, String), backlog| Attention {
+        subscription: Some(name.to_owned()),
+        ..attention_item(code, part, &why, backlog)
+    };
+    if !part.is_loaded {
+        let items = part.topic.subscriptions.iter().filter_map(|(name, subscription)| {
+            let progress = part.log.as_ref()?.subscription(subscription.id, subscription.start);
+            let blocked = progress.failures().find(|(_, attempts)| attempts.blocked);
+            let why = match (progress.backlog(part.bounds.next), blocked) {
+                (0, _) => return None,
+                (_, Some((offset, attempts))) => {
+                    let (count, reason) = (attempts.count, &attempts.reason);
+                    ("blocked", format!("offset {offset} blocks after {count} attempts: {reason}"))
+                }
+                (_, None) => ("no_consumer", "no consumer came since the broker started".into()),
+            };
+            Some(of(name.as_str(), why, progress.backlog(part.bounds.next)))
+        });
+        return items.collect();
+    }
+    // The topic may be unloading. Skip it; the next overview reports its new state.
+    let Ok(handle) = deps.topics.get(part.name).await else { return Vec::new() };
+    let Ok(described) = handle.describe().await else { return Vec::new() };
+    let items = described.subscriptions.into_iter().filter_map(|subscription| {
+        let why = reason(&subscription)?;
+        Some(of(subscription.name.as_str(), why, subscription.backlog))
+    });
+    items.collect()
+}
+
+/// Returns a reason code and an explanation if the subscription needs attention.
+fn reason(subscription: &SubscriptionDescription) -> Option<(&'static str, String)> {
+    if rank(subscription.why_code).is_some() && subscription.why_code != "no_consumer" {
+        return Some((subscription.why_code, subscription.why.clone()));
+    }
+    let describe_failure = |failing: &FailingMessage| {
+        let key = failing.key.as_ref().map(|key| format!(" with key `{}`", key.escape_debug()));
+        format!(
+            "offset {}{} failed {} times: {}",
+            failing.offset,
+            key.unwrap_or_default(),
+            failing.attempts,
+            failing.reason
+        )
+    };
+    match subscription.failing.first() {
+        Some(first) if first.blocked => {
+            Some(("blocked", format!("{}; it blocks", describe_failure(first))))
+        }
+        _ if subscription.why_code == "no_consumer" => {
+            Some(("no_consumer", subscription.why.clone()))
+        }
+        _ => {
+            let again =
+                subscription.failing.iter().find(|failing| failing.attempts >= ATTEMPTS_MIN);
+            again.map(|failing| ("failing", describe_failure(failing)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::{Offset, SubscriptionName, SubscriptionType};
+
+    fn description(why_code: &'static str, failing: &[(u32, bool)]) -> SubscriptionDescription {
+        let failing =
+            failing.iter().zip(0..).map(|(&(attempts, blocked), offset)| FailingMessage {
+                offset: Offset(offset),
+                key: Some("k\n".into()),
+                attempts,
+                reason: "no number".into(),
+                blocked,
+                for_ms: None,
+                in_ms: None,
+            });
+        SubscriptionDescription {
+            name: SubscriptionName::parse("s").expect("well formed"),
+            kind: SubscriptionType::KeyShared,
+            cursor: Offset(0),
+            backlog: 1,
+            in_flight: 0,
+            waiting_redelivery: 0,
+            blocked: 0,
+            consumers: Vec::new(),
+            window_max: 1,
+            unmatched: 0,
+            dropped: 0,
+            why: "as it says".into(),
+            why_code,
+            failing: failing.collect(),
+        }
+    }
+
+    #[test]
+    fn subscription_without_consumers_scores_even_if_another_has_consumers() {
+        let mut vital = TopicGaugeSnapshot { finished_rate: 9, ..TopicGaugeSnapshot::default() };
+        (vital.sums.backlog, vital.sums.consumers) = (5, 1);
+        assert_eq!(problem_score(&vital), 0, "it is being worked on");
+        vital.sums.unattended = 1;
+        assert_eq!(problem_score(&vital), 3);
+    }
+
+    #[test]
+    fn transient_states_need_no_attention() {
+        for code in ["drained", "awaiting_ack", "awaiting_retry", "rate_limited", "fetching", ""] {
+            assert_eq!(reason(&description(code, &[])), None, "{code}");
+            assert_eq!(
+                reason(&description(code, &[(2, false)])),
+                None,
+                "{code}: it may yet succeed"
+            );
+        }
+        let again = reason(&description("awaiting_retry", &[(1, false), (3, false)]));
+        let expected = "offset 1 with key `k\\n` failed 3 times: no number".to_owned();
+        assert_eq!(again, Some(("failing", expected)));
+    }
+
+    #[test]
+    fn blocked_message_is_reported_without_consumers() {
+        assert_eq!(
+            reason(&description("no_consumer", &[])).map(|(code, _)| code),
+            Some("no_consumer")
+        );
+        let blocked = reason(&description("no_consumer", &[(4, true)]));
+        let (code, why) = blocked.expect("it needs attention");
+        assert_eq!(code, "blocked");
+        assert!(why.contains("failed 4 times") && why.ends_with("it blocks"), "{why}");
+        let own = reason(&description("key_blocked", &[(4, true)]));
+        assert_eq!(own, Some(("key_blocked", "as it says".to_owned())), "its own words are better");
+    }
+
+    #[test]
+    fn the_most_urgent_comes_first() {
+        let codes =
+            ["damaged", "dead_letter_failing", "key_blocked", "no_consumer", "dead_letters"];
+        assert!(codes.is_sorted_by_key(|code| rank(code)));
+    }
+}

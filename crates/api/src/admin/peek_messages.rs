@@ -1,0 +1,268 @@
+//! Reads messages directly from the log, bypassing the topic actor, so that no subscription,
+//! consumer or counter is affected.
+//!
+//! A response is limited in messages and bytes, and is flagged if the byte limit truncated it.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_registry as schema;
+use danube_broker_topics::scan;
+use danube_catalog as catalog;
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::proto::{control, danube_admin as proto};
+use danube_wire::record::Record;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// Maximum number of messages in one response.
+const MESSAGES_MAX: u32 = 1_000;
+/// Maximum total size of the messages in one response. The first message may exceed it.
+const BYTES_MAX: usize = 8 << 20;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: control::PeekMessagesRequest,
+) -> Result<control::PeekMessagesResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    if request.limit == 0 || request.limit > MESSAGES_MAX {
+        return Err(Fault::invalid(format!(
+            "cannot peek at `{}` messages of topic `{name}`; give 1 to {MESSAGES_MAX}",
+            request.limit
+        )));
+    }
+    let from = PeekStart::parse(&request)?;
+    let heads = read_partitions(deps, &name, &from, request.limit).await?;
+    match &from {
+        PeekStart::Cursor(subscription) if heads.is_empty() => Err(Fault::not_found(format!(
+            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
+             {name}` shows what it has"
+        ))),
+        _ => {
+            schema::control::decode(&deps.schemas, &caller, merge(heads, request.limit as usize))
+                .await
+        }
+    }
+}
+
+pub(super) async fn compatible(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::PeekMessagesRequest,
+) -> Result<proto::PeekMessagesResponse, Fault> {
+    let whole = control::PeekMessagesRequest {
+        name: request.topic.clone(),
+        position: Some(Position::Offset(Offset(request.start_offset)).to_string()),
+        limit: request.count,
+        ..control::PeekMessagesRequest::default()
+    };
+    let messages = call(deps, caller, whole).await?.messages.into_iter();
+    let messages = messages.map(|message| proto::PeekedMessage {
+        offset: message.offset,
+        publish_time: message.publish_time,
+        producer_name: message.producer_name,
+        payload: message.payload,
+        attributes: message.attributes,
+        routing_key: message.key.unwrap_or_default(),
+    });
+    Ok(proto::PeekMessagesResponse { topic: request.topic, messages: messages.collect() })
+}
+
+/// Returns the latest `count` messages of a topic across all its partitions.
+pub(super) async fn latest(
+    deps: &Arc<AdminDeps>,
+    name: &TopicName,
+    count: u32,
+) -> Result<control::PeekMessagesResponse, Fault> {
+    let heads = read_partitions(deps, name, &PeekStart::Last(count), count).await?;
+    let mut response = merge(heads, usize::MAX);
+    let others = response.messages.len().saturating_sub(count as usize);
+    response.messages.drain(..others);
+    Ok(response)
+}
+
+/// Reads up to `limit` messages from each partition, starting at `from`. Skips partitions that lack
+/// the subscription named by `from`.
+async fn read_partitions(
+    deps: &Arc<AdminDeps>,
+    name: &TopicName,
+    from: &PeekStart,
+    limit: u32,
+) -> Result<Vec<PeekedPartition>, Fault> {
+    let view = deps.catalog.view();
+    let mut heads = Vec::new();
+    for partition in deps.catalog.partitions(name)? {
+        let Some(topic) = view.topic(&partition) else { continue };
+        let log = deps.topics.log_of(&partition, topic)?;
+        if let Some(at) = from.offset(&log, topic).await? {
+            heads.push(PeekedPartition::read(partition, &log, at, limit).await?);
+        }
+    }
+    Ok(heads)
+}
+
+/// The position at which a peek starts reading.
+enum PeekStart {
+    Position(Position),
+    Cursor(SubscriptionName),
+    /// Starts this many messages before the end of the log.
+    Last(u32),
+}
+
+impl PeekStart {
+    fn parse(request: &control::PeekMessagesRequest) -> Result<PeekStart, Fault> {
+        match (&request.position, &request.subscription) {
+            (Some(_), Some(_)) => {
+                Err(Fault::invalid("specify either a start position or a subscription, not both"))
+            }
+            (Some(position), None) => Position::parse(position).map(PeekStart::Position),
+            (None, Some(name)) => SubscriptionName::parse(name).map(PeekStart::Cursor),
+            (None, None) => Ok(PeekStart::Position(Position::Earliest)),
+        }
+    }
+
+    /// Resolves the start offset in one partition. Returns `None` if the partition lacks the
+    /// subscription.
+    async fn offset(
+        &self,
+        log: &TopicLog,
+        topic: &catalog::Topic,
+    ) -> Result<Option<Offset>, Fault> {
+        match self {
+            PeekStart::Position(position) => scan::locate(log, *position).await.map(Some),
+            PeekStart::Cursor(name) => Ok(topic.subscriptions.get(name).map(|subscription| {
+                log.subscription(subscription.id, subscription.start).cursor()
+            })),
+            PeekStart::Last(count) => Ok(Some(log.last((*count).into()))),
+        }
+    }
+}
+
+/// The messages that a peek has read from one partition.
+struct PeekedPartition {
+    partition: TopicName,
+    messages: VecDeque<(Offset, Record)>,
+    /// Whether the byte limit stopped the read before the message limit was reached.
+    truncated: bool,
+}
+
+impl PeekedPartition {
+    async fn read(
+        partition: TopicName,
+        log: &TopicLog,
+        from: Offset,
+        limit: u32,
+    ) -> Result<PeekedPartition, Fault> {
+        let mut head = PeekedPartition { partition, messages: VecDeque::new(), truncated: false };
+        let (mut next, mut bytes) = (from, 0);
+        while head.messages.len() < limit as usize {
+            let records_max = limit as usize - head.messages.len();
+            let batch =
+                scan::read(log, next, ReadLimit { records_max, bytes_max: BYTES_MAX }).await?;
+            if batch.records.is_empty() {
+                break;
+            }
+            for (offset, stored) in batch.records {
+                bytes += stored.len();
+                if bytes > BYTES_MAX && !head.messages.is_empty() {
+                    head.truncated = true;
+                    return Ok(head);
+                }
+                let record = Record::parse(stored).map_err(|error| {
+                    Fault::internal(format!(
+                        "cannot read offset {offset} of topic `{}`: {error}",
+                        head.partition
+                    ))
+                })?;
+                head.messages.push_back((offset, record));
+            }
+            next = batch.next;
+        }
+        Ok(head)
+    }
+
+    fn published(&self) -> Option<u64> {
+        self.messages.front().map(|(_, record)| record.publish_time().0)
+    }
+}
+
+/// Merges the partitions' messages by publish time, preserving the order within each partition.
+fn merge(mut heads: Vec<PeekedPartition>, limit: usize) -> control::PeekMessagesResponse {
+    let mut response = control::PeekMessagesResponse::default();
+    let mut bytes = 0;
+    while response.messages.len() < limit {
+        let earliest = heads.iter_mut().filter(|head| !head.messages.is_empty());
+        let Some(head) = earliest.min_by_key(|head| head.published()) else {
+            response.cut = heads.iter().any(|head| head.truncated);
+            return response;
+        };
+        let Some((offset, record)) = head.messages.pop_front() else { return response };
+        bytes += record.bytes().len();
+        if bytes > BYTES_MAX && !response.messages.is_empty() {
+            response.cut = true;
+            return response;
+        }
+        response.messages.push(message(&head.partition, offset, &record));
+    }
+    response
+}
+
+fn message(partition: &TopicName, offset: Offset, record: &Record) -> control::PeekedMessage {
+    let whole = record.to_message(partition, "", offset, None);
+    control::PeekedMessage {
+        topic: partition.to_string(),
+        offset: offset.0,
+        key: whole.routing_key,
+        attributes: whole.attributes.into_iter().collect(),
+        payload: whole.payload.into(),
+        publish_time: whole.publish_time,
+        producer_name: whole.producer_name,
+        schema_id: whole.schema_id,
+        schema_version: whole.schema_version,
+        decoded: None,
+        schema_type: None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_core::ProducerId;
+    use danube_wire::proto::danube::StreamMessage;
+    use danube_wire::record;
+
+    fn head(partition: &str, published: &[u64], len: usize) -> PeekedPartition {
+        let record = |at: &u64| {
+            let payload = vec![b'x'; len].into();
+            let message = StreamMessage { publish_time: *at, payload, ..Default::default() };
+            Record::parse(record::encode(ProducerId(1), &message)).expect("our own")
+        };
+        let messages = (0..).map(Offset).zip(published.iter().map(record)).collect();
+        let partition = TopicName::parse(partition).expect("well formed");
+        PeekedPartition { partition, messages, truncated: false }
+    }
+
+    fn order(response: &control::PeekMessagesResponse) -> Vec<(char, u64)> {
+        let last = |topic: &str| topic.chars().last().expect("not empty");
+        response.messages.iter().map(|m| (last(&m.topic), m.offset)).collect()
+    }
+
+    #[test]
+    fn partitions_are_merged_by_time_and_each_keeps_its_order() {
+        // The clock of the second producer ran backwards once.
+        let heads = || vec![head("/n/a", &[10, 40], 1), head("/n/b", &[30, 20, 50], 1)];
+        let merged = [('a', 0), ('b', 0), ('b', 1), ('a', 1), ('b', 2)];
+        assert_eq!(order(&merge(heads(), 9)), merged);
+        assert_eq!(order(&merge(heads(), 3)), merged[..3]);
+        assert!(!merge(heads(), 3).cut, "what is beyond the limit was not asked for");
+        assert!(merge(vec![], 3).messages.is_empty());
+    }
+
+    #[test]
+    fn response_is_truncated_at_the_byte_limit_and_flagged() {
+        let heads = vec![head("/n/a", &[1, 2, 3], BYTES_MAX / 2)];
+        let response = merge(heads, 9);
+        assert_eq!((response.messages.len(), response.cut), (1, true));
+    }
+}

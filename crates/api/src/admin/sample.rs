@@ -1,0 +1,103 @@
+//! Samples a topic's latest messages as JSON, infers a schema from them, and reports the topic's
+//! offset and time range.
+
+use super::peek_messages::latest;
+use crate::admin::deps::AdminDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_registry::control::{documents, infer};
+use danube_broker_topics::scan;
+use danube_core::{Fault, Offset, TopicName};
+use danube_store::{ReadLimit, TopicLog};
+use danube_wire::proto::danube_admin as proto;
+use danube_wire::record::Record;
+use std::sync::Arc;
+
+/// Default number of messages in a JSON sample.
+const DEFAULT_SAMPLE_LEN: u32 = 10;
+const DEFAULT_INFERENCE_LEN: u32 = 100;
+const MESSAGES_MAX: u32 = 500;
+
+pub(super) async fn json(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::SampleTopicJsonRequest,
+) -> Result<proto::SampleTopicJsonResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let messages = latest(deps, &name, count(&name, request.count, DEFAULT_SAMPLE_LEN)?).await?;
+    let json_samples = documents(&deps.schemas, &caller, messages).await?;
+    Ok(proto::SampleTopicJsonResponse { topic: request.topic, json_samples })
+}
+
+pub(super) async fn schema(
+    deps: &Arc<AdminDeps>,
+    caller: Caller,
+    request: proto::InferTopicSchemaRequest,
+) -> Result<proto::InferTopicSchemaResponse, Fault> {
+    let name = TopicName::parse(&request.topic)?;
+    let count = count(&name, request.sample_size, DEFAULT_INFERENCE_LEN)?;
+    let messages = latest(deps, &name, count).await?;
+    let sampled = messages.messages.len();
+    let found = documents(&deps.schemas, &caller, messages).await?;
+    let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    Ok(proto::InferTopicSchemaResponse {
+        topic: request.topic,
+        sampled_count: number(sampled),
+        valid_json_count: number(found.len()),
+        json_schema: infer(&deps.schemas, found).await?,
+    })
+}
+
+fn count(name: &TopicName, requested: u32, otherwise: u32) -> Result<u32, Fault> {
+    match requested {
+        0 => Ok(otherwise),
+        1..=MESSAGES_MAX => Ok(requested),
+        _ => Err(Fault::invalid(format!(
+            "cannot sample the latest `{requested}` messages of topic `{name}`; specify 1 to \
+             {MESSAGES_MAX}"
+        ))),
+    }
+}
+
+pub(super) async fn time_range(
+    deps: &AdminDeps,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicTimeRangeResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let view = deps.catalog.view();
+    let mut range = proto::TopicTimeRangeResponse { topic: request.name, ..Default::default() };
+    for partition in deps.catalog.partitions(&name)? {
+        let Some(topic) = view.topic(&partition) else { continue };
+        let log = deps.topics.log_of(&partition, topic)?;
+        let bounds = log.bounds();
+        let first = offset_and_time(&partition, &log, bounds.start).await?;
+        let last =
+            offset_and_time(&partition, &log, Offset(bounds.next.0.saturating_sub(1))).await?;
+        // A new or damaged log may have no messages within its bounds.
+        let Some(((from, earliest), (to, latest))) = first.zip(last) else { continue };
+        let is_first = !range.has_messages;
+        let lower = |current: u64, found: u64| if is_first { found } else { current.min(found) };
+        range.min_offset = lower(range.min_offset, from);
+        range.max_offset = range.max_offset.max(to);
+        range.earliest_publish_time = lower(range.earliest_publish_time, earliest);
+        range.latest_publish_time = range.latest_publish_time.max(latest);
+        range.has_messages = true;
+    }
+    Ok(range)
+}
+
+/// Returns the offset and publish time of the first message at or after `from`.
+async fn offset_and_time(
+    name: &TopicName,
+    log: &TopicLog,
+    from: Offset,
+) -> Result<Option<(u64, u64)>, Fault> {
+    let one = ReadLimit { records_max: 1, bytes_max: 1 };
+    let Some((offset, stored)) = scan::read(log, from, one).await?.records.into_iter().next()
+    else {
+        return Ok(None);
+    };
+    let record = Record::parse(stored).map_err(|error| {
+        Fault::internal(format!("cannot read offset {offset} of topic `{name}`: {error}"))
+    })?;
+    Ok(Some((offset.0, record.publish_time().0)))
+}

@@ -1,0 +1,170 @@
+//! Moves a subscription's cursor to a position in the log, on one topic or on all its partitions.
+//!
+//! The position is validated in every partition first, so no cursor moves if any partition rejects
+//! it.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_topics::scan;
+use danube_core::{Fault, Offset, Position, SubscriptionName, TopicName, WallMs};
+use danube_store::TopicBounds;
+use danube_wire::proto::{control, danube_admin as proto};
+use std::sync::Arc;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    request: control::SeekSubscriptionRequest,
+) -> Result<control::SeekSubscriptionResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let subscription = SubscriptionName::parse(&request.subscription)?;
+    let position = Position::parse(&request.position)?;
+    let moves = plan(deps, &name, &subscription, position, request.clamp).await?;
+    let mut partitions = Vec::with_capacity(moves.len());
+    for CursorMove { partition, old, new } in moves {
+        let mut sought = control::SoughtPartition {
+            topic: partition.to_string(),
+            old_offset: old.0,
+            new_offset: new.0,
+            error: None,
+        };
+        if !request.dry_run {
+            match seek(deps, &partition, &subscription, new).await {
+                Ok(old) => {
+                    sought.old_offset = old.0;
+                    tracing::info!(topic = %partition, %subscription, %old, %new, "sought");
+                }
+                Err(fault) => sought.error = Some(fault.message),
+            }
+        }
+        partitions.push(sought);
+    }
+    Ok(control::SeekSubscriptionResponse { partitions })
+}
+
+pub(super) async fn compatible(
+    deps: &Arc<AdminDeps>,
+    request: proto::SeekSubscriptionRequest,
+) -> Result<proto::SeekSubscriptionResponse, Fault> {
+    let position = match (request.to_offset, request.to_timestamp_ns) {
+        (Some(offset), None) => Position::Offset(Offset(offset)),
+        // The log has millisecond resolution. Round up to exclude earlier messages of the same
+        // millisecond.
+        (None, Some(ns)) => Position::Time(WallMs(ns.div_ceil(1_000_000))),
+        _ => {
+            return Err(Fault::invalid(format!(
+                "cannot seek in topic `{}`: give one of to_offset and to_timestamp_ns",
+                request.topic.escape_debug()
+            )));
+        }
+    };
+    let whole = control::SeekSubscriptionRequest {
+        name: request.topic.clone(),
+        subscription: request.subscription.clone(),
+        position: position.to_string(),
+        ..control::SeekSubscriptionRequest::default()
+    };
+    let partitions = call(deps, whole).await?.partitions;
+    if let Some(why) = partitions.iter().find_map(|partition| partition.error.as_ref()) {
+        return Err(Fault::retry(format!(
+            "not every partition of topic `{}` was moved: {why}; seek again",
+            request.topic
+        )));
+    }
+    let positions = partitions.iter().map(|part| format!("{}: {}", part.topic, part.new_offset));
+    Ok(proto::SeekSubscriptionResponse {
+        success: true,
+        topic: request.topic,
+        subscription: request.subscription,
+        resolved_offset: partitions.first().map_or(0, |partition| partition.new_offset),
+        message: format!("goes on at {}", positions.collect::<Vec<_>>().join(", ")),
+    })
+}
+
+/// A planned cursor move in one partition.
+struct CursorMove {
+    partition: TopicName,
+    old: Offset,
+    new: Offset,
+}
+
+async fn plan(
+    deps: &AdminDeps,
+    name: &TopicName,
+    subscription: &SubscriptionName,
+    position: Position,
+    clamp: bool,
+) -> Result<Vec<CursorMove>, Fault> {
+    let view = deps.catalog.view();
+    let mut moves = Vec::new();
+    for partition in deps.catalog.partitions(name)? {
+        let Some(topic) = view.topic(&partition) else { continue };
+        let log = deps.topics.log_of(&partition, topic)?;
+        let Some(entry) = topic.subscriptions.get(subscription) else { continue };
+        let target = scan::locate(&log, position).await?;
+        let new = check_bounds(&partition, log.bounds(), target, clamp)?;
+        let old = log.subscription(entry.id, entry.start).cursor();
+        moves.push(CursorMove { partition, old, new });
+    }
+    if moves.is_empty() {
+        return Err(Fault::not_found(format!(
+            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
+             {name}` shows what it has"
+        )));
+    }
+    Ok(moves)
+}
+
+/// Checks that `target` is within the log's bounds, including its end. With `clamp`, returns the
+/// nearest valid offset instead of an error.
+fn check_bounds(
+    partition: &TopicName,
+    bounds: TopicBounds,
+    target: Offset,
+    clamp: bool,
+) -> Result<Offset, Fault> {
+    let nearest = target.clamp(bounds.start, bounds.next);
+    if nearest == target || clamp {
+        return Ok(nearest);
+    }
+    let why = if target < bounds.start { "is not kept any more" } else { "is not there yet" };
+    Err(Fault::precondition(format!(
+        "offset {target} of topic `{partition}` {why}: it has {} up to {}; choose one of these, or \
+         take the nearest with --clamp",
+        bounds.start, bounds.next
+    )))
+}
+
+async fn seek(
+    deps: &Arc<AdminDeps>,
+    partition: &TopicName,
+    subscription: &SubscriptionName,
+    to: Offset,
+) -> Result<Offset, Fault> {
+    deps.topics.get(partition).await?.seek(subscription.clone(), to).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn out_of_range_offset_is_rejected_or_clamped() {
+        let topic = TopicName::parse("/n/t").expect("well formed");
+        let bounds = TopicBounds { start: Offset(10), next: Offset(20) };
+        for (target, nearest, refusal) in [
+            (0, 10, Some("is not kept any more")),
+            (9, 10, Some("is not kept any more")),
+            (10, 10, None),
+            (19, 19, None),
+            (20, 20, None),
+            (21, 20, Some("is not there yet")),
+        ] {
+            let target = Offset(target);
+            assert_eq!(check_bounds(&topic, bounds, target, true), Ok(Offset(nearest)));
+            match (check_bounds(&topic, bounds, target, false), refusal) {
+                (Ok(offset), None) => assert_eq!(offset, target),
+                (Err(fault), Some(why)) => assert!(fault.message.contains(why), "{fault}"),
+                (other, _) => panic!("{target}: {other:?}"),
+            }
+        }
+    }
+}

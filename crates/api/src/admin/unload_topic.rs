@@ -1,0 +1,49 @@
+//! Unloads a topic: its clients must look it up again, and the next request reloads it. The RPC
+//! returns after all pending writes complete. In a cluster, the topic moves with its partitions and
+//! dead-letter topic to another broker, if one is active.
+
+use crate::admin::deps::AdminDeps;
+use danube_broker_cluster::drain;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_catalog::is_audit_topic;
+use danube_core::ownership::DrainReason;
+use danube_core::{Fault, TopicName};
+use danube_wire::proto::danube_admin as proto;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+pub(super) async fn call(
+    deps: &Arc<AdminDeps>,
+    request: proto::TopicRequest,
+) -> Result<proto::TopicResponse, Fault> {
+    let name = TopicName::parse(&request.name)?;
+    let partitions = deps.catalog.partitions(&name)?;
+    let is_selected = |other: &TopicName| {
+        other.placement_group() == name.placement_group() && !is_audit_topic(other)
+    };
+    let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_selected).ok();
+    if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
+        && let Some(stays) =
+            drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
+    {
+        return Err(Fault::precondition(format!(
+            "topic `{stays}` has not moved to another broker yet; check progress with danube \
+             ctl brokers moves"
+        )));
+    }
+    for partition in partitions {
+        let id = deps.catalog.view().topic(&partition).map(|topic| topic.id);
+        if let Some(id) = id {
+            let drained = deps.topics.drain(id, DrainReason::Unload);
+            timeout(CALL_TIMEOUT, drained).await.map_err(|_| {
+                Fault::retry(format!(
+                    "topic `{partition}` is being unloaded, but the log has not confirmed \
+                     its last writes after {} s; the unload continues in the background",
+                    CALL_TIMEOUT.as_secs()
+                ))
+            })?;
+        }
+    }
+    tracing::info!(topic = %name, "unloaded");
+    Ok(proto::TopicResponse { success: true })
+}

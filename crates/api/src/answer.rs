@@ -1,0 +1,178 @@
+//! Macros that define gRPC methods with routing, authorization and metrics. Every [`Fault`] becomes
+//! a gRPC status here.
+
+use danube_broker_access::AccessControl;
+use danube_broker_cluster::gateway::Gateway;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_core::Fault;
+use danube_wire::status::{code_name, to_status};
+use std::sync::Arc;
+use tonic::{Response, Status};
+
+/// What every RPC passes through: routing to the topic's owner, access control, and the call counter.
+#[derive(Clone)]
+pub struct Dispatcher {
+    pub gateway: Arc<Gateway>,
+    pub access: Arc<AccessControl>,
+    pub metrics: Arc<Metrics>,
+}
+
+/// Counts an RPC in the metrics and converts its error, if any, into a gRPC status.
+pub(crate) fn answer<T>(
+    metrics: &Metrics,
+    service: &'static str,
+    method: &'static str,
+    result: Result<T, Fault>,
+) -> Result<Response<T>, Status> {
+    match result {
+        Ok(reply) => {
+            metrics.call(service, method, "ok");
+            Ok(Response::new(reply))
+        }
+        Err(fault) => {
+            tracing::debug!(service, method, %fault, kind = ?fault.kind, "refused");
+            let status = to_status(&fault);
+            metrics.call(service, method, code_name(status.code()));
+            Err(status)
+        }
+    }
+}
+
+/// Defines a unary method of a tonic service from its name, handler and message types. The call is
+/// routed to the broker that owns its topic and is authorized there. A method without an entry in
+/// the access table does not compile.
+macro_rules! unary {
+    // The handler takes only the field `$part` of the service's dependencies.
+    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let _ = &admitted;
+                $call(&this.deps.$part, request.into_inner())
+            })
+        });
+    };
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let _ = &admitted;
+                $call(&this.deps, request.into_inner())
+            })
+        });
+    };
+}
+pub(crate) use unary;
+
+/// Like [`unary`], but also passes the caller's identity to the handler, for auditing or for
+/// filtering the response.
+macro_rules! attributed {
+    // The handler takes only the field `$part` of the service's dependencies.
+    ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                $call(&this.deps.$part, caller, request.into_inner())
+            })
+        });
+    };
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
+        crate::answer::method!($method, $request => $reply, |this, request| {
+            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                $call(&this.deps, caller, request.into_inner())
+            })
+        });
+    };
+}
+pub(crate) use attributed;
+
+/// Like [`attributed`], for an RPC that covers all topics. `$widen` adjusts the request, each
+/// broker responds for the topics that it owns, and `$merge` combines the responses.
+macro_rules! gathered {
+    ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr) => {
+        crate::answer::method!($method, $request => $reply, |this, request| Box::pin(async move {
+            const ACCESS: danube_catalog::access::Access =
+                danube_catalog::access::of_method($service, stringify!($method));
+            let here = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
+                crate::answer::admitted!(this, $service, $method, request, |admitted| {
+                    let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+                    $call(&this.deps, caller, request.into_inner())
+                })
+            };
+            let how = (&ACCESS, $widen, $merge);
+            danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, how, request, here).await
+        }));
+    };
+}
+pub(crate) use gathered;
+
+/// Defines a method of the service that is aliased as `This` at the call site, in the form that
+/// `async_trait` expands to, because that attribute cannot see into macros.
+///
+/// The body is a separate function without lifetime bounds, because the compiler repeats its costly
+/// `Send` check for each distinct set of bounds.
+macro_rules! method {
+    ($method:ident, $request:ty => $reply:ty, |$this:ident, $given:ident| $body:expr) => {
+        fn $method<'a, 'b>(
+            &'a self,
+            given: tonic::Request<$request>,
+        ) -> danube_broker_cluster::gateway::ResponseFuture<'b, $reply>
+        where
+            'a: 'b,
+            Self: 'b,
+        {
+            fn answer(
+                $this: &This,
+                $given: tonic::Request<$request>,
+            ) -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
+                $body
+            }
+            answer(self, given)
+        }
+    };
+}
+pub(crate) use method;
+
+/// Handles an RPC locally, or forwards it to the broker that owns its topic.
+macro_rules! routed {
+    ($this:ident, $service:literal, $method:ident, $given:ident, |$admitted:ident, $request:ident| $call:expr) => {{
+        const ACCESS: danube_catalog::access::Access =
+            danube_catalog::access::of_method($service, stringify!($method));
+        danube_broker_cluster::gateway::serve(
+            &$this.dispatcher.gateway,
+            &ACCESS,
+            $given,
+            move |$request| {
+                crate::answer::admitted!($this, $service, $method, $request, |$admitted| $call)
+            },
+        )
+    }};
+}
+pub(crate) use routed;
+
+/// Authorizes an RPC, runs its handler on this broker and counts the result.
+macro_rules! admitted {
+    ($this:ident, $service:literal, $method:ident, $request:ident, |$admitted:ident| $call:expr) => {
+        Box::pin(async move {
+            const ACCESS: danube_catalog::access::Access =
+                danube_catalog::access::of_method($service, stringify!($method));
+            let question =
+                danube_broker_access::guard::Question::of(&$this.dispatcher.access, &$request);
+            let result = match danube_broker_access::guard::admit(
+                &$this.dispatcher.access,
+                &ACCESS,
+                question,
+            )
+            .await
+            {
+                Ok($admitted) => {
+                    let call = $call;
+                    danube_broker_access::guard::noted(&$this.dispatcher.access, $admitted, call)
+                        .await
+                }
+                Err(fault) => Err(fault),
+            };
+            crate::answer::answer(&$this.dispatcher.metrics, $service, stringify!($method), result)
+        })
+    };
+}
+pub(crate) use admitted;

@@ -1,0 +1,155 @@
+//! The compatible API: the gRPC services that the upstream Danube project's clients use, with one
+//! file per RPC.
+//!
+//! A handler parses the request, calls the topic and builds the response. It returns errors as a
+//! [`Fault`], which the method macros convert into a gRPC status.
+
+mod ack;
+mod cancel_task_tree;
+mod create_producer;
+mod deps;
+mod extend_visibility;
+mod health_check;
+mod list_segment_descriptors;
+mod nack;
+mod receive_messages;
+mod report_progress;
+mod send_message;
+mod spread;
+mod subscribe;
+mod topic_lookup;
+mod topic_partitions;
+
+use crate::answer::Dispatcher;
+use crate::answer::{admitted, attributed, method, unary};
+use danube_broker_access::guard::Caller;
+use danube_broker_cluster::gateway::relay::{RoutedMessages, relay};
+use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
+use danube_core::name::{ConsumerName, ProducerName};
+use danube_core::{Fault, Offset, SubscriptionName, TopicName};
+use danube_wire::peer::{not_here, was_handed_on};
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::consumer_service_server::ConsumerService;
+use danube_wire::proto::danube::discovery_server::Discovery;
+use danube_wire::proto::danube::health_check_server::HealthCheck;
+use danube_wire::proto::danube::producer_service_server::ProducerService;
+use danube_wire::proto::danube::storage_service_server::StorageService;
+pub use deps::RpcDeps;
+use std::sync::Arc;
+use tonic::Response;
+
+/// Implements all gRPC services of the protobuf package `danube`.
+#[derive(Clone)]
+pub struct Rpc {
+    dispatcher: Dispatcher,
+    deps: Arc<RpcDeps>,
+}
+
+impl Rpc {
+    pub fn new(dispatcher: Dispatcher, deps: Arc<RpcDeps>) -> Rpc {
+        Rpc { dispatcher, deps }
+    }
+}
+
+/// The service type that the method macros refer to.
+type This = Rpc;
+
+impl ProducerService for Rpc {
+    attributed!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
+    unary!("ProducerService", send_message, send_message::call, proto::StreamMessage => proto::MessageResponse);
+}
+
+impl ConsumerService for Rpc {
+    type ReceiveMessagesStream = RoutedMessages;
+
+    unary!("ConsumerService", subscribe, subscribe::call, proto::ConsumerRequest => proto::ConsumerResponse);
+    method!(receive_messages, proto::ReceiveRequest => RoutedMessages, |this, request| Box::pin(async move {
+        if let Some(messages) = relay(&this.dispatcher.gateway, &request) {
+            return Ok(Response::new(messages));
+        }
+        let was_handed_on = was_handed_on(request.metadata());
+        let opened = admitted!(this, "ConsumerService", receive_messages, request, |admitted| {
+            let caller = Caller::of(&request, admitted.who.clone());
+            receive_messages::call(&this.deps, caller, request.into_inner())
+        });
+        opened.await.map(|stream| stream.map(RoutedMessages::Local)).map_err(|mut status| {
+            // Mark the error so that the forwarding broker waits for this broker to come back.
+            if was_handed_on && this.deps.stopping.is_cancelled() {
+                not_here(status.metadata_mut());
+            }
+            status
+        })
+    }));
+    attributed!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
+    attributed!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
+    attributed!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
+    attributed!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
+    unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
+}
+
+impl Discovery for Rpc {
+    method!(topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse, |this, request| {
+        let answer = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
+            let caller = Caller::of(&request, admitted.who.clone());
+            topic_lookup::call(&this.deps, caller, request.into_inner())
+        });
+        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, answer.await?)) })
+    });
+    unary!("Discovery", topic_partitions, topic_partitions::call, proto::TopicLookupRequest => proto::TopicPartitionsResponse);
+}
+
+impl HealthCheck for Rpc {
+    attributed!("HealthCheck", health_check, health_check::call, proto::HealthCheckRequest => proto::HealthCheckResponse);
+}
+
+impl StorageService for Rpc {
+    unary!(
+        "StorageService",
+        list_segment_descriptors,
+        list_segment_descriptors::call,
+        proto::ListSegmentDescriptorsRequest => proto::ListSegmentDescriptorsResponse
+    );
+}
+
+/// The message and subscription that an ack, a nack or a lease extension refers to.
+struct SettlementTarget {
+    topic: TopicName,
+    subscription: SubscriptionName,
+    offset: Offset,
+}
+
+impl SettlementTarget {
+    /// Applies an ack, nack or extension at the topic. Returns the remaining lease in milliseconds
+    /// if it was extended.
+    async fn settle(
+        self,
+        deps: &RpcDeps,
+        caller: &Caller,
+        verdict: ClientDisposition,
+    ) -> Result<Option<u64>, Fault> {
+        let claim = ClientSettlement {
+            connection: caller.connection,
+            ..ClientSettlement::of(self.offset, verdict)
+        };
+        let handle = deps.topics.get(&self.topic).await?;
+        let outcomes = handle.settle(self.subscription, vec![claim]).await?;
+        Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
+    }
+
+    fn parse(id: Option<proto::MsgId>, subscription: &str) -> Result<SettlementTarget, Fault> {
+        let id = id.ok_or_else(|| Fault::invalid("msg_id is missing; send it as received"))?;
+        Ok(SettlementTarget {
+            topic: TopicName::parse(&id.topic_name)?,
+            subscription: SubscriptionName::parse(subscription)?,
+            offset: Offset(id.topic_offset),
+        })
+    }
+}
+
+fn producer_name(text: &str) -> Result<ProducerName, Fault> {
+    ProducerName::parse(text)
+}
+
+fn consumer_name(text: &str) -> Result<ConsumerName, Fault> {
+    ConsumerName::parse(text)
+}

@@ -1,0 +1,87 @@
+//! `Discovery/TopicLookup`: returns the broker that a client should use for a topic.
+//!
+//! Native clients are redirected to the topic's owner. Upstream clients are directed to this
+//! broker, which forwards their calls, because most of them never leave the address that they first
+//! connected to.
+
+use crate::rpc::deps::RpcDeps;
+use danube_broker_access::guard::Caller;
+use danube_broker_access::peer::Peer;
+use danube_broker_cluster::gateway::TopicRoute;
+use danube_core::{Fault, TopicName};
+use danube_wire::peer::{ALONE, BROKERS};
+use danube_wire::proto::danube as proto;
+use danube_wire::proto::danube::topic_lookup_response::LookupType;
+use std::sync::Arc;
+use tonic::Response;
+use tonic::metadata::MetadataValue;
+
+/// Maximum number of broker URLs listed in the metadata of a lookup response.
+const LISTED_BROKERS_MAX: usize = 8;
+/// The gRPC path that a native client calls after the lookup, used to resolve the topic's route.
+const SESSION_PATH: &str = "/danube.stream.v1.Stream/Session";
+
+pub(super) async fn call(
+    deps: &Arc<RpcDeps>,
+    caller: Caller,
+    request: proto::TopicLookupRequest,
+) -> Result<proto::TopicLookupResponse, Fault> {
+    let answer = |response_type: LookupType, broker_url: String, proxy: Option<String>| {
+        let connect_url = proxy.unwrap_or_else(|| broker_url.clone());
+        let (request_id, response_type) = (request.request_id, response_type.into());
+        let proxy = connect_url != broker_url;
+        proto::TopicLookupResponse { request_id, response_type, connect_url, broker_url, proxy }
+    };
+    let here =
+        || answer(LookupType::Connect, deps.broker_url.as_str().to_owned(), deps.proxy_url.clone());
+    if caller.is_native && request.topic.contains('*') {
+        return Ok(here());
+    }
+    let topic = TopicName::parse(&request.topic)?;
+    deps.catalog.catch_up_if_missing(&topic).await;
+    let view = deps.catalog.view();
+    if view.usable_partitions(&topic).is_empty() {
+        return Err(Fault::not_found(format!(
+            "topic `{topic}` not found; create it, or let its first producer do so"
+        )));
+    }
+    if !caller.is_native {
+        // Return the address that the client dialled, so that a client behind a load balancer keeps
+        // using it and survives the loss of this broker.
+        let stays = deps.catalog.in_cluster() && deps.proxy_url.clone().is_none();
+        let dialled = caller.peer.as_ref().and_then(Peer::dialled).filter(|_| stays);
+        return Ok(
+            dialled.map_or_else(here, |url| answer(LookupType::Connect, url.to_owned(), None))
+        );
+    }
+    match TopicRoute::resolve(&deps.gateway, &view, &topic, SESSION_PATH) {
+        TopicRoute::Local => Ok(here()),
+        TopicRoute::Remote(owner, url) => {
+            // A broker that may have been declared dead may have a stale catalog; make the client
+            // retry elsewhere.
+            deps.availability.why_presumed_dead().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
+            let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
+            Ok(answer(LookupType::Redirect, url, proxy))
+        }
+        TopicRoute::Unavailable(why) => {
+            Err(Fault::retry(format!("topic `{topic}` is not served: {why}")))
+        }
+    }
+}
+
+/// Adds the cluster's broker URLs to the response metadata, so that a native client can fail over
+/// to another broker. A standalone broker sets the `x-danube-alone` header instead.
+pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Response<T> {
+    let view = deps.catalog.view();
+    let urls: Vec<&str> = view
+        .brokers()
+        .take(LISTED_BROKERS_MAX)
+        .map(|(_, broker)| broker.at.connect_url())
+        .collect();
+    if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
+        answer.metadata_mut().insert(BROKERS, urls);
+    } else if !deps.catalog.in_cluster() {
+        answer.metadata_mut().insert(ALONE, MetadataValue::from_static("1"));
+    }
+    answer
+}

@@ -1,0 +1,81 @@
+//! The native protocol, `danube.stream.v1`: one streaming session carries all producers and
+//! consumers of a client.
+//!
+//! A session consists of a task that reads the client's frames and a stream that writes the
+//! broker's. They share only the outbox.
+//!
+//! Invariant: a session's memory is bounded by its flow-control windows, and the failure of one
+//! topic does not affect the session's other topics.
+
+mod adapter;
+mod consumers;
+mod deps;
+mod outbox;
+mod patterns;
+mod producers;
+mod refusal;
+mod session;
+
+use crate::answer::Dispatcher;
+use crate::answer::answer;
+use danube_broker_access::guard::{self, StreamAuthorization};
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::proto::stream::ConsumeRequest;
+use danube_wire::stream::{
+    BrokerFrame, ClientFrames, ConsumeResponse, SessionServer, StreamHandler,
+};
+pub use deps::SessionDeps;
+use session::Incoming;
+use std::sync::Arc;
+use tonic::codegen::BoxStream;
+use tonic::codegen::http::request::Parts;
+use tonic::{Status, Streaming};
+
+/// Implements the RPCs of `danube.stream.v1.Stream`.
+#[derive(Clone)]
+pub struct Sessions {
+    dispatcher: Dispatcher,
+    deps: Arc<SessionDeps>,
+}
+
+/// Creates the gRPC server for `danube.stream.v1.Stream`.
+pub fn server(dispatcher: Dispatcher, deps: Arc<SessionDeps>) -> Server {
+    SessionServer::new(Sessions { dispatcher, deps }, REQUEST_LEN_MAX)
+}
+
+/// The gRPC server for `danube.stream.v1.Stream`.
+pub type Server = SessionServer<Sessions>;
+
+impl Sessions {
+    /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
+    /// when it is used.
+    fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
+        let pass = guard::admit_session(&self.deps.access, request);
+        Ok(answer(&self.dispatcher.metrics, "Stream", method, pass)?.into_inner())
+    }
+}
+
+impl StreamHandler for Sessions {
+    type Frames = outbox::Frames;
+
+    fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
+        let (pass, incoming) = (self.admit("session", request)?, Incoming::Client(incoming));
+        Ok(session::serve(Arc::clone(&self.deps), pass, request.extensions.get(), incoming))
+    }
+
+    fn publish(
+        &self,
+        request: &Parts,
+        requests: ClientFrames,
+    ) -> Result<BoxStream<BrokerFrame>, Status> {
+        Ok(adapter::publish::serve(&self.deps, self.admit("publish", request)?, request, requests))
+    }
+
+    fn consume(
+        &self,
+        request: &Parts,
+        requests: Streaming<ConsumeRequest>,
+    ) -> Result<BoxStream<ConsumeResponse>, Status> {
+        Ok(adapter::consume::serve(&self.deps, self.admit("consume", request)?, request, requests))
+    }
+}

@@ -1,0 +1,238 @@
+//! Matches the topic patterns of a session's consumers against existing and newly created topics.
+//!
+//! Topic IDs increase with creation, so each pattern examines each topic once, however often the
+//! catalog changes.
+//!
+//! Invariant: a topic is matched at most once per consumer, even if several of its patterns match.
+//! If the consumer later leaves the topic, the client must rejoin it by name.
+
+use danube_catalog::Catalog;
+use danube_core::{Fault, TopicId, TopicName, TopicPattern};
+
+/// Maximum number of topic patterns in one session.
+const PATTERNS_MAX: usize = 1_000;
+
+/// The topic patterns that a session's consumers subscribe to.
+#[derive(Default)]
+pub(super) struct Patterns {
+    followed: Vec<PatternSubscription>,
+}
+
+struct PatternSubscription {
+    consumer: u32,
+    pattern: TopicPattern,
+    /// ID of the first topic that has not been compared with the pattern yet.
+    next: TopicId,
+    /// Topics with this ID or a higher one were created after the consumer subscribed to the
+    /// pattern.
+    first_new_topic: TopicId,
+    /// Number of unfinished joins of topics that existed when the consumer subscribed.
+    joining: usize,
+    /// Whether the client was notified that all initially matching topics are joined.
+    is_confirmed: bool,
+}
+
+/// A topic that matches a consumer's pattern and that the consumer should join.
+pub(super) struct PatternMatch {
+    pub(super) consumer: u32,
+    pub(super) topic: TopicName,
+    pub(super) pattern: TopicPattern,
+    /// The pattern, if the topic existed at subscription time. The pattern's confirmation then
+    /// waits for this join.
+    pub(super) initial_match_of: Option<TopicPattern>,
+}
+
+impl Patterns {
+    /// Subscribes a consumer to a topic pattern.
+    ///
+    /// # Errors
+    /// `Exhausted` if the session has too many patterns.
+    pub(super) fn follow(
+        &mut self,
+        view: &Catalog,
+        consumer: u32,
+        pattern: TopicPattern,
+    ) -> Result<(), Fault> {
+        if self.followed.len() >= PATTERNS_MAX {
+            return Err(Fault::exhausted(format!(
+                "one session can have {PATTERNS_MAX} patterns; open another, or use a wider one than \
+                 `{pattern}`"
+            )));
+        }
+        // A client repeats a pattern after it has lost the pattern's topics, so match from the
+        // start.
+        self.followed.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
+        let (next, later) = (TopicId(0), view.next_topic());
+        let new = PatternSubscription {
+            consumer,
+            pattern,
+            next,
+            first_new_topic: later,
+            joining: 0,
+            is_confirmed: false,
+        };
+        self.followed.push(new);
+        Ok(())
+    }
+
+    pub(super) fn close(&mut self, consumer: u32) {
+        self.followed.retain(|entry| entry.consumer != consumer);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.followed.is_empty()
+    }
+
+    /// Returns the next topic that matches a pattern and has not been returned for that consumer.
+    pub(super) fn next(&mut self, view: &Catalog) -> Option<PatternMatch> {
+        for at in 0..self.followed.len() {
+            let (earlier, rest) = self.followed.split_at_mut(at);
+            let entry = &mut rest[0];
+            for (id, topic) in view.topics_from(entry.next) {
+                entry.next = TopicId(id.0 + 1);
+                let base = topic.base();
+                let already_matches = |other: &PatternSubscription| {
+                    other.consumer == entry.consumer && other.pattern.matches(&base)
+                };
+                // Patterns never match dead-letter topics; a consumer must join those by name.
+                if !entry.pattern.matches(&base)
+                    || topic.is_dead_letter()
+                    || earlier.iter().any(already_matches)
+                {
+                    continue;
+                }
+                let is_older = id < entry.first_new_topic;
+                entry.joining += usize::from(is_older);
+                let initial_match_of = is_older.then(|| entry.pattern.clone());
+                let (topic, pattern) = (topic.clone(), entry.pattern.clone());
+                return Some(PatternMatch {
+                    consumer: entry.consumer,
+                    topic,
+                    pattern,
+                    initial_match_of,
+                });
+            }
+            entry.next = view.next_topic();
+        }
+        None
+    }
+
+    /// Records that the join of one of a pattern's initial matches has finished, successfully or
+    /// not.
+    pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
+        let entry = self
+            .followed
+            .iter_mut()
+            .find(|entry| entry.consumer == consumer && entry.pattern == *pattern);
+        if let Some(entry) = entry {
+            entry.joining = entry.joining.saturating_sub(1);
+        }
+    }
+
+    /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
+    /// once.
+    pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
+        let complete = self.followed.iter_mut().filter(|entry| {
+            entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
+        });
+        complete.map(|entry| {
+            entry.is_confirmed = true;
+            (entry.consumer, &entry.pattern)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::change::{Change, Command, CreateTopic, DeleteTopic};
+    use danube_core::{Delivery, WallMs};
+
+    fn name(text: &str) -> TopicName {
+        TopicName::parse(text).expect("well formed")
+    }
+
+    fn apply(catalog: &mut Catalog, change: Change) {
+        catalog.apply(&Command::new(change, WallMs(1))).expect("applied");
+    }
+
+    fn create(catalog: &mut Catalog, topic: &str, partitions: Option<u32>) {
+        let create = CreateTopic {
+            name: name(topic),
+            partitions,
+            intent: None,
+            delivery: Delivery::Reliable,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: false,
+        };
+        apply(catalog, create.into());
+    }
+
+    fn found(patterns: &mut Patterns, catalog: &Catalog) -> Vec<(u32, String)> {
+        let next = || patterns.next(catalog).map(|found| (found.consumer, found.topic.to_string()));
+        std::iter::from_fn(next).collect()
+    }
+
+    fn follow(patterns: &mut Patterns, catalog: &Catalog, consumer: u32, text: &str) {
+        let pattern = TopicPattern::parse(text).expect("well formed");
+        patterns.follow(catalog, consumer, pattern).expect("there is room");
+    }
+
+    #[test]
+    fn each_topic_is_found_once_by_each_consumer_also_when_it_is_made_later() {
+        let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
+        create(&mut catalog, "/default/a/jobs", None);
+        create(&mut catalog, "/default/a/jobs-dlq", None);
+        create(&mut catalog, "/default/b/jobs", Some(2));
+        create(&mut catalog, "/default/b/other", None);
+        follow(&mut patterns, &catalog, 1, "/default/*/jobs");
+        follow(&mut patterns, &catalog, 1, "/default/a/**");
+        follow(&mut patterns, &catalog, 2, "/default/a/*");
+        let jobs = |consumer, topic: &str| (consumer, format!("/default/{topic}"));
+        let expected = [
+            jobs(1, "a/jobs"),
+            jobs(1, "b/jobs-part-0"),
+            jobs(1, "b/jobs-part-1"),
+            jobs(2, "a/jobs"),
+        ];
+        assert_eq!(found(&mut patterns, &catalog), expected);
+        assert_eq!(found(&mut patterns, &catalog), []);
+        create(&mut catalog, "/default/c/jobs", None);
+        assert_eq!(found(&mut patterns, &catalog), [jobs(1, "c/jobs")]);
+        apply(&mut catalog, DeleteTopic { name: name("/default/c/jobs") }.into());
+        assert_eq!(found(&mut patterns, &catalog), []);
+        create(&mut catalog, "/default/c/jobs", None);
+        assert_eq!(
+            found(&mut patterns, &catalog),
+            [jobs(1, "c/jobs")],
+            "another topic of that name"
+        );
+        patterns.close(1);
+        create(&mut catalog, "/default/a/new", None);
+        assert_eq!(found(&mut patterns, &catalog), [jobs(2, "a/new")]);
+    }
+
+    #[test]
+    fn a_pattern_is_complete_once_what_was_there_is_joined() {
+        let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
+        let complete =
+            |patterns: &mut Patterns| patterns.complete().map(|(of, _)| of).collect::<Vec<_>>();
+        create(&mut catalog, "/default/a", None);
+        follow(&mut patterns, &catalog, 1, "/default/*");
+        assert_eq!(complete(&mut patterns), [0; 0], "nobody has looked yet");
+        let first = patterns
+            .next(&catalog)
+            .expect("it is there")
+            .initial_match_of
+            .expect("it was there before");
+        create(&mut catalog, "/default/b", None);
+        let later = patterns.next(&catalog).expect("it is there");
+        assert!(later.initial_match_of.is_none(), "nobody waits for a later one");
+        assert!(patterns.next(&catalog).is_none());
+        assert_eq!(complete(&mut patterns), [0; 0]);
+        patterns.joined(1, &first);
+        assert_eq!(complete(&mut patterns), [1]);
+        assert_eq!(complete(&mut patterns), [0; 0], "once");
+    }
+}

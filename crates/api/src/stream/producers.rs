@@ -1,0 +1,441 @@
+//! The producers of a session: validates published batches, encodes them as log records and passes
+//! them to their topics.
+//!
+//! Invalid messages are rejected individually. The log checks sequence numbers, and the
+//! [`outbox`](super::outbox) sends the responses.
+//!
+//! Invariant: a batch holds its share of the broker's publish memory until it has a result.
+
+use super::outbox::{Outbox, PendingPublish};
+use super::refusal::Refused;
+use crate::stream::deps::SessionDeps;
+use bytes::Bytes;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_registry::{self as schema, RequestedSchemaVersion, TaggedPayload};
+use danube_broker_telemetry::traces::SampledTraceContext;
+use danube_broker_topics::topic::{
+    AccessMode, BatchFault, ClientHandle, OpenedProducer, PublishBatch, TopicClientKind,
+    TopicHandle,
+};
+use danube_broker_topics::{FastMap, Few};
+use danube_catalog::access::Permission;
+use danube_catalog::settings::Limit;
+use danube_core::name::ProducerName;
+use danube_core::prefetch::{CacheLines, Footprint};
+use danube_core::sequence::{BatchOrigin, RUNS_MAX};
+use danube_core::{Delivery, Fault, TopicId, TopicName};
+use danube_store::{Appended, PendingAppends, RecordBatchBuilder};
+use danube_wire::convert;
+use danube_wire::limit::{check_encoded_fields, too_long};
+use danube_wire::proto::stream as proto;
+use danube_wire::record::Record;
+use danube_wire::record::native::{self, RecordFraming, ValidatedMessage};
+use danube_wire::stream::{Batch, EncodedMessages};
+use futures::FutureExt;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Maximum number of messages in one batch. Also bounds the log's per-record overhead for small
+/// messages.
+const MESSAGES_MAX: u32 = 16_384;
+/// The publish window advertised to a producer: bytes of messages that it may have unacknowledged.
+const WINDOW_BYTES: u64 = 16 << 20;
+/// Number of permanently rejected sequence ranges remembered per producer, so that the next message
+/// is not treated as out of order.
+const REJECTED_RANGES_MAX: usize = RUNS_MAX;
+
+/// A producer that is open in a session.
+pub(super) struct SessionProducer {
+    topic: ClientHandle,
+    name: ProducerName,
+    wrapping: RecordFraming,
+    origin: BatchOrigin,
+    /// Number of this producer's batches that await a response.
+    pending: Arc<AtomicU32>,
+    rejected: RejectedSequences,
+    /// The cache lines to prefetch when publishing a batch, and when completing it.
+    footprints: (Footprint, Footprint),
+}
+
+impl SessionProducer {
+    pub(super) fn topic(&self) -> TopicId {
+        self.topic.identity().id
+    }
+}
+
+/// The ranges of a producer's sequence numbers that were permanently rejected, in order.
+#[derive(Default)]
+struct RejectedSequences(VecDeque<Range<u64>>);
+
+impl RejectedSequences {
+    /// Returns the last sequence number before `first` that was not permanently rejected.
+    fn predecessor(&self, first: u64) -> u64 {
+        let skipped = self.0.iter().rev().find(|skipped| skipped.end == first);
+        skipped.map_or(first, |skipped| skipped.start).saturating_sub(1)
+    }
+
+    fn add(&mut self, sequence: u64) {
+        match self.0.back_mut() {
+            Some(last) if last.end == sequence => last.end += 1,
+            Some(last) if last.contains(&sequence) => {}
+            _ => {
+                self.0.push_back(sequence..sequence.saturating_add(1));
+                if self.0.len() > REJECTED_RANGES_MAX {
+                    self.0.pop_front();
+                }
+            }
+        }
+    }
+}
+
+/// The open producers of a session.
+pub(super) struct Producers {
+    deps: Arc<SessionDeps>,
+    outbox: Arc<Outbox>,
+    open: FastMap<u32, SessionProducer>,
+}
+
+impl Producers {
+    pub(super) fn new(deps: &Arc<SessionDeps>, outbox: &Arc<Outbox>) -> Producers {
+        let (deps, outbox) = (Arc::clone(deps), Arc::clone(outbox));
+        Producers { deps, outbox, open: FastMap::default() }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    pub(super) fn add(&mut self, number: u32, producer: SessionProducer) {
+        self.open.insert(number, producer);
+    }
+
+    /// Closes a producer. The client gets the confirmation after the responses to its pending
+    /// batches.
+    pub(super) fn close(&mut self, number: u32) {
+        let producer = self.open.remove(&number);
+        let pending = producer.map_or_else(Arc::default, |producer| producer.pending);
+        self.outbox.close_producer(number, pending);
+    }
+
+    /// Passes the batches of a frame to their topics. The log receives them as one group of
+    /// appends.
+    pub(super) async fn publish(&mut self, pass: &StreamAuthorization, batches: Vec<Batch>) {
+        let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
+        producers().for_each(|producer| CacheLines::of(producer).prefetch());
+        producers().for_each(|producer| producer.footprints.0.prefetch());
+        let mut appends = PendingAppends::default();
+        for batch in batches {
+            self.publish_batch(pass, batch, &mut appends).await;
+        }
+    }
+
+    /// Passes the valid messages of a batch to its topic and rejects the others.
+    async fn publish_batch(
+        &mut self,
+        pass: &StreamAuthorization,
+        batch: Batch,
+        appends: &mut PendingAppends,
+    ) {
+        flush_and_wait(appends, self.outbox.wait_for_capacity()).await;
+        let Batch { producer: number, first_sequence, messages } = batch;
+        let count = messages.count();
+        let Some(producer) = self.open.get_mut(&number) else {
+            let reason = "this session has no such producer; open it first";
+            let refused = Refused::new(proto::Refusal::Moved, reason);
+            return self.outbox.refuse(number, first_sequence, count, refused);
+        };
+        let admitted = admit(producer, first_sequence, count)
+            .and_then(|()| pass.publish(&self.deps.access, count.into()).map_err(Refused::from));
+        if let Err(refused) = admitted {
+            return self.outbox.refuse(number, first_sequence, count, refused);
+        }
+        let (runs, refused) = encode_batch(&self.deps, producer, first_sequence, &messages);
+        for (sequence, fault) in refused {
+            self.outbox.refuse(number, sequence, 1, fault.into());
+        }
+        for run in runs {
+            self.send(number, run, appends).await;
+        }
+    }
+
+    async fn send(&mut self, number: u32, run: MessageRun, appends: &mut PendingAppends) {
+        let Some(producer) = self.open.get(&number) else { return };
+        let MessageRun { first_sequence, records, traced } = run;
+        let Some(batch) = records.build() else { return };
+        let memory = Arc::clone(&self.deps.publish_memory);
+        let bytes = u32::try_from(batch.byte_len()).unwrap_or(u32::MAX);
+        let permit = flush_and_wait(appends, memory.acquire_many_owned(bytes)).await;
+        // Read the clock after the wait, because the topic's rate limiter uses this time.
+        let arrived = self.deps.clock.elapsed();
+        let Ok(permit) = permit else { return };
+        let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
+        let batch_id = (number, first_sequence, count);
+        let answer = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
+        let topic = TopicHandle::clone(&producer.topic);
+        let traced = (!traced.is_empty()).then(|| {
+            let (deps, topic) = (Arc::clone(&self.deps), producer.topic.clone());
+            Box::new(TracedMessages { deps, topic, messages: traced })
+        });
+        let publish = PublishBatch {
+            producer: producer.origin.producer,
+            batch,
+            arrived,
+            permit,
+            footprint: producer.footprints.1,
+            done: move |result: Result<Appended, BatchFault>| {
+                if let Err(fault) = &result {
+                    topic.metrics().refused(fault.kind(), count.into());
+                }
+                if let Some(traced) = traced {
+                    traced.end(arrived, &result);
+                }
+                answer.complete(result);
+            },
+        };
+        if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
+            let name = &producer.topic.identity().name;
+            let moved = format!("topic `{name}` was unloaded; open the producer again");
+            self.open.remove(&number);
+            (unsent.done)(Err(BatchFault::Moved(moved)));
+        }
+    }
+}
+
+/// Awaits `ready`. If it would block, first submits the buffered appends, because they may hold the
+/// capacity that it waits for.
+async fn flush_and_wait<T>(appends: &mut PendingAppends, ready: impl Future<Output = T>) -> T {
+    let mut ready = pin!(ready);
+    if let Some(ready) = ready.as_mut().now_or_never() {
+        return ready;
+    }
+    appends.send();
+    ready.await
+}
+
+/// Valid messages of a batch with consecutive sequence numbers, encoded as log records.
+struct MessageRun {
+    first_sequence: u64,
+    records: RecordBatchBuilder,
+    /// The index in this run and the parent span of each message that belongs to a sampled trace.
+    traced: Vec<(u64, SampledTraceContext)>,
+}
+
+/// The messages of a pending append that need a publish span.
+struct TracedMessages {
+    deps: Arc<SessionDeps>,
+    topic: TopicHandle,
+    messages: Vec<(u64, SampledTraceContext)>,
+}
+
+impl TracedMessages {
+    /// Records a publish span for each traced message once the append has a result.
+    fn end(self, arrived: Duration, result: &Result<Appended, BatchFault>) {
+        let took = self.deps.clock.elapsed().saturating_sub(arrived);
+        for (index, parent) in &self.messages {
+            let result = result.as_ref().map(|appended| appended.first.plus(*index));
+            let result = result.map_err(BatchFault::kind);
+            self.deps.traces.published(&self.topic.identity().name, parent, took, result);
+        }
+    }
+}
+
+/// Returns the parent span from a message's trace context, if the trace is sampled.
+fn parent(bytes: &Bytes, checked: &ValidatedMessage) -> Option<SampledTraceContext> {
+    let text = |range: &Range<usize>| std::str::from_utf8(&bytes[range.clone()]).ok();
+    let state = checked.tracestate.as_ref().and_then(text);
+    SampledTraceContext::read(checked.traceparent.as_ref().and_then(text)?, state)
+}
+
+impl MessageRun {
+    /// Starts a run at `first_sequence`. `left` is the number of messages and bytes to allocate
+    /// for.
+    fn new(producer: &SessionProducer, first_sequence: u64, left: (usize, usize)) -> MessageRun {
+        let (count, bytes) = left;
+        let bytes = bytes + count * producer.wrapping.record_len_max(0);
+        let after = producer.rejected.predecessor(first_sequence);
+        let origin = BatchOrigin { after, first_sequence, ..producer.origin };
+        MessageRun {
+            first_sequence,
+            records: RecordBatchBuilder::with_origin(origin, count, bytes),
+            traced: Vec::new(),
+        }
+    }
+}
+
+/// Checks a batch's sequence number and message count, and the producer's limit on pending batches.
+fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<(), Refused> {
+    let topic = &producer.topic.identity().name;
+    // The upper bound keeps the batch's sequence numbers from overflowing.
+    let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
+    if !is_number || count == 0 || count > MESSAGES_MAX {
+        let reason = format!(
+            "topic `{topic}`: invalid batch of {count} messages starting at sequence number \
+             {first_sequence}; a batch has 1 to {MESSAGES_MAX} messages, and sequence numbers \
+             start at 1"
+        );
+        return Err(Refused::new(proto::Refusal::Invalid, reason));
+    }
+    if producer.pending.load(Ordering::Acquire) as usize >= RUNS_MAX {
+        let reason = format!(
+            "topic `{topic}`: more than {RUNS_MAX} batches of producer `{}` are under way; wait \
+             for answers",
+            producer.name
+        );
+        return Err(Refused::new(proto::Refusal::Overloaded, reason));
+    }
+    Ok(())
+}
+
+/// Validates and encodes a batch. Returns the runs of valid messages, and the sequence number and
+/// error of each invalid one.
+fn encode_batch(
+    deps: &SessionDeps,
+    producer: &mut SessionProducer,
+    first_sequence: u64,
+    messages: &EncodedMessages,
+) -> (Few<MessageRun>, Vec<(u64, Fault)>) {
+    let topic = &producer.topic;
+    let (bytes, count) = (messages.bytes(), messages.count() as usize);
+    // Look up the topic's limits and schema settings once per batch.
+    let rules = MessageValidator {
+        deps,
+        handle: topic,
+        len_max: topic.limit(Limit::MaxMessageSize),
+        schema_validator: topic.gate().snapshot(),
+    };
+    let traces = deps.traces.is_enabled();
+    let (mut runs, mut refused): (Few<MessageRun>, _) = (Few::new(), Vec::new());
+    let mut is_run_open = false;
+    for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
+        match rules.check(bytes, range.clone()) {
+            Ok(checked) => {
+                if !is_run_open {
+                    runs.push(MessageRun::new(
+                        producer,
+                        sequence,
+                        (count, bytes.len() - range.start),
+                    ));
+                }
+                let run = runs.last_mut().expect("a run was pushed if the list was empty");
+                if traces && let Some(parent) = parent(bytes, &checked) {
+                    run.traced.push((run.records.len() as u64, parent));
+                }
+                let wrapping = &producer.wrapping;
+                run.records.push(|out| wrapping.write(bytes, range, &checked, out));
+                is_run_open = true;
+            }
+            Err(fault) => {
+                producer.rejected.add(sequence);
+                topic.metrics().refused(fault.kind, 1);
+                refused.push((sequence, fault));
+                is_run_open = false;
+            }
+        }
+    }
+    (runs, refused)
+}
+
+/// Validates the messages of one batch against the topic's size, schema and task rules.
+struct MessageValidator<'a> {
+    deps: &'a SessionDeps,
+    handle: &'a TopicHandle,
+    len_max: u32,
+    schema_validator: schema::ValidatorSnapshot<'a>,
+}
+
+impl MessageValidator<'_> {
+    /// Checks that the encoded message at `range` may be stored in the topic.
+    fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<ValidatedMessage, Fault> {
+        let MessageValidator { deps, handle, len_max, schema_validator: gate } = self;
+        let topic = &handle.identity().name;
+        if range.len() > *len_max as usize {
+            return Err(too_long(topic, range.len(), *len_max));
+        }
+        let checked = native::check(bytes, range.clone())
+            .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}; encode it anew")))?;
+        check_encoded_fields(topic, bytes, range.clone(), &checked)?;
+        let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
+        let payload = &bytes[checked.payload.clone()];
+        gate.check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
+        if checked.is_task
+            && let Ok(record) = Record::parse_body(bytes.slice(range))
+        {
+            handle.admit_task(record.entries())?;
+        }
+        Ok(checked)
+    }
+}
+
+fn requested_version(version: Option<&proto::schema_reference::Version>) -> RequestedSchemaVersion {
+    use proto::schema_reference::Version;
+    match version {
+        Some(Version::Pinned(version)) => RequestedSchemaVersion::Pinned(*version),
+        Some(Version::AtLeast(version)) => RequestedSchemaVersion::AtLeast(*version),
+        Some(Version::Latest(_)) | None => RequestedSchemaVersion::Latest,
+    }
+}
+
+/// Attaches a producer to its topic, creating the topic if needed. Returns it with the response for
+/// the client.
+///
+/// # Errors
+/// The request is invalid or not authorized, or the topic or its schema rejects the producer.
+pub(super) async fn open(
+    deps: &Arc<SessionDeps>,
+    pass: &StreamAuthorization,
+    request: &proto::OpenProducer,
+) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
+    let topic = TopicName::parse(&request.topic)?;
+    pass.allow(&deps.access, Permission::Produce, &topic)?;
+    let name = ProducerName::parse(&request.producer_name)?;
+    // Resolve the schema first, so that a rejected producer does not create the topic.
+    let choice = match &request.schema {
+        Some(reference) => {
+            let version = requested_version(reference.version.as_ref());
+            Some(schema::choose(&deps.schemas, pass.token(), &topic, &reference.subject, version)?)
+        }
+        None => None,
+    };
+    let delivery = convert::stream_delivery(request.delivery)?;
+    let mode = if request.exclusive { AccessMode::Exclusive } else { AccessMode::Shared };
+    let handle = deps.topics.get_or_create(&topic, delivery).await?;
+    if let Some(choice) = &choice {
+        schema::adopt(&deps.schemas, &topic, &name, choice).await?;
+    }
+    let OpenedProducer { id, opened } = handle.open_producer(name.clone(), mode).await?;
+    let response = proto::ProducerOpened {
+        producer: request.producer,
+        producer_id: id.0,
+        last_sequence: opened.last_sequence,
+        window_batches: RUNS_MAX as u32,
+        window_bytes: WINDOW_BYTES,
+        message_bytes_max: handle.limit(Limit::MaxMessageSize).into(),
+        schema_id: choice.as_ref().map(|choice| choice.schema_id),
+        schema_version: choice.as_ref().map(|choice| choice.version),
+        is_volatile: handle.identity().delivery == Delivery::NonReliable,
+        warning: deps.catalog.view().no_subscription_warning(&topic),
+    };
+    // A shared producer does not keep the topic loaded; the client reopens it after an unload.
+    let stay = match mode {
+        AccessMode::Exclusive => TopicClientKind::Pinning,
+        AccessMode::Shared => TopicClientKind::SharedProducer,
+    };
+    let topic = handle.for_client(stay);
+    let (wrapping, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
+    let own = CacheLines::shared(&pending);
+    let publish_footprint = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
+    let producer = SessionProducer {
+        footprints: (publish_footprint, lines.1.into_iter().chain([own]).collect()),
+        topic,
+        wrapping,
+        name,
+        origin: BatchOrigin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
+        pending,
+        rejected: RejectedSequences::default(),
+    };
+    Ok((producer, response))
+}

@@ -1,0 +1,352 @@
+//! The reading half of a session: dispatches the client's frames to producers and consumers.
+//!
+//! Opening a producer and joining a topic run as background tasks, so that a slow topic does not
+//! block the others.
+//!
+//! Invariant: frames are processed in order, reading pauses while the outbox is full, and a
+//! protocol violation ends only this session.
+
+use super::consumers::{self, ConsumerOptions, JoinedTopic};
+use super::outbox::{Frames, Outbox, ReattachRequest};
+use super::patterns::{PatternMatch, Patterns};
+use super::producers::{self, Producers, SessionProducer};
+use super::refusal::Refused;
+use crate::stream::deps::SessionDeps;
+use danube_broker_access::guard::StreamAuthorization;
+use danube_broker_access::peer::Peer;
+use danube_broker_node::STALLED;
+use danube_catalog::access::Permission;
+use danube_core::{Fault, Position, TopicId, TopicPattern};
+use danube_wire::proto::stream as proto;
+use danube_wire::status::to_status;
+use danube_wire::stream::{ClientFrame, ClientFrames};
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tonic::Status;
+
+/// Maximum number of open producers in one session, and separately of open consumers.
+pub(super) const MEMBERS_MAX: usize = 100_000;
+/// Maximum number of concurrent open and join tasks in a session. At the limit the session stops
+/// reading requests.
+const BACKGROUND_TASKS_MAX: usize = 256;
+/// Pattern matches are joined only while fewer background tasks than this run, which leaves
+/// capacity for joins by name.
+const PATTERN_JOINS_MAX: usize = 128;
+/// Error text for streams that end because the broker is shutting down.
+pub(super) const STOPPING: &str = "the broker is stopping; connect again";
+
+/// The source of a session's frames.
+pub(super) enum Incoming {
+    /// A client of `Stream/Session`.
+    Client(ClientFrames),
+    /// An [adapter](super::adapter) of another RPC.
+    Adapter(mpsc::Receiver<ClientFrame>),
+}
+
+impl Incoming {
+    async fn next(&mut self) -> Result<Option<ClientFrame>, Status> {
+        match self {
+            Incoming::Client(frames) => frames.next().await,
+            Incoming::Adapter(frames) => Ok(frames.recv().await),
+        }
+    }
+}
+
+/// Spawns the task that reads a session's requests, and returns the stream of frames for the
+/// client.
+pub(super) fn serve(
+    deps: Arc<SessionDeps>,
+    pass: StreamAuthorization,
+    peer: Option<&Peer>,
+    incoming: Incoming,
+) -> Frames {
+    let outbox = Arc::new(Outbox::default());
+    if let Some(peer) = peer {
+        let server: Weak<Outbox> = Arc::downgrade(&outbox);
+        peer.served_by(server);
+    }
+    let stopping = deps.stopping.clone();
+    let (node, pass) = (Arc::clone(&deps), Arc::new(pass));
+    let reader = SessionReader {
+        pass: Arc::clone(&pass),
+        producers: Producers::new(&deps, &outbox),
+        consumers: HashMap::new(),
+        patterns: Patterns::default(),
+        topic_created: deps.catalog.meta().watch_topics(),
+        background: JoinSet::new(),
+        outbox: Arc::clone(&outbox),
+        deps,
+    };
+    let reading = tokio::spawn(async move {
+        let outbox = Arc::clone(&reader.outbox);
+        let end = tokio::select! {
+                            end = reader.run(incoming) => end.err(),
+                            () = stopping.cancelled() => {
+                                Some(Status::unavailable(STOPPING))
+                            }
+                            // A stalled broker never responds to pending requests. End the session
+                            // so that the client looks its topics up again.
+                () = node.availability.next_stall() => {
+        outbox.abandon();
+        Some(Status::unavailable(STALLED))
+        }
+                            why = pass.ended(&node.access) => Some(to_status(&why)),
+                        };
+        outbox.end(end);
+    });
+    Frames::new(outbox, reading.abort_handle())
+}
+
+/// The result of a session's background task: opening a producer, joining a topic or reattaching a
+/// queue.
+enum BackgroundResult {
+    Opened {
+        number: u32,
+        opened: Result<Box<(SessionProducer, proto::ProducerOpened)>, Refused>,
+    },
+    Joined {
+        consumer: u32,
+        topic: String,
+        /// The pattern that matched the topic, if the pattern's confirmation waits for this join.
+        initial_match_of: Option<TopicPattern>,
+        joined: Result<JoinedTopic, Refused>,
+    },
+    Reattached {
+        queue: u32,
+        joined: Result<JoinedTopic, Refused>,
+    },
+}
+
+struct SessionReader {
+    deps: Arc<SessionDeps>,
+    pass: Arc<StreamAuthorization>,
+    outbox: Arc<Outbox>,
+    producers: Producers,
+    /// The parsed options of each open consumer, or the error from parsing them.
+    consumers: HashMap<u32, Arc<Result<ConsumerOptions, Fault>>>,
+    patterns: Patterns,
+    /// Changes when a topic is created.
+    topic_created: watch::Receiver<TopicId>,
+    background: JoinSet<BackgroundResult>,
+}
+
+impl SessionReader {
+    /// Processes frames until the client ends the session.
+    ///
+    /// # Errors
+    /// The status to send to the client after a transport error or a protocol violation.
+    async fn run(mut self, mut incoming: Incoming) -> Result<(), Status> {
+        loop {
+            self.join_pattern_matches();
+            tokio::select! {
+                biased;
+                // A task that panicked has been logged; the client's request times out.
+                Some(done) = self.background.join_next() => done.into_iter().for_each(|done| self.handle_result(done)),
+                returns = self.outbox.reattach_requests() => returns.into_iter().for_each(|queue| self.reattach(queue)),
+                Ok(()) = self.topic_created.changed(), if !self.patterns.is_empty() => {}
+                frame = incoming.next() => match frame? {
+                    Some(frame) => self.handle_frame(frame).await?,
+                    None => break,
+                }
+            }
+        }
+        while let Some(done) = self.background.join_next().await {
+            done.into_iter().for_each(|done| self.handle_result(done));
+        }
+        Ok(())
+    }
+
+    async fn handle_frame(&mut self, frame: ClientFrame) -> Result<(), Status> {
+        let ClientFrame { batches, rest } = frame;
+        for request in rest.open_producers {
+            self.open_producer(request).await;
+        }
+        self.producers.publish(&self.pass, batches).await;
+        for proto::CloseProducer { producer } in rest.close_producers {
+            self.producers.close(producer);
+        }
+        for request in rest.open_consumers {
+            self.open_consumer(request)?;
+        }
+        for proto::Join { consumer, topics } in rest.joins {
+            for topic in topics {
+                self.join(consumer, topic).await;
+            }
+        }
+        for credit in rest.credits {
+            self.outbox.add_credit(credit);
+        }
+        self.outbox.prefetch(rest.settles.iter().map(|request| request.queue));
+        for request in rest.settles {
+            self.outbox.wait_for_capacity().await;
+            consumers::settle(&self.outbox, request).await;
+        }
+        for proto::CloseConsumer { consumer } in rest.close_consumers {
+            self.consumers.remove(&consumer);
+            self.patterns.close(consumer);
+            self.outbox.close_consumer(consumer);
+        }
+        Ok(())
+    }
+
+    /// Spawns a background task, first waiting for one to finish if the session is at its limit.
+    async fn spawn_background(
+        &mut self,
+        work: impl Future<Output = BackgroundResult> + Send + 'static,
+    ) {
+        while self.background.len() >= BACKGROUND_TASKS_MAX
+            && let Some(done) = self.background.join_next().await
+        {
+            done.into_iter().for_each(|done| self.handle_result(done));
+        }
+        self.background.spawn(work);
+    }
+
+    fn handle_result(&mut self, done: BackgroundResult) {
+        match done {
+            BackgroundResult::Opened { number, opened: Ok(opened) } => {
+                let (producer, opened) = *opened;
+                self.outbox.producer_opened(opened, producer.topic());
+                self.producers.add(number, producer);
+            }
+            BackgroundResult::Opened { number, opened: Err(refused) } => {
+                self.outbox.refuse(number, 0, 0, refused);
+            }
+            BackgroundResult::Joined { consumer, topic, initial_match_of: of, joined } => {
+                self.outbox.joined(consumer, topic, joined);
+                of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
+            }
+            BackgroundResult::Reattached { queue, joined } => self.outbox.reattached(queue, joined),
+        }
+    }
+
+    /// Starts reattaching a dormant queue to its topic.
+    fn reattach(
+        &mut self,
+        ReattachRequest { queue, consumer, topic: (id, pattern) }: ReattachRequest,
+    ) {
+        let view = self.deps.catalog.view();
+        let name = view.topic_by_id(id).map(|(name, _)| name.to_string());
+        let (Some(topic), Some(options)) = (name, self.consumers.get(&consumer)) else {
+            let gone = Refused::new(proto::Refusal::NotFound, "the topic was deleted");
+            return self.outbox.reattached(queue, Err(gone));
+        };
+        let (deps, options) = (Arc::clone(&self.deps), Arc::clone(options));
+        let pass = Arc::clone(&self.pass);
+        // Not subject to the task limit: the number of queues in the session bounds these tasks.
+        self.background.spawn(async move {
+            let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, None).await;
+            BackgroundResult::Reattached { queue, joined: joined.map_err(Refused::from) }
+        });
+    }
+
+    async fn open_producer(&mut self, request: proto::OpenProducer) {
+        if self.producers.len() + self.background.len() >= MEMBERS_MAX {
+            let reason = format!("one session can have {MEMBERS_MAX} producers; open another");
+            let refused = Refused::new(proto::Refusal::Precondition, reason);
+            return self.outbox.refuse(request.producer, 0, 0, refused);
+        }
+        let (deps, pass) = (Arc::clone(&self.deps), Arc::clone(&self.pass));
+        self.spawn_background(async move {
+            let opened = producers::open(&deps, &pass, &request).await;
+            BackgroundResult::Opened {
+                number: request.producer,
+                opened: opened.map(Box::new).map_err(Refused::from),
+            }
+        })
+        .await;
+    }
+
+    fn open_consumer(&mut self, request: proto::OpenConsumer) -> Result<(), Status> {
+        let number = request.consumer;
+        if self.consumers.len() >= MEMBERS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "one session can have {MEMBERS_MAX} consumers; open another session"
+            )));
+        }
+        let options = ConsumerOptions::parse(request);
+        if !self
+            .outbox
+            .open_consumer(number, options.as_ref().ok().map(ConsumerOptions::subscription))
+        {
+            return Err(Status::invalid_argument(format!(
+                "consumer `{number}` is open already; use a unique number for each consumer \
+                 of a session"
+            )));
+        }
+        self.consumers.insert(number, Arc::new(options));
+        Ok(())
+    }
+
+    async fn join(&mut self, consumer: u32, topic: String) {
+        let Some(options) = self.consumers.get(&consumer) else {
+            let reason = format!("this session has no consumer `{consumer}`; open it first");
+            let refused = Refused::new(proto::Refusal::Invalid, reason);
+            return self.outbox.joined(consumer, topic, Err(refused));
+        };
+        if topic.contains('*') {
+            let pattern = TopicPattern::parse(&topic);
+            let followed = pattern.and_then(|pattern| {
+                self.patterns.follow(&self.deps.catalog.view(), consumer, pattern)
+            });
+            if let Err(fault) = followed {
+                self.outbox.joined(consumer, topic, Err(fault.into()));
+            }
+            return;
+        }
+        let client = (&self.deps, &self.pass);
+        let joining = join_task(client, options, (consumer, topic, None), None, None);
+        self.spawn_background(joining).await;
+    }
+
+    /// Starts joining topics that match the consumers' patterns, up to the limit on background
+    /// tasks.
+    fn join_pattern_matches(&mut self) {
+        if self.patterns.is_empty() {
+            return;
+        }
+        let view = self.deps.catalog.view();
+        while self.background.len() < PATTERN_JOINS_MAX
+            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of: of }) =
+                self.patterns.next(&view)
+        {
+            let Some(options) = self.consumers.get(&consumer) else { continue };
+            // Silently skip matches that the client is not authorized to consume.
+            if !self.pass.may(&self.deps.access, Permission::Consume, &topic) {
+                of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
+                continue;
+            }
+            // Read a topic that is newer than the pattern from its start, so that no message is
+            // missed.
+            let start = of.is_none().then_some(Position::Earliest);
+            let found = (consumer, topic.to_string(), of);
+            let client = (&self.deps, &self.pass);
+            let joining = join_task(client, options, found, Some(pattern), start);
+            self.background.spawn(joining);
+        }
+        for (consumer, pattern) in self.patterns.complete() {
+            self.outbox.pattern_joined(consumer, pattern);
+        }
+    }
+}
+
+fn join_task(
+    (deps, pass): (&Arc<SessionDeps>, &Arc<StreamAuthorization>),
+    options: &Arc<Result<ConsumerOptions, Fault>>,
+    (consumer, topic, initial_match_of): (u32, String, Option<TopicPattern>),
+    pattern: Option<TopicPattern>,
+    start: Option<Position>,
+) -> impl Future<Output = BackgroundResult> + Send + 'static {
+    let (deps, pass, options) = (Arc::clone(deps), Arc::clone(pass), Arc::clone(options));
+    async move {
+        let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, start).await;
+        BackgroundResult::Joined {
+            consumer,
+            topic,
+            initial_match_of,
+            joined: joined.map_err(Refused::from),
+        }
+    }
+}

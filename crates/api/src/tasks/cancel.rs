@@ -1,0 +1,93 @@
+//! Cancels a tree of tasks on a topic by committing a tombstone to the catalog.
+//!
+//! The RPC returns after every partition has applied the tombstone. A later owner receives the
+//! topic through a later catalog change, so it sees the tombstone before it delivers anything.
+//!
+//! Invariant: a tombstone is kept for the topic's retention time, and while any older message is
+//! unacknowledged.
+
+use super::list::check_exists;
+use crate::tasks::deps::TaskDeps;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::scan;
+use danube_catalog::Topic;
+use danube_catalog::change::CancelTree;
+use danube_core::task::TaskId;
+use danube_core::{Fault, Position, TopicName, WallMs};
+use danube_wire::proto::task as proto;
+
+/// Maximum length of a cancellation reason in bytes. Longer reasons are truncated.
+const REASON_LEN_MAX: usize = 256;
+/// Minimum tombstone lifetime for a topic without a retention time, in milliseconds.
+const TOMBSTONE_TTL_MS_MIN: u64 = 3_600_000;
+
+pub(crate) async fn call(
+    deps: &TaskDeps,
+    request: proto::CancelTasksRequest,
+) -> Result<proto::CancelTasksResponse, Fault> {
+    let proto::CancelTasksRequest { topic, root, mut reason } = request;
+    let topic = TopicName::parse(&topic)?;
+    let partitions = deps.catalog.partitions(&topic)?;
+    // Require the task to exist, or a future message at that offset would be cancelled.
+    if let Some(id) = root.parse::<TaskId>().ok().filter(|id| id.topic.base() == topic.base()) {
+        check_exists(deps, &id)?;
+    }
+    reason.truncate(reason.floor_char_boundary(REASON_LEN_MAX));
+    let mut keeps_expired = false;
+    for partition in &partitions {
+        keeps_expired |= needs_expired_tombstones(deps, partition, &root).await?;
+    }
+    let change = CancelTree { topic, root: root.clone(), reason, keeps_expired };
+    change.check()?;
+    deps.catalog.commit(change).await?;
+    let mut interrupted = 0;
+    for partition in partitions {
+        interrupted += deps.topics.get(&partition).await?.interrupted(root.clone()).await?;
+    }
+    Ok(proto::CancelTasksResponse { interrupted })
+}
+
+/// Checks whether a topic still needs tombstones that are older than its retention time.
+///
+/// # Errors
+/// `Exhausted` if adding a tombstone for `root` would evict one that is still needed.
+async fn needs_expired_tombstones(
+    deps: &TaskDeps,
+    name: &TopicName,
+    root: &str,
+) -> Result<bool, Fault> {
+    let view = deps.catalog.view();
+    let Some(topic) = view.topic(name).filter(|entry| !entry.cancelled.is_empty()) else {
+        return Ok(false);
+    };
+    let kept_ms = deps.catalog.settings(&view, name, topic).retention(true).time_ms;
+    let horizon = WallMs(Clock::wall().0.saturating_sub(kept_ms.unwrap_or(TOMBSTONE_TTL_MS_MIN)));
+    if let Some(oldest) = topic.cancelled.displaced_by(root)
+        && (horizon <= oldest.at || has_unfinished(deps, name, topic, oldest.at).await?)
+    {
+        return Err(Fault::exhausted(format!(
+            "topic `{name}` has reached its limit of cancelled task trees and still needs \
+             the oldest, `{}`; process its backlog, shorten its retention time, or cancel \
+             many tasks by one root",
+            oldest.root.escape_debug()
+        )));
+    }
+    Ok(kept_ms.is_some() && has_unfinished(deps, name, topic, horizon).await?)
+}
+
+/// Checks whether a message published before `at` may still be delivered.
+async fn has_unfinished(
+    deps: &TaskDeps,
+    name: &TopicName,
+    topic: &Topic,
+    at: WallMs,
+) -> Result<bool, Fault> {
+    if topic.delivery == danube_core::Delivery::NonReliable {
+        return Ok(false);
+    }
+    let log = deps.topics.log_of(name, topic)?;
+    let cursors =
+        topic.subscriptions.values().map(|entry| log.subscription(entry.id, entry.start).cursor());
+    let first = cursors.min().unwrap_or_default().max(log.bounds().start);
+    Ok(first < scan::locate(&log, Position::Time(at)).await?)
+}

@@ -1,0 +1,29 @@
+//! Reports to a client that awaits a task's reply whether the reply can still arrive.
+
+use crate::tasks::deps::TaskDeps;
+use danube_broker_topics::topic::{InspectedTask, TaskSelector};
+use danube_core::delivery::TaskPhase;
+use danube_core::{Fault, Offset, TopicName};
+use danube_wire::proto::task as proto;
+
+pub(super) async fn call(
+    deps: &TaskDeps,
+    request: proto::ProbeTaskRequest,
+) -> Result<proto::ProbeTaskResponse, Fault> {
+    let Some(first) =
+        deps.catalog.view().partitions(&TopicName::parse(&request.topic)?).into_iter().next()
+    else {
+        return Ok(proto::ProbeTaskResponse { has_consumers: false, is_lost: true });
+    };
+    // Count dormant consumers first, because they reattach when the topic is loaded.
+    let dormant = deps.topics.dormant_count(deps.topics.id_of(&first)?);
+    let selection = TaskSelector::At(request.offset.map(Offset).into_iter().collect());
+    let seen = deps.topics.get(&first).await?.inspect_tasks(selection).await?;
+    let is_lost = |task: &InspectedTask| {
+        task.status.failure.is_some() || matches!(task.status.phase, TaskPhase::Finished(_))
+    };
+    Ok(proto::ProbeTaskResponse {
+        has_consumers: dormant + seen.consumers > 0,
+        is_lost: !seen.tasks.is_empty() && seen.tasks.iter().all(is_lost),
+    })
+}

@@ -1,0 +1,82 @@
+//! Converts a task's message and delivery state into a row of a task listing.
+
+use danube_broker_topics::topic::InspectedTask;
+use danube_catalog::Tombstones;
+use danube_core::delivery::records::EndReason;
+use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
+use danube_core::task::{KEY_LEN_MAX, TaskId, attribute};
+use danube_core::{TopicName, WallMs};
+use danube_wire::proto::task as proto;
+use danube_wire::record::Record;
+
+/// Builds a task row from the message alone. The row's `until` is the scheduled delivery time.
+pub(super) fn from_message(record: &Record) -> proto::Task {
+    let task = record.task().unwrap_or_default();
+    let parent = record.attribute(attribute::PARENT).filter(|value| value.len() <= KEY_LEN_MAX);
+    proto::Task {
+        root: task.root.as_deref().unwrap_or_default().to_owned(),
+        parent: parent.unwrap_or_default().to_owned(),
+        key: record.fairness_key().to_owned(),
+        priority: task.priority.as_str().to_owned(),
+        published: record.publish_time().0,
+        until: task.deliver_at.unwrap_or_default().0,
+        ..proto::Task::default()
+    }
+}
+
+/// Completes the row in `message` with the task's ID and its state at `now`.
+pub(super) fn with_state(
+    topic: &TopicName,
+    cancelled: &Tombstones,
+    now: WallMs,
+    message: proto::Task,
+    seen: InspectedTask,
+) -> proto::Task {
+    let TaskDeliveryStatus { phase, attempts, failure, saved } = seen.status;
+    let id = TaskId { topic: topic.clone(), offset: seen.offset }.to_string();
+    let (published, due, never) = (WallMs(message.published), WallMs(message.until), WallMs(0));
+    let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
+    let waiting = |what: String| ("waiting", format!("for {what}"), published, never);
+    let ended = |state| (state, String::new(), never, never);
+    let (state, detail, since, until) =
+        match (phase, cancelled.get(&message.root).or(cancelled.get(&id))) {
+            (TaskPhase::Finished(None), _) => ended("done"),
+            (TaskPhase::Finished(Some(EndReason::Duplicate)), _) => ended("duplicate"),
+            (TaskPhase::Finished(Some(EndReason::DeadLettered)), _) => ended("dead_lettered"),
+            (TaskPhase::Finished(Some(EndReason::Dropped)), _) => ended("dropped"),
+            // A tombstone also cancels tasks that no subscription has read yet.
+            (_, Some(tombstone)) => ("cancelled", tombstone.reason.clone(), tombstone.at, never),
+            (TaskPhase::Finished(Some(EndReason::Cancelled)), _) => ended("cancelled"),
+            (TaskPhase::Running { lease: Some((since, until)), .. }, _) => {
+                ("running", failed, since, until)
+            }
+            (TaskPhase::Running { lease: None, .. }, _) => {
+                waiting("its worker to take it".to_owned())
+            }
+            (TaskPhase::Parked(value), _) => {
+                ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
+            }
+            (TaskPhase::Blocked, _) => ("blocked", failed, never, never),
+            (TaskPhase::Retrying(at), _) => ("retrying", failed, never, at),
+            (TaskPhase::Limited(limit), _) => waiting(limit.to_string()),
+            (TaskPhase::Following(offset), _) => {
+                waiting(format!("{topic}@{offset}, the same job, to end"))
+            }
+            (TaskPhase::Waiting, _) if now < due => ("delayed", String::new(), published, due),
+            (TaskPhase::Waiting, _) => waiting("a worker".to_owned()),
+        };
+    proto::Task {
+        id,
+        subscription: seen.subscription.map(|value| value.to_string()).unwrap_or_default(),
+        state: state.to_owned(),
+        detail,
+        worker: seen.worker.unwrap_or_default(),
+        since: since.0,
+        until: until.0,
+        attempts,
+        status: saved.status.to_string(),
+        reported: saved.reported.0,
+        checkpoint_bytes: saved.checkpoint.len() as u32,
+        ..message
+    }
+}

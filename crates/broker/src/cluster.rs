@@ -1,0 +1,91 @@
+//! Joins the cluster when the broker starts.
+
+use crate::error::StartError;
+use crate::options::BrokerOptions;
+use danube_broker_cluster::{ClusterJoin, ClusterOptions, JoinError, PeerConnections, PeerGuard};
+use danube_broker_node::Addresses;
+use danube_catalog::BrokerAddresses;
+use danube_meta::Meta;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+
+/// A broker's connections to the other members of its cluster.
+pub(crate) struct Membership {
+    pub(crate) links: Arc<PeerConnections>,
+    pub(crate) guard: PeerGuard,
+    /// The address at which other brokers reach this broker's Raft port.
+    pub(crate) raft_address: String,
+}
+
+/// Opens the catalog as a cluster member. Until it is open, the `public` listeners respond with
+/// what the broker is waiting for.
+pub(crate) async fn join(
+    options: &BrokerOptions,
+    cluster: &ClusterOptions,
+    listener: TcpListener,
+    public: [&TcpListener; 2],
+    progress: &mut (impl FnMut(String) + Send),
+) -> Result<(Meta, Membership), StartError> {
+    let raft_address = raft_address(options, &listener)?;
+    let host = options.advertised_host().map_or_else(
+        || cluster.raft_addr.ip().to_string(),
+        |host| host.trim_matches(['[', ']']).to_owned(),
+    );
+    let links =
+        Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
+    let guard = PeerGuard::new(Arc::clone(links.auth()));
+    let joining = ClusterJoin {
+        cluster,
+        security: &options.security,
+        catalog_dir: options.data_dir.join("raft"),
+        raft_address: raft_address.clone(),
+        public_urls: options.public_urls(),
+        links: Arc::clone(&links),
+        guard: guard.clone(),
+        listener,
+        client_listeners: public,
+    };
+    let meta = joining.open(progress).await.map_err(|error| match error {
+        JoinError::Catalog(error) => StartError::Catalog(error),
+        JoinError::Listener(error) => StartError::Options(error.to_string()),
+    })?;
+    Ok((meta, Membership { links, guard, raft_address }))
+}
+
+/// Returns the addresses under which the other brokers and their clients reach this broker.
+pub(crate) fn advertised_addresses(
+    options: &BrokerOptions,
+    at: Addresses,
+    broker: &str,
+    raft: String,
+) -> BrokerAddresses {
+    let (scheme, host) = broker.split_once("://").unwrap_or(("http", broker));
+    let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
+    let url = |port| format!("{scheme}://{host}:{port}");
+    let admin = match options.admin_addr {
+        Some(_) => url(at.admin.port()),
+        None => broker.to_owned(),
+    };
+    BrokerAddresses {
+        broker: broker.to_owned(),
+        admin,
+        http: url(at.http.port()),
+        raft,
+        proxy: options.proxy(),
+    }
+}
+
+/// Returns the Raft address for other brokers: the advertised host with the port of `listener`, or
+/// else the bound address.
+fn raft_address(options: &BrokerOptions, listener: &TcpListener) -> Result<String, StartError> {
+    let bound = listener.local_addr();
+    let bound = bound.map_err(|error| StartError::Options(error.to_string()))?;
+    match options.advertised_host() {
+        Some(host) => Ok(format!("{host}:{}", bound.port())),
+        None if bound.ip().is_unspecified() => Err(StartError::Options(format!(
+            "other brokers cannot connect to the wildcard address {bound}; set this broker's \
+             address with --advertised-addr HOST:PORT"
+        ))),
+        None => Ok(bound.to_string()),
+    }
+}

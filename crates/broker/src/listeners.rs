@@ -1,0 +1,66 @@
+//! Binds the ports of a broker.
+
+use crate::error::StartError;
+use crate::options::BrokerOptions;
+use danube_broker_node::Addresses;
+use std::net::SocketAddr;
+use tokio::net::TcpListener;
+
+pub(crate) struct Listeners {
+    pub(crate) broker: TcpListener,
+    pub(crate) admin: Option<TcpListener>,
+    pub(crate) extra_admin: Option<(TcpListener, SocketAddr)>,
+    pub(crate) http: TcpListener,
+    /// The Raft listener; `None` for a standalone broker.
+    pub(crate) raft: Option<TcpListener>,
+    pub(crate) addresses: Addresses,
+}
+
+impl Listeners {
+    pub(crate) async fn bind(options: &BrokerOptions) -> Result<Listeners, StartError> {
+        let (broker, broker_addr) = bind("broker", options.broker_addr).await?;
+        let (admin, admin_addr) = match options.admin_addr {
+            Some(address) => {
+                let (listener, bound) = bind("admin", address).await?;
+                (Some(listener), bound)
+            }
+            None => (None, broker_addr),
+        };
+        let (http, http_addr) = bind("http", options.http_addr).await?;
+        let raft = match &options.cluster {
+            Some(cluster) => Some(bind("raft", cluster.raft_addr).await?.0),
+            None => None,
+        };
+        // Bound last, so that it never takes the port of a listener that is required.
+        let extra_admin = match options.extra_admin_addr.filter(|_| admin.is_none()) {
+            Some(address) => bind_extra_admin(address).await,
+            None => None,
+        };
+        let addresses = Addresses { broker: broker_addr, admin: admin_addr, http: http_addr };
+        Ok(Listeners { broker, admin, extra_admin, http, raft, addresses })
+    }
+}
+
+/// Binds the extra administration address. Failing is no error: another broker may have it.
+async fn bind_extra_admin(address: SocketAddr) -> Option<(TcpListener, SocketAddr)> {
+    match bind("extra-admin", address).await {
+        Ok((listener, address)) => {
+            tracing::info!(%address, "the admin API is also served at the extra address");
+            Some((listener, address))
+        }
+        Err(error) => {
+            tracing::info!("{error}; administration is served at the broker address only");
+            None
+        }
+    }
+}
+
+async fn bind(
+    what: &'static str,
+    address: SocketAddr,
+) -> Result<(TcpListener, SocketAddr), StartError> {
+    let refused = |error| StartError::Listen { what, address, error };
+    let listener = TcpListener::bind(address).await.map_err(refused)?;
+    let bound = listener.local_addr().map_err(refused)?;
+    Ok((listener, bound))
+}

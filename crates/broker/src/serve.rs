@@ -1,0 +1,173 @@
+//! Serves the broker's gRPC and HTTP services on its listeners.
+
+use crate::inside::InProcessIncoming;
+use crate::listeners::Listeners;
+use crate::options::BrokerOptions;
+use crate::parts::Parts;
+use danube_broker_access::connections::{ConnectionSlots, Connections, LimitedListener};
+use danube_broker_access::doors;
+use danube_broker_access::health;
+use danube_broker_access::peer::{self, Peer};
+use danube_broker_access::server;
+use danube_broker_api::{Services, http, tasks};
+use danube_broker_node::Addresses;
+use danube_keys::TlsServer;
+use danube_wire::limit::REQUEST_LEN_MAX;
+use danube_wire::proto::control::control_server::ControlServer;
+use danube_wire::proto::danube::consumer_service_server::ConsumerServiceServer;
+use danube_wire::proto::danube::discovery_server::DiscoveryServer;
+use danube_wire::proto::danube::health_check_server::HealthCheckServer;
+use danube_wire::proto::danube::producer_service_server::ProducerServiceServer;
+use danube_wire::proto::danube::storage_service_server::StorageServiceServer;
+use danube_wire::proto::danube_admin::broker_admin_server::BrokerAdminServer;
+use danube_wire::proto::danube_admin::cluster_admin_server::ClusterAdminServer;
+use danube_wire::proto::danube_admin::namespace_admin_server::NamespaceAdminServer;
+use danube_wire::proto::danube_admin::security_admin_server::SecurityAdminServer;
+use danube_wire::proto::danube_admin::topic_admin_server::TopicAdminServer;
+use danube_wire::proto::danube_schema::schema_registry_server::SchemaRegistryServer;
+use danube_wire::proto::stream::schemas_server::SchemasServer;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tower::util::MapRequestLayer;
+
+/// Spawns one server task for each listener.
+pub(crate) struct Servers<'a> {
+    pub(crate) options: &'a BrokerOptions,
+    pub(crate) parts: &'a Parts,
+    pub(crate) addresses: Addresses,
+    pub(crate) tasks: &'a mut JoinSet<()>,
+    /// Ends the servers once their connections have drained.
+    pub(crate) stop: &'a CancellationToken,
+}
+
+impl Servers<'_> {
+    pub(crate) fn serve(
+        &mut self,
+        listeners: Listeners,
+        in_process: InProcessIncoming,
+        pages: axum::Router,
+    ) {
+        let parts = self.parts;
+        let Connections([for_clients, for_admins, for_http]) = &*parts.connections;
+        let task_server = || tasks::server(parts.dispatcher.clone(), &parts.task_deps);
+        let registry = SchemaRegistryServer::new(parts.registry());
+        let rpc = parts.rpc();
+        let producers = ProducerServiceServer::new(rpc.clone());
+        let clients = Services::default()
+            .add_service(producers.max_decoding_message_size(REQUEST_LEN_MAX))
+            .add_service(ConsumerServiceServer::new(rpc.clone()))
+            .add_service(DiscoveryServer::new(rpc.clone()))
+            .add_service(HealthCheckServer::new(rpc.clone()))
+            .add_service(StorageServiceServer::new(rpc))
+            .add_service(parts.sessions())
+            .add_service(SchemasServer::new(parts.native_schemas()))
+            .add_service(task_server())
+            .add_service(registry.clone());
+        let clients = match parts.peer_routes() {
+            Some(peers) => clients.merge_unlisted(peers),
+            None => clients,
+        };
+        let at = listeners.addresses;
+        let all = self.administration(clients.clone());
+        let stop = self.stop.clone().cancelled_owned();
+        let inside = Server::builder().add_routes(all.clone().into_internal_routes());
+        self.tasks.spawn(async move {
+            if let Err(error) = inside.serve_with_incoming_shutdown(in_process, stop).await {
+                tracing::error!(%error, "the console server has stopped");
+            }
+        });
+        if let Some((listener, address)) = listeners.extra_admin {
+            self.serve_grpc(all.clone(), listener, for_clients, address);
+        }
+        match listeners.admin {
+            None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
+            Some(listener) => {
+                self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
+                let admins = self.administration(
+                    Services::default().add_service(registry).add_service(task_server()),
+                );
+                self.serve_grpc(admins, listener, for_admins, at.admin);
+            }
+        }
+        let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
+        let router = self.options.browser_guard(at.http).protect(router);
+        self.serve_at(
+            doors::reject_grpc(router, at),
+            doors::plaintext_exemptions(self.options.security.open_metrics),
+            // Do not request a client certificate: a browser would prompt its user for one.
+            TlsServer::config,
+            listeners.http,
+            for_http,
+        );
+    }
+
+    /// Adds the administration services to `others`.
+    fn administration(&self, others: Services) -> Services {
+        let admin = self.parts.admin();
+        // Two services take manifests, which may exceed the 4 MiB that gRPC allows by default.
+        others
+            .add_service(BrokerAdminServer::new(admin.clone()))
+            .add_service(
+                ClusterAdminServer::new(admin.clone()).max_decoding_message_size(REQUEST_LEN_MAX),
+            )
+            .add_service(NamespaceAdminServer::new(admin.clone()))
+            .add_service(TopicAdminServer::new(admin.clone()))
+            .add_service(SecurityAdminServer::new(admin.clone()))
+            .add_service(ControlServer::new(admin).max_decoding_message_size(REQUEST_LEN_MAX))
+    }
+
+    fn serve_grpc(
+        &mut self,
+        services: Services,
+        listener: TcpListener,
+        slots: &Arc<ConnectionSlots>,
+        local_addr: SocketAddr,
+    ) {
+        let router = doors::with_wrong_port_fallback(
+            services.into_routes(&self.parts.status),
+            local_addr,
+            self.addresses,
+        );
+        let router = self.options.browser_guard(local_addr).protect_grpc(router);
+        let tls = if self.parts.catalog.in_cluster() {
+            TlsServer::mutual_config
+        } else {
+            TlsServer::config
+        };
+        self.serve_at(router, |_, path| health::PATHS.contains(&path), tls, listener, slots);
+    }
+
+    /// Spawns a server for `router` on `listener`. If TLS is enabled, `plaintext_allowed` selects
+    /// the requests that are also served without it.
+    fn serve_at(
+        &mut self,
+        router: axum::Router,
+        plaintext_allowed: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
+        tls: fn(&TlsServer) -> Arc<tokio_rustls::rustls::ServerConfig>,
+        listener: TcpListener,
+        slots: &Arc<ConnectionSlots>,
+    ) {
+        let security = &self.options.security;
+        let tls = security.tls.as_ref().map(tls);
+        let router = match &tls {
+            Some(_) => {
+                doors::reject_plaintext(router, security.authority.as_deref(), plaintext_allowed)
+            }
+            None => router,
+        };
+        let door = LimitedListener::new(listener, slots, tls);
+        let stop = self.stop.clone().cancelled_owned();
+        self.tasks.spawn(async move {
+            let mut server = server().layer(MapRequestLayer::new(peer::observe_request));
+            let router = server.add_routes(Routes::from(router));
+            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
+                tracing::error!(%error, "a listener has stopped");
+            }
+        });
+    }
+}

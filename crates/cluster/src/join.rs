@@ -1,0 +1,124 @@
+//! Opens the catalog as a member of a cluster, and registers this broker in it.
+
+use crate::client::PeerConnections;
+use crate::options::ClusterOptions;
+use crate::peer_guard::PeerGuard;
+use crate::{drain, lobby, raft_transport};
+use danube_broker_access::SecurityOptions;
+use danube_broker_telemetry::Clock;
+use danube_catalog::BrokerAddresses;
+use danube_catalog::change::{LEVEL, RegisterBroker};
+use danube_core::{Fault, NodeId};
+use danube_meta::MetaError;
+use danube_meta::{Meta, MetaOptions, StartupWait};
+use std::hash::{BuildHasher, RandomState};
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::sync::watch as watched;
+
+/// Broker ids have 53 bits, so that clients that store numbers as doubles represent them exactly.
+const NODE_BITS: u32 = 53;
+
+/// The settings and listeners needed to open the catalog as a cluster member.
+pub struct ClusterJoin<'a> {
+    pub security: &'a SecurityOptions,
+    pub catalog_dir: PathBuf,
+    /// The address at which other brokers reach `listener`.
+    pub raft_address: String,
+    /// The advertised client URLs of this broker, in addition to its bound addresses.
+    pub public_urls: Vec<String>,
+    pub cluster: &'a ClusterOptions,
+    pub links: Arc<PeerConnections>,
+    pub guard: PeerGuard,
+    /// The listener for Raft connections from other brokers.
+    pub listener: TcpListener,
+    /// The client-facing listeners, which report startup progress until the catalog is open.
+    pub client_listeners: [&'a TcpListener; 2],
+}
+
+/// Why a broker could not join its cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    #[error(transparent)]
+    Catalog(#[from] MetaError),
+    #[error(transparent)]
+    Listener(#[from] std::io::Error),
+}
+
+impl ClusterJoin<'_> {
+    /// Opens the catalog, waiting for the other brokers if necessary. Calls `progress` with a
+    /// description of each thing it waits for.
+    pub async fn open(self, progress: &mut (impl FnMut(String) + Send)) -> Result<Meta, JoinError> {
+        let ClusterJoin {
+            cluster,
+            security,
+            catalog_dir,
+            raft_address,
+            public_urls,
+            links,
+            guard,
+            listener,
+            client_listeners: doors,
+        } = self;
+        let (status_tx, mut status_rx) = watched::channel(None::<StartupWait>);
+        let serve = raft_transport::serve(listener, security.tls.clone(), guard)?;
+        let joining = danube_meta::ClusterOptions {
+            new_node: new_node_id(),
+            new_cluster: format!("{:016x}{:016x}", random(), random()),
+            address: raft_address.clone(),
+            seeds: cluster.seeds.clone(),
+            force_recovery: cluster.recovery.of_seeds,
+            waits_to_be_added: cluster.join,
+            peers: Arc::new(raft_transport::RaftTransport(links)),
+            serve,
+            on_wait: Box::new(move |waiting| drop(status_tx.send_replace(Some(waiting)))),
+        };
+        let meta = MetaOptions::new(catalog_dir);
+        let opening = Meta::open_in_cluster(meta, joining);
+        tokio::pin!(opening);
+        let lobby = lobby::serve(
+            doors,
+            security.tls.as_ref(),
+            &public_urls,
+            &raft_address,
+            status_rx.clone(),
+        );
+        tokio::pin!(lobby);
+        loop {
+            tokio::select! {
+                opened = &mut opening => return Ok(opened?),
+                never = &mut lobby => match never? {},
+                Ok(()) = status_rx.changed() => {
+                    let waiting = status_rx.borrow_and_update().clone();
+                    waiting.into_iter().for_each(|StartupWait { node, reason: what }| {
+                        progress(format!("broker {node} waits: {what}"));
+                    });
+                }
+            }
+        }
+    }
+}
+
+/// Registers this broker's addresses and format level in the catalog, and ends a drain caused by
+/// its last shutdown.
+pub async fn register(
+    meta: &Meta,
+    cluster: &ClusterOptions,
+    at: BrokerAddresses,
+) -> Result<(), Fault> {
+    let register = RegisterBroker { at, level: LEVEL, drained: cluster.join };
+    meta.propose(register, Clock::wall()).await?;
+    drain::resume(meta).await
+}
+
+/// Generates a random id for a new broker. It never equals the id of a standalone broker.
+pub fn new_node_id() -> NodeId {
+    NodeId(random() >> (u64::BITS - NODE_BITS) | 2)
+}
+
+/// Returns a random number for use in ids.
+fn random() -> u64 {
+    // The standard library seeds `RandomState` from the operating system's random source.
+    RandomState::new().hash_one(Clock::wall().0)
+}

@@ -1,0 +1,93 @@
+//! This broker's lease: the period during which no other broker can have taken over its topics.
+//!
+//! Fencing stops a stale owner's appends but not its deliveries. Ordered subscriptions, worker
+//! tasks and tasks of a tree that may have been cancelled are therefore delivered only while the
+//! lease is held. Without it those deliveries wait: no stream ends, no delivery attempt is counted,
+//! and no publish is rejected.
+
+use danube_broker_node::CatalogClient;
+use danube_broker_telemetry::Clock;
+use danube_broker_topics::cluster_hooks::BrokerLease;
+use danube_catalog::change::TASKS_LEVEL;
+use danube_core::liveness::lease_ms;
+use danube_meta::Meta;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
+
+/// Interval between lease renewals.
+const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout of one lease renewal request.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// This broker's ownership lease. Expiry is checked on two clocks, because the monotonic clock
+/// stops while the machine is suspended and the wall clock can be set back.
+pub struct Lease {
+    catalog: CatalogClient,
+    clock: Clock,
+    until_tick: AtomicU64,
+    until_wall: AtomicU64,
+    renewed: Arc<Notify>,
+}
+
+impl Lease {
+    /// Returns a lease that is not held yet.
+    pub fn new(catalog: CatalogClient, clock: Clock) -> Lease {
+        Lease {
+            catalog,
+            clock,
+            until_tick: AtomicU64::new(0),
+            until_wall: AtomicU64::new(0),
+            renewed: Arc::default(),
+        }
+    }
+}
+
+impl BrokerLease for Lease {
+    fn next_renewal(&self) -> OwnedNotified {
+        Arc::clone(&self.renewed).notified_owned()
+    }
+
+    fn is_held(&self) -> bool {
+        self.clock.now().0 < self.until_tick.load(Acquire)
+            && Clock::wall().0 < self.until_wall.load(Acquire)
+    }
+}
+
+async fn request_lease(meta: &Meta) -> Option<u64> {
+    // Until an upgrade is finalized, the leader may run a version that grants no leases.
+    if meta.view().level() < TASKS_LEVEL {
+        return Some(lease_ms(0));
+    }
+    let granted = tokio::time::timeout(RENEW_TIMEOUT, meta.lease()).await.ok()?.ok()?;
+    meta.view().broker(meta.node())?.unreachable_since.is_none().then_some(granted)
+}
+
+impl Lease {
+    /// Renews the lease periodically. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let mut held = true;
+        loop {
+            let (tick, wall) = (self.clock.now(), Clock::wall());
+            if let Some(ms) = request_lease(self.catalog.meta()).await {
+                self.until_tick.store(tick.0.saturating_add(ms), Release);
+                self.until_wall.store(wall.0.saturating_add(ms), Release);
+            }
+            self.renewed.notify_waiters();
+            let holds = self.is_held();
+            match (std::mem::replace(&mut held, holds), holds) {
+                (true, false) => tracing::warn!(
+                    "this broker's lease expired because no leader renewed it; ordered \
+                     subscriptions and workers are paused on topics that could fail over; see \
+                     danube ctl cluster status"
+                ),
+                (false, true) => tracing::info!("this broker's lease was renewed"),
+                _ => {}
+            }
+            tokio::time::sleep(RENEW_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! gRPC transport for Raft and catalog RPCs, on a dedicated port.
+//!
+//! It runs on the consensus thread, so that message traffic cannot delay it.
+//!
+//! Invariant: when authentication is enabled, only callers that have the cluster's secret can send
+//! these RPCs.
+
+use crate::client::PeerConnections;
+use crate::peer_guard::PeerGuard;
+use danube_broker_access::BrowserGuard;
+use danube_broker_access::connections::{ConnectionSlots, LimitedListener};
+use danube_broker_access::server;
+use danube_keys::TlsServer;
+use danube_meta::{BoxedFuture, PeerRpcHandler, PeerTransport, PeerTransportError};
+use danube_wire::connect::peer::is_connection_refused;
+use danube_wire::connect::{Cause, ConnectError};
+use danube_wire::peer::peer_client::PeerClient;
+use danube_wire::peer::peer_server::Peer;
+use danube_wire::peer::{JsonBody, PEER_MESSAGE_LEN_MAX};
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+/// Sends Raft and catalog RPCs to other brokers.
+pub(crate) struct RaftTransport(pub(crate) Arc<PeerConnections>);
+
+impl PeerTransport for RaftTransport {
+    fn send(
+        &self,
+        address: &str,
+        message: Vec<u8>,
+    ) -> BoxedFuture<Result<Vec<u8>, PeerTransportError>> {
+        let (links, address) = (Arc::clone(&self.0), address.to_owned());
+        Box::pin(async move {
+            let channel =
+                links.channel_to(&address).await.map_err(|failed| match failed.error {
+                    ConnectError::Untrusted { why, .. } => untrusted_peer(&address, &why),
+                    error => unreachable_peer(&address, error.to_string(), failed.is_refused),
+                })?;
+            let mut client =
+                PeerClient::new(channel).max_decoding_message_size(PEER_MESSAGE_LEN_MAX);
+            let response = client.ask(JsonBody { body: message.into() }).await;
+            let response = response.map_err(|status| match Cause::of(&status) {
+                _ if status.code() == Code::Unauthenticated => {
+                    untrusted_peer(&address, status.message())
+                }
+                Cause::Untrusted(why) => untrusted_peer(&address, &why),
+                Cause::Broken(why) => {
+                    unreachable_peer(&address, why, is_connection_refused(&status))
+                }
+            })?;
+            Ok(response.into_inner().body.into())
+        })
+    }
+}
+
+fn unreachable_peer(address: &str, why: String, is_refused: bool) -> PeerTransportError {
+    PeerTransportError {
+        is_refused,
+        why: format!("the broker at {address} does not answer: {why}"),
+    }
+}
+
+fn untrusted_peer(address: &str, why: &str) -> PeerTransportError {
+    // Drop the text after the semicolon, which is advice meant for clients.
+    let why = why.split_once(';').map_or(why, |(why, _)| why);
+    let why = format!(
+        "this broker and the one at {address} do not trust each other ({why}); start all \
+         with the same --auth-mode, and the same DANUBE_CLUSTER_SECRET or the same CA and \
+         token secret"
+    );
+    PeerTransportError { is_refused: false, why }
+}
+
+/// Returns a function that starts the server for incoming Raft RPCs on the runtime that calls it.
+pub(crate) fn serve(
+    listener: TcpListener,
+    tls: Option<TlsServer>,
+    guard: PeerGuard,
+) -> std::io::Result<Box<dyn FnOnce(PeerRpcHandler) -> BoxedFuture<()> + Send>> {
+    let listener = listener.into_std()?;
+    Ok(Box::new(move |handler| Box::pin(run(listener, tls, guard, handler))))
+}
+
+async fn run(
+    listener: std::net::TcpListener,
+    tls: Option<TlsServer>,
+    guard: PeerGuard,
+    handler: PeerRpcHandler,
+) {
+    // Register the listener with the consensus thread's runtime.
+    let bound = listener.local_addr().and_then(|at| Ok((TcpListener::from_std(listener)?, at)));
+    let (listener, address) = match bound {
+        Ok(bound) => bound,
+        Err(error) => {
+            return tracing::error!(%error, "cannot accept connections from other brokers");
+        }
+    };
+    let router = guard.protect(RaftService(handler));
+    let router = BrowserGuard::new(address).protect_grpc(router);
+    let acceptor = LimitedListener::new(
+        listener,
+        &ConnectionSlots::of_brokers(tls.is_some()),
+        tls.as_ref().map(TlsServer::mutual_config),
+    );
+    let serving = server().add_routes(Routes::from(router)).serve_with_incoming(acceptor.stream());
+    if let Err(error) = serving.await {
+        tracing::error!(%error, "the peer RPC server has stopped");
+    }
+}
+
+/// The peer service of the Raft port, which has only `Ask`.
+struct RaftService(PeerRpcHandler);
+
+#[tonic::async_trait]
+impl Peer for RaftService {
+    async fn ask(
+        &self,
+        request: tonic::Request<JsonBody>,
+    ) -> Result<tonic::Response<JsonBody>, Status> {
+        let response = self.0.handle(&request.get_ref().body).await;
+        Ok(tonic::Response::new(JsonBody { body: response.into() }))
+    }
+}

@@ -1,0 +1,51 @@
+//! Checks for segments that exist only in remote storage: offloaded ones, and adopted ones that
+//! have not been downloaded yet.
+//!
+//! Invariant: remote storage is replaced or disabled only after every broker has reported that it
+//! has no such segment.
+
+use super::StorageChecks;
+use danube_core::{Fault, NodeId};
+use danube_wire::peer::Empty;
+use futures::future::try_join_all;
+
+impl StorageChecks {
+    /// Fails if any broker has segments that exist only in the current remote storage, or cannot be
+    /// reached.
+    pub async fn check_no_offloaded_segments(&self) -> Result<(), Fault> {
+        let view = self.catalog.view();
+        let own = self.catalog.node();
+        let others = view.brokers().map(|(node, _)| node).filter(|node| *node != own);
+        let checks: Vec<_> = others.chain([own]).map(|node| self.check(node)).collect();
+        try_join_all(checks).await.map(drop)
+    }
+
+    async fn check(&self, node: NodeId) -> Result<(), Fault> {
+        let count = match node == self.catalog.node() {
+            true => self.offloaded_segments()?,
+            false => {
+                let response = self.peers.call(node, |mut peer| async move { peer.away(Empty {}).await }).await.map_err(|fault| {
+            Fault::precondition(format!(
+                "{}, and may have older messages in the present store only; bring it back, or remove it from the cluster",
+                fault.message
+            ))
+        })?;
+                serde_json::from_slice(&response.body)
+                    .map_err(|error| Fault::internal(error.to_string()))?
+            }
+        };
+        match count {
+            0 => Ok(()),
+            count => Err(Fault::precondition(format!(
+                "{count} offloaded segments of broker {node} exist only in the current \
+                 object store; to restore them to local disk (space permitting), run danube \
+                 ctl cluster wal --clear-retention and set storage.local_bytes_max to 0"
+            ))),
+        }
+    }
+
+    /// Returns the number of this broker's segments that exist only in remote storage.
+    pub(crate) fn offloaded_segments(&self) -> Result<usize, Fault> {
+        self.storage.offloaded_file_count(&self.log_dir)
+    }
+}

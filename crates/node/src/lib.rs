@@ -1,0 +1,26 @@
+//! Broker-local services that the other parts of the broker build on: the catalog client, remote
+//! storage of the log, and this broker's availability. Nothing here knows a loaded topic or a client.
+
+// The print macros panic if stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+mod addresses;
+mod availability;
+mod catalog;
+pub mod data_dir;
+mod options;
+mod rejoin;
+pub mod storage;
+pub mod tuning;
+
+pub use addresses::Addresses;
+pub use availability::{Availability, STALLED};
+pub use catalog::CatalogClient;
+pub use options::StorageOptions;
+pub use rejoin::mark_alive;
+
+use std::time::Duration;
+
+/// How long a request waits for a topic before it fails with a retryable error. The upstream
+/// clients set no deadline, so the broker must bound every call.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,0 +1,100 @@
+//! Dry-run schema compatibility checks. `CheckCompatibility` reports violations as text; the native
+//! `CheckSchema` reports them as structured data.
+
+use crate::Schemas;
+use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
+use danube_core::schema::{JsonLevel, ProtobufLevel};
+use danube_core::{Compatibility, CompatibilityLevels, Fault, SubjectName};
+use danube_schema::{Break, Direction, Warning};
+use danube_wire::proto::{control, danube_schema as proto};
+
+pub async fn call(
+    schemas: &Schemas,
+    request: proto::CheckCompatibilityRequest,
+) -> Result<proto::CheckCompatibilityResponse, Fault> {
+    let question = SchemaCheckInput {
+        subject: SubjectName::parse(&request.subject)?,
+        schema_type: request.schema_type.parse()?,
+        definition: request.new_schema_definition.to_vec(),
+        mode: mode(request.compatibility_mode.as_deref())?,
+        levels: None,
+    };
+    let found = run_check(schemas, question).await?;
+    Ok(proto::CheckCompatibilityResponse {
+        is_compatible: found.verdict.is_compatible(),
+        errors: found.verdict.breaks.iter().map(ToString::to_string).collect(),
+    })
+}
+
+pub async fn whole(
+    schemas: &Schemas,
+    request: control::CheckSchemaRequest,
+) -> Result<control::CheckSchemaResponse, Fault> {
+    let subject = SubjectName::parse(&request.subject)?;
+    let view = schemas.catalog.view();
+    let mut levels: CompatibilityLevels = view
+        .subject_record(subject.as_str())
+        .map_or_else(CompatibilityLevels::default, |record| record.levels);
+    if let Some(level) = &request.json_level {
+        levels.json = level.parse::<JsonLevel>()?;
+    }
+    if let Some(level) = &request.protobuf_level {
+        levels.protobuf = level.parse::<ProtobufLevel>()?;
+    }
+    let question = SchemaCheckInput {
+        subject,
+        schema_type: request.schema_type.parse()?,
+        definition: request.schema_definition,
+        mode: mode(request.compatibility_mode.as_deref())?,
+        levels: Some(levels),
+    };
+    let found = run_check(schemas, question).await?;
+    Ok(control::CheckSchemaResponse {
+        compatible: found.verdict.is_compatible(),
+        truncated: found.verdict.truncated,
+        fingerprint: found.schema.fingerprint().as_str().to_owned(),
+        compatibility_mode: found.mode.to_string(),
+        json_level: found.levels.json.to_string(),
+        protobuf_level: found.levels.protobuf.to_string(),
+        versions: found.versions,
+        same_as: found.same.map(|(_, version)| version),
+        breaks: found.verdict.breaks.into_iter().map(break_to_proto).collect(),
+        warnings: found.verdict.warnings.into_iter().map(warning_to_proto).collect(),
+    })
+}
+
+async fn run_check(
+    schemas: &Schemas,
+    question: SchemaCheckInput,
+) -> Result<SchemaCheckResult, Fault> {
+    let view = schemas.catalog.view();
+    schemas.work(move |compiled| check_definition(compiled, &view, question)).await
+}
+
+/// Parses a compatibility mode. Absent or empty text yields `None`, which selects the subject's
+/// configured mode.
+fn mode(text: Option<&str>) -> Result<Option<Compatibility>, Fault> {
+    text.filter(|text| !text.is_empty()).map(str::parse).transpose()
+}
+
+fn break_to_proto(found: Break) -> control::SchemaBreak {
+    control::SchemaBreak {
+        version: found.version,
+        direction: match found.direction {
+            Direction::NewReadsOld => "new_reads_old",
+            Direction::OldReadsNew => "old_reads_new",
+        }
+        .to_owned(),
+        path: found.path,
+        rule: found.rule,
+        old: found.old,
+        new: found.new,
+        why: found.why,
+        witness: found.witness.map(|witness| witness.to_string()),
+    }
+}
+
+fn warning_to_proto(found: Warning) -> control::SchemaWarning {
+    let Warning { version, path, rule, why } = found;
+    control::SchemaWarning { version, path, rule, why }
+}

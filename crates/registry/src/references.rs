@@ -1,0 +1,56 @@
+//! Resolves the references of a schema definition, which can only name other subjects of this
+//! registry.
+//!
+//! Invariant: a reference is pinned to a version at registration and always resolves to that
+//! version.
+
+use danube_catalog::{Catalog, SchemaVersion};
+use danube_core::SubjectName;
+use danube_schema::References;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+/// Resolves schema references to the latest version of each subject, and records the versions used.
+pub struct LatestReferences<'a> {
+    catalog: &'a Catalog,
+    /// The subject being registered, which cannot refer to itself through the registry.
+    own: &'a str,
+    used: RefCell<BTreeMap<SubjectName, u32>>,
+}
+
+impl<'a> LatestReferences<'a> {
+    pub(crate) fn new(catalog: &'a Catalog, own: &'a str) -> LatestReferences<'a> {
+        LatestReferences { catalog, own, used: RefCell::default() }
+    }
+
+    /// Returns the version that each referenced subject resolved to.
+    pub(crate) fn into_used(self) -> BTreeMap<SubjectName, u32> {
+        self.used.into_inner()
+    }
+}
+
+impl References for LatestReferences<'_> {
+    fn definition(&self, name: &str) -> Option<Vec<u8>> {
+        if name == self.own {
+            return None;
+        }
+        let (version, found) = self.catalog.subject(name)?.latest()?;
+        let subject = SubjectName::parse(name).ok()?;
+        self.used.borrow_mut().insert(subject, version);
+        Some(found.definition.as_bytes().to_vec())
+    }
+}
+
+/// Resolves the references of a registered schema to the versions pinned at its registration.
+pub struct PinnedReferences<'a> {
+    pub(crate) catalog: &'a Catalog,
+    pub(crate) version: &'a SchemaVersion,
+}
+
+impl References for PinnedReferences<'_> {
+    fn definition(&self, name: &str) -> Option<Vec<u8>> {
+        let version = self.version.references.get(name)?;
+        let found = self.catalog.subject_record(name)?.versions.get(version)?;
+        Some(found.definition.as_bytes().to_vec())
+    }
+}

@@ -1,0 +1,240 @@
+//! The leases of a worker's running tasks.
+//!
+//! Unlike ordinary deliveries, they survive reconnects: they are tracked per topic, and each
+//! command is retried on the topic's current delivery queue. A lease counts as lost only when the
+//! broker reports it lost.
+
+use super::message::Message;
+use super::prefetch::FreedCredit;
+use super::ranges::{DeliveryRanges, Range, first_common};
+use super::session_consumer::DeliveryQueue;
+use super::settle;
+use crate::error::Error;
+use danube_wire::proto::stream::{Extension, Left, Park, Refusal, Report, Settled};
+use danube_wire::stream::{Delivered, Deliveries};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Delay before resending a command that the broker did not accept.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// All leases of one worker.
+pub(crate) struct WorkerLeases {
+    topics: Mutex<HashMap<Arc<str>, TopicLeases>>,
+    start: Box<dyn Fn(TaskLease) + Send + Sync>,
+}
+
+#[derive(Default)]
+struct TopicLeases {
+    queue: Weak<DeliveryQueue>,
+    /// Held leases by offset. Removing an entry drops its sender, which signals that the lease is
+    /// lost.
+    held: BTreeMap<u64, (Range, watch::Sender<()>)>,
+    lease_ms: u64,
+}
+
+/// The lease on one task delivered to a worker.
+#[derive(Debug)]
+pub(crate) struct TaskLease {
+    pub(crate) message: Message,
+    length: Duration,
+    held: watch::Receiver<()>,
+    leases: Arc<WorkerLeases>,
+}
+
+/// A command that a worker sends to the broker about a task. The delivery range is filled in on
+/// sending.
+pub(crate) enum TaskCommand {
+    Ack,
+    Nack(String),
+    Extend,
+    Report(Report),
+    Park(Park),
+}
+
+impl WorkerLeases {
+    /// Creates an empty set of leases. `start` is called for each delivery and must not block.
+    pub(crate) fn new(start: impl Fn(TaskLease) + Send + Sync + 'static) -> Arc<WorkerLeases> {
+        Arc::new(WorkerLeases { topics: Mutex::default(), start: Box::new(start) })
+    }
+
+    /// Switches a topic to a new delivery queue. After a reconnect, reclaims the leases that are
+    /// still held.
+    pub(super) fn joined(&self, queue: &Arc<DeliveryQueue>) {
+        let mut topics = self.topics.lock();
+        let is_rejoin = topics.contains_key(queue.topic());
+        let topic = topics.entry(Arc::clone(queue.topic())).or_default();
+        topic.queue = Arc::downgrade(queue);
+        let held = topic
+            .held
+            .values()
+            .map(|(range, _)| Extension { range: Some(*range), by_ms: topic.lease_ms });
+        let held: Vec<_> = held.collect();
+        drop(topics);
+        if is_rejoin {
+            drop(queue.send_now(DeliveryRanges::default(), |settle| {
+                settle.extensions.extend(held);
+                settle.holds_no_other = true;
+            }));
+        }
+    }
+
+    pub(super) fn delivered(
+        self: &Arc<WorkerLeases>,
+        queue: &Arc<DeliveryQueue>,
+        deliveries: Deliveries,
+    ) {
+        let Deliveries { epoch, lease_ms, messages, .. } = deliveries;
+        for Delivered { offset, attempt, record } in messages {
+            let message = Message {
+                queue: Arc::clone(queue),
+                epoch,
+                is_leased: lease_ms > 0,
+                offset: offset.0,
+                attempt,
+                record,
+            };
+            let (holds, held) = watch::channel(());
+            if let Some(topic) = self.topics.lock().get_mut(queue.topic()) {
+                topic.lease_ms = lease_ms;
+                topic.held.insert(offset.0, (message.range(), holds));
+            }
+            (self.start)(TaskLease {
+                message,
+                length: Duration::from_millis(lease_ms),
+                held,
+                leases: Arc::clone(self),
+            });
+        }
+    }
+
+    pub(super) fn settled(&self, topic: &str, settled: &Settled) {
+        if !settled.has_left {
+            settled.stale.iter().for_each(|stale| self.lose(topic, stale));
+        }
+    }
+
+    pub(super) fn left(&self, left: &Left) {
+        if left.why() == Refusal::NotFound {
+            self.topics.lock().remove(left.topic.as_str());
+        }
+    }
+
+    /// Marks every lease as lost, which cancels the running tasks.
+    pub(crate) fn lose_all(&self) {
+        self.topics.lock().clear();
+    }
+
+    fn lose(&self, topic: &str, lost: &Range) {
+        if let Some(topic) = self.topics.lock().get_mut(topic) {
+            let offsets = lost.first..lost.first.saturating_add(lost.count.into());
+            topic
+                .held
+                .extract_if(offsets, |_, (range, _)| first_common(range, lost).is_some())
+                .for_each(drop);
+        }
+    }
+}
+
+impl fmt::Debug for WorkerLeases {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leases").finish_non_exhaustive()
+    }
+}
+
+impl TaskLease {
+    pub(crate) fn is_lost(&self) -> bool {
+        self.held.has_changed().is_err()
+    }
+
+    pub(crate) async fn lost(&self) {
+        // No value is ever sent, so this returns only when the sender is dropped.
+        let _ = self.held.clone().changed().await;
+    }
+
+    /// Extends the lease each time a third of it has elapsed, and returns when it is lost.
+    pub(crate) async fn keep_alive(&self) {
+        let mut remaining = self.length;
+        while self.message.is_leased
+            && tokio::time::timeout((remaining / 3).max(RETRY_INTERVAL / 10), self.lost())
+                .await
+                .is_err()
+        {
+            remaining = self.send(&TaskCommand::Extend).await.ok().flatten().unwrap_or(remaining);
+        }
+        self.lost().await;
+    }
+
+    /// Returns one message of credit, so that the broker can deliver the next task.
+    pub(crate) fn return_credit(&self) {
+        self.message.queue.return_credit(FreedCredit { messages: 1, bytes: 0 });
+    }
+
+    /// Stops tracking the lease.
+    pub(crate) fn end(&self) {
+        self.leases.lose(self.message.topic(), &self.message.range());
+    }
+
+    /// Sends a command and retries until the broker accepts it. Returns the new lease duration if
+    /// the broker reports one.
+    ///
+    /// # Errors
+    /// Fails if the lease is lost, or if the broker repeatedly rejects a checkpoint or a park
+    /// command.
+    pub(crate) async fn send(&self, command: &TaskCommand) -> Result<Option<Duration>, Error> {
+        // Retry a few rejections: the topic may have just stopped, or the rejection may concern
+        // another task in the same settlement.
+        let mut refusals_left = if matches!(command, TaskCommand::Report(_) | TaskCommand::Park(_))
+        {
+            3
+        } else {
+            u64::MAX
+        };
+        if !self.message.is_leased {
+            return Ok(None);
+        }
+        loop {
+            if self.is_lost() {
+                let (topic, offset) = (self.message.topic().to_owned(), self.message.offset);
+                return Err(Error::LeaseLost {
+                    topic,
+                    offset,
+                    why: "it was cancelled or parked, or its lease expired",
+                });
+            }
+            let queue = self
+                .leases
+                .topics
+                .lock()
+                .get(self.message.topic())
+                .and_then(|topic| topic.queue.upgrade());
+            if let Some(queue) = queue {
+                match self.send_once(&queue, command).await {
+                    Err(Error::NotSettled { .. }) if refusals_left > 0 => refusals_left -= 1,
+                    Err(Error::LeaseLost { .. }) => {}
+                    result => return result,
+                }
+            }
+            let _ = tokio::time::timeout(RETRY_INTERVAL, self.lost()).await;
+        }
+    }
+
+    fn send_once(&self, queue: &DeliveryQueue, command: &TaskCommand) -> settle::Extension {
+        let own = self.message.range();
+        let (one, range) = (DeliveryRanges::one(own), Some(own));
+        settle::Extension(match command {
+            TaskCommand::Ack => queue.ack(one),
+            TaskCommand::Nack(reason) => queue.nack(own, Duration::ZERO, reason.clone()),
+            TaskCommand::Extend => queue.extend(own, self.length),
+            TaskCommand::Report(report) => queue
+                .send_now(one, |settle| settle.reports.push(Report { range, ..report.clone() })),
+            TaskCommand::Park(park) => {
+                queue.send_now(one, |settle| settle.parks.push(Park { range, ..park.clone() }))
+            }
+        })
+    }
+}

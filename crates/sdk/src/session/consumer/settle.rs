@@ -1,0 +1,216 @@
+//! Futures for the responses to acks, nacks and lease extensions. All requests in one settlement
+//! share one response.
+//!
+//! Invariant: every future resolves, with an error if its delivery queue ends first.
+
+use super::ranges::{DeliveryRanges, first_common};
+use super::session_consumer::SessionConsumer;
+use crate::error::Error;
+use danube_wire::proto::stream::Settled;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+/// The result of one settlement request.
+#[derive(Debug, Clone)]
+pub(crate) enum SettleOutcome {
+    /// The broker responded.
+    Settled(Arc<Settled>),
+    /// The delivery queue ended before the response arrived, which invalidated its deliveries.
+    Lost(&'static str),
+}
+
+/// Holds the response to one settlement request, shared by all callers that contributed to it.
+#[derive(Debug)]
+pub(crate) struct SettleReply {
+    state: Mutex<SettleReplyState>,
+    /// The session consumer that sends the settlement.
+    consumer: Weak<SessionConsumer>,
+}
+
+#[derive(Debug, Default)]
+struct SettleReplyState {
+    outcome: Option<SettleOutcome>,
+    wakers: SmallVec<[Waker; 1]>,
+    /// Whether a caller awaits the response and lingering has already been stopped.
+    is_awaited: bool,
+}
+
+impl SettleReply {
+    pub(crate) fn new(consumer: Weak<SessionConsumer>) -> SettleReply {
+        SettleReply { state: Mutex::default(), consumer }
+    }
+
+    pub(crate) fn resolve(&self, outcome: SettleOutcome) {
+        let mut state = self.state.lock();
+        state.outcome.get_or_insert(outcome);
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    fn poll(&self, slot: &mut usize, context: &Context<'_>) -> Poll<SettleOutcome> {
+        let mut state = self.state.lock();
+        if let Some(outcome) = &state.outcome {
+            return Poll::Ready(outcome.clone());
+        }
+        match state.wakers.get(*slot) {
+            Some(own) if own.will_wake(context.waker()) => {}
+            _ => {
+                *slot = state.wakers.len();
+                state.wakers.push(context.waker().clone());
+            }
+        }
+        let is_awaited = std::mem::replace(&mut state.is_awaited, true);
+        drop(state);
+        if !is_awaited && let Some(consumer) = self.consumer.upgrade() {
+            consumer.stop_lingering();
+        }
+        Poll::Pending
+    }
+}
+
+/// One caller's share of a settlement: its deliveries on one topic and the source of the result.
+#[derive(Debug)]
+pub(crate) struct SettleTicket {
+    pub(crate) topic: Arc<str>,
+    pub(crate) deliveries: DeliveryRanges,
+    pub(crate) source: ReplySource,
+    slot: usize,
+}
+
+/// The source of a settlement's result.
+#[derive(Debug)]
+pub(crate) enum ReplySource {
+    /// The result comes from the broker's response.
+    Broker(Arc<SettleReply>),
+    /// The result is known locally, and no request is sent.
+    Local(Result<(), &'static str>),
+}
+
+impl SettleTicket {
+    pub(crate) fn new(
+        topic: Arc<str>,
+        deliveries: DeliveryRanges,
+        source: ReplySource,
+    ) -> SettleTicket {
+        SettleTicket { topic, deliveries, source, slot: usize::MAX }
+    }
+
+    fn lost(&self, offset: Option<u64>, why: &'static str) -> Error {
+        let first = self.deliveries.iter().map(|range| range.first).min();
+        let offset = offset.or(first).unwrap_or_default();
+        Error::LeaseLost { topic: self.topic.to_string(), offset, why }
+    }
+
+    /// Polls for the broker's response. Fails if the settlement was not recorded or one of these
+    /// deliveries is stale.
+    fn poll(&mut self, context: &Context<'_>) -> Poll<Result<Option<Arc<Settled>>, Error>> {
+        let outcome = match &self.source {
+            ReplySource::Local(Ok(())) => return Poll::Ready(Ok(None)),
+            ReplySource::Local(Err(why)) => return Poll::Ready(Err(self.lost(None, why))),
+            ReplySource::Broker(reply) => match reply.poll(&mut self.slot, context) {
+                Poll::Ready(outcome) => outcome,
+                Poll::Pending => return Poll::Pending,
+            },
+        };
+        Poll::Ready(match outcome {
+            SettleOutcome::Lost(why) => Err(self.lost(None, why)),
+            SettleOutcome::Settled(settled) if !settled.failure.is_empty() => {
+                Err(Error::NotSettled {
+                    topic: self.topic.to_string(),
+                    reason: settled.failure.clone(),
+                })
+            }
+            SettleOutcome::Settled(settled) => {
+                let mut stale = settled.stale.iter().filter_map(|stale| {
+                    self.deliveries.iter().find_map(|d| first_common(d, stale))
+                });
+                match stale.next() {
+                    None => Ok(Some(settled)),
+                    Some(offset) => Err(self.lost(
+                        Some(offset),
+                        "its lease expired, it was already settled, or the subscription's \
+                         cursor was moved",
+                    )),
+                }
+            }
+        })
+    }
+}
+
+/// A pending ack or nack, which is sent whether or not it is awaited.
+///
+/// An ack that is not awaited is batched with those of the next few milliseconds
+/// ([`ack_linger`](crate::ConsumerBuilder::ack_linger)). Awaiting it sends it immediately, and
+/// completes when the broker has recorded it as durably as a publish on the topic.
+///
+/// ```no_run
+/// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
+/// let message = consumer.next().await?;
+/// drop(consumer.ack(&message)); // Sent in the background.
+/// let message = consumer.next().await?;
+/// consumer.ack(&message).await?; // Recorded by the broker.
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Ack {
+    pub(crate) first: Option<SettleTicket>,
+    pub(crate) others: Vec<SettleTicket>,
+}
+
+impl Future for Ack {
+    type Output = Result<(), Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let ack = self.get_mut();
+        while let Some(ticket) = &mut ack.first {
+            match ticket.poll(context) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Ready(Ok(_)) => ack.first = ack.others.pop(),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// A pending lease extension, which is sent whether or not it is awaited.
+///
+/// Resolves to the duration that the broker granted, counted from its response, or to `None` if the
+/// topic does not use acknowledgements.
+///
+/// ```no_run
+/// # async fn example(consumer: danube_sdk::Consumer) -> Result<(), danube_sdk::Error> {
+/// use std::time::Duration;
+///
+/// let message = consumer.next().await?;
+/// let granted = consumer.extend(&message, Duration::from_secs(120)).await?;
+/// # let _ = granted;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Extension(pub(crate) SettleTicket);
+
+impl Future for Extension {
+    type Output = Result<Option<Duration>, Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let ticket = &mut self.get_mut().0;
+        ticket.poll(context).map(|reply| {
+            let settled = reply?;
+            let granted = settled.iter().flat_map(|settled| &settled.extended).find(|extended| {
+                let range = extended.range.as_ref();
+                range
+                    .is_some_and(|r| ticket.deliveries.iter().any(|d| first_common(d, r).is_some()))
+            });
+            Ok(granted.map(|extended| Duration::from_millis(extended.by_ms)))
+        })
+    }
+}

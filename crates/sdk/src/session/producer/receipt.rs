@@ -1,0 +1,232 @@
+//! Receipts: futures for the ids of published messages. All receipts of a batch share one state.
+
+use crate::error::Error;
+use crate::message::{MessageId, PublishOrigin};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::future::Future;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+/// The result of publishing a run of consecutive messages.
+#[derive(Debug, Clone)]
+pub(super) enum PublishOutcome {
+    /// The messages are stored, starting at this offset.
+    Stored(Arc<PublishOrigin>, u64),
+    /// The publish failed. After a timeout the messages may still have been stored.
+    Failed(Box<Error>),
+}
+
+/// The publish results of one batch, shared by its receipts.
+#[derive(Debug, Default)]
+pub(crate) struct BatchState(Mutex<BatchOutcomes>);
+
+#[derive(Debug, Default)]
+struct BatchOutcomes {
+    /// The first outcome, stored inline because it usually covers the whole batch.
+    first: Option<(Range<u32>, PublishOutcome)>,
+    others: Vec<(Range<u32>, PublishOutcome)>,
+    resolved_count: u32,
+    /// Number of messages in the batch, once it is sealed.
+    count: Option<u32>,
+    wakers: SmallVec<[Waker; 1]>,
+}
+
+impl BatchOutcomes {
+    fn outcomes(&self) -> impl Iterator<Item = &(Range<u32>, PublishOutcome)> {
+        self.first.iter().chain(&self.others)
+    }
+
+    fn result_at(&self, index: u32) -> Option<Result<MessageId, Error>> {
+        let (range, outcome) = self.outcomes().find(|(range, _)| range.contains(&index))?;
+        Some(match outcome {
+            PublishOutcome::Failed(error) => Err(Error::clone(error)),
+            PublishOutcome::Stored(origin, first) => Ok(MessageId {
+                origin: Arc::clone(origin),
+                offset: first + u64::from(index - range.start),
+            }),
+        })
+    }
+
+    /// Registers `waker` unless it is already at index `slot`, and updates `slot`.
+    fn wait(&mut self, slot: &mut usize, waker: &Waker) {
+        match self.wakers.get_mut(*slot) {
+            Some(own) if own.will_wake(waker) => {}
+            _ => {
+                *slot = self.wakers.len();
+                self.wakers.push(waker.clone());
+            }
+        }
+    }
+}
+
+impl BatchState {
+    /// Records the final number of messages in the batch.
+    pub(super) fn sealed(&self, count: u32) {
+        self.0.lock().count = Some(count);
+    }
+
+    /// Records the outcome of previously unresolved messages and wakes the waiting tasks.
+    pub(super) fn resolve(&self, messages: Range<u32>, outcome: PublishOutcome) {
+        let mut state = self.0.lock();
+        state.resolved_count += messages.end - messages.start;
+        match state.first {
+            None => state.first = Some((messages, outcome)),
+            Some(_) => state.others.push((messages, outcome)),
+        }
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Waits until every message of the batch is resolved.
+    ///
+    /// # Errors
+    /// Returns the error of a message that failed.
+    pub(crate) async fn wait_all(&self) -> Result<(), Error> {
+        let mut slot = usize::MAX;
+        std::future::poll_fn(|context| {
+            let mut state = self.0.lock();
+            if state.count != Some(state.resolved_count) {
+                state.wait(&mut slot, context.waker());
+                return Poll::Pending;
+            }
+            let failed = state.outcomes().find_map(|(_, outcome)| match outcome {
+                PublishOutcome::Failed(error) => Some(Error::clone(error)),
+                PublishOutcome::Stored(..) => None,
+            });
+            Poll::Ready(failed.map_or(Ok(()), Err))
+        })
+        .await
+    }
+}
+
+/// A future for the id of a published message. It resolves once the message is stored with the
+/// topic's configured durability. Dropping it does not cancel the publish.
+///
+/// ```no_run
+/// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
+/// use danube_sdk::NewMessage;
+///
+/// let first = producer.enqueue(NewMessage::new("one")).await?;
+/// let second = producer.enqueue(NewMessage::new("two")).await?;
+/// assert!(first.await?.offset() < second.await?.offset());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "publish errors are reported only by awaiting the receipt or calling `flush`"]
+pub struct Receipt {
+    batch: Arc<BatchState>,
+    index: u32,
+    slot: usize,
+}
+
+impl Receipt {
+    pub(super) fn new(batch: Arc<BatchState>, index: u32) -> Receipt {
+        Receipt { batch, index, slot: usize::MAX }
+    }
+}
+
+/// A future for the ids of messages that were enqueued together. It resolves once all are stored
+/// with the topic's configured durability. Dropping it does not cancel the publishes.
+///
+/// ```no_run
+/// # async fn example(producer: danube_sdk::Producer) -> Result<(), danube_sdk::Error> {
+/// use danube_sdk::NewMessage;
+///
+/// let receipts = producer.enqueue_all(["one", "two"].map(NewMessage::new)).await?;
+/// let ids = receipts.await?;
+/// println!("stored {} messages, the last as {}", ids.len(), ids[1]);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Default)]
+#[must_use = "publish errors are reported only by awaiting the receipts or calling `flush`"]
+pub struct Receipts {
+    /// The unresolved messages, as runs of consecutive indexes within a batch.
+    runs: VecDeque<(Arc<BatchState>, Range<u32>)>,
+    /// Ids of the messages that are already stored.
+    ids: Vec<MessageId>,
+    count: usize,
+    slot: usize,
+}
+
+impl Receipts {
+    /// Appends the receipt of one message.
+    pub(super) fn push(&mut self, receipt: Receipt) {
+        let Receipt { batch, index, slot } = receipt;
+        (self.count, self.slot) = (self.count + 1, slot);
+        match self.runs.back_mut() {
+            Some((last, run)) if run.end == index && Arc::ptr_eq(last, &batch) => run.end += 1,
+            _ => self.runs.push_back((batch, index..index + 1)),
+        }
+    }
+
+    /// Returns the number of messages.
+    ///
+    /// ```no_run
+    /// # fn example(receipts: danube_sdk::Receipts) {
+    /// println!("{} messages were published together", receipts.len());
+    /// # }
+    /// ```
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Returns whether there are no messages.
+    ///
+    /// ```no_run
+    /// # fn example(receipts: danube_sdk::Receipts) {
+    /// assert!(!receipts.is_empty());
+    /// # }
+    /// ```
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+}
+
+impl Future for Receipts {
+    /// The ids in message order, or the error of the first message that failed.
+    type Output = Result<Vec<MessageId>, Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Receipts { runs, ids, slot, .. } = self.get_mut();
+        while let Some((batch, run)) = runs.front_mut() {
+            let mut state = batch.0.lock();
+            while run.start < run.end {
+                match state.result_at(run.start) {
+                    Some(Ok(id)) => ids.push(id),
+                    Some(Err(error)) => return Poll::Ready(Err(error)),
+                    None => {
+                        state.wait(slot, context.waker());
+                        return Poll::Pending;
+                    }
+                }
+                run.start += 1;
+            }
+            drop(state);
+            (*slot, _) = (usize::MAX, runs.pop_front());
+        }
+        Poll::Ready(Ok(std::mem::take(ids)))
+    }
+}
+
+impl Future for Receipt {
+    type Output = Result<MessageId, Error>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let receipt = self.get_mut();
+        let mut state = receipt.batch.0.lock();
+        match state.result_at(receipt.index) {
+            Some(outcome) => Poll::Ready(outcome),
+            None => {
+                state.wait(&mut receipt.slot, context.waker());
+                Poll::Pending
+            }
+        }
+    }
+}

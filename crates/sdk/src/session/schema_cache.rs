@@ -1,0 +1,66 @@
+//! Fetches schemas from the registry and caches them. A schema version is immutable, so a cached
+//! entry never becomes stale.
+
+use crate::error::Error;
+use crate::schema::Schema;
+use crate::session::cluster::ClusterConnections;
+use danube_wire::proto::stream::GetSchemaRequest;
+use danube_wire::proto::stream::get_schema_request::Which;
+use danube_wire::proto::stream::schemas_client::SchemasClient;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// Maximum number of cached schema versions. The cache is cleared when it is full.
+const CACHED_SCHEMAS_MAX: usize = 4_096;
+
+/// Schemas fetched from the registry, keyed by id and version.
+#[derive(Debug, Default)]
+pub(crate) struct SchemaCache(Mutex<HashMap<(u64, u32), Arc<Schema>>>);
+
+impl ClusterConnections {
+    /// Returns a version of schema `id` from the cache, or fetches it.
+    pub(crate) async fn schema(&self, id: u64, version: u32) -> Result<Arc<Schema>, Error> {
+        if let Some(schema) = self.schemas.0.lock().get(&(id, version)) {
+            return Ok(Arc::clone(schema));
+        }
+        self.fetch_schema(Which::SchemaId(id), Some(version)).await
+    }
+
+    /// Fetches the latest version of schema `id`.
+    pub(crate) async fn latest_schema(&self, id: u64) -> Result<Arc<Schema>, Error> {
+        self.fetch_schema(Which::SchemaId(id), None).await
+    }
+
+    /// Fetches a version of `subject`, or the latest if `version` is `None`.
+    pub(crate) async fn schema_of_subject(
+        &self,
+        subject: &str,
+        version: Option<u32>,
+    ) -> Result<Arc<Schema>, Error> {
+        self.fetch_schema(Which::Subject(subject.to_owned()), version).await
+    }
+
+    async fn fetch_schema(&self, which: Which, version: Option<u32>) -> Result<Arc<Schema>, Error> {
+        let which_text = match &which {
+            Which::SchemaId(id) => format!("schema `{id}`"),
+            Which::Subject(subject) => format!("schema subject `{subject}`"),
+        };
+        let channel = self.channel(self.url()).await?;
+        let request = GetSchemaRequest { which: Some(which), version };
+        let mut schemas = SchemasClient::new(channel);
+        let response = self.options.call(schemas.get_schema(request)).await;
+        let found = response.map_err(|status| {
+            let version =
+                version.map_or("the latest version".to_owned(), |n| format!("version {n}"));
+            Error::from_status(self.url(), &format!("{version} of {which_text}"), &status)
+        })?;
+        let schema = Arc::new(Schema::from_response(found));
+        let mut cache = self.schemas.0.lock();
+        if cache.len() >= CACHED_SCHEMAS_MAX {
+            cache.clear();
+        }
+        cache.insert((schema.id(), schema.version()), Arc::clone(&schema));
+        Ok(schema)
+    }
+}

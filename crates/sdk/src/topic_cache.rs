@@ -1,0 +1,74 @@
+//! Caches the producers and reply subscriptions that a client opens implicitly for its task calls.
+
+use crate::error::Error;
+use crate::producer::Producer;
+use crate::session::consumer::Message;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::{OnceCell, oneshot};
+use tokio::task::AbortHandle;
+
+/// Number of cached topics above which the cache is cleared.
+const CACHED_TOPICS_MAX: usize = 1_024;
+
+/// The producers and reply subscriptions that a client has opened implicitly, by topic.
+#[derive(Debug, Default)]
+pub(crate) struct TopicCache {
+    pub(crate) producers: LazyTopicMap<CachedProducer>,
+    pub(crate) replies: LazyTopicMap<ReplySubscription>,
+}
+
+/// A cached producer for tasks or replies.
+#[derive(Debug)]
+pub(crate) struct CachedProducer {
+    pub(crate) producer: Producer,
+    /// When the last reply to a request on this topic arrived.
+    pub(crate) last_reply: Mutex<Option<Instant>>,
+}
+
+/// A bounded map from topic name to a value that is opened on first use.
+#[derive(Debug)]
+pub(crate) struct LazyTopicMap<T>(Mutex<HashMap<String, Arc<OnceCell<Arc<T>>>>>);
+
+impl<T> Default for LazyTopicMap<T> {
+    fn default() -> LazyTopicMap<T> {
+        LazyTopicMap(Mutex::default())
+    }
+}
+
+impl<T> LazyTopicMap<T> {
+    pub(crate) async fn get(
+        &self,
+        topic: &str,
+        open: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Arc<T>, Error> {
+        let cell = {
+            let mut all = self.0.lock();
+            if all.len() > CACHED_TOPICS_MAX {
+                // Entries that are in use stay alive through their `Arc`.
+                all.clear();
+            }
+            Arc::clone(all.entry(topic.to_owned()).or_default())
+        };
+        cell.get_or_try_init(|| async { open.await.map(Arc::new) }).await.cloned()
+    }
+
+    pub(crate) fn evict(&self, topic: &str) {
+        self.0.lock().remove(topic);
+    }
+}
+
+/// The subscription on a reply topic, and the requests that await a reply, by correlation id.
+#[derive(Debug)]
+pub(crate) struct ReplySubscription {
+    pub(crate) waiters: Arc<Mutex<HashMap<String, oneshot::Sender<Message>>>>,
+    pub(crate) reader: AbortHandle,
+}
+
+impl Drop for ReplySubscription {
+    fn drop(&mut self) {
+        self.reader.abort();
+    }
+}

@@ -1,0 +1,230 @@
+//! Broker-wide statistics for one scrape, and their conversion to metric samples. On a system
+//! without `/proc`, the process statistics are 0.
+
+use danube_core::NodeId;
+use danube_meta::MetaStats;
+use danube_store::{FLUSH_BOUNDS_US, StoreStats};
+
+/// A metric value with its labels.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Sample {
+    pub(super) labels: Vec<(&'static str, String)>,
+    pub(super) value: SampleValue,
+}
+
+/// A metric value in the unit in which it is exported.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum SampleValue {
+    Integer(u64),
+    Float(f64),
+    /// Histogram buckets as upper bound and non-cumulative count, followed by the sum of all
+    /// observations.
+    Histogram(Vec<(f64, u64)>, f64),
+}
+
+/// Broker-wide statistics, collected for one metrics scrape.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BrokerWideStats {
+    pub node: NodeId,
+    pub topics_owned: u64,
+    pub topics_loaded: u64,
+    pub loads: u64,
+    pub unloads: u64,
+    pub store: StoreStats,
+    /// 1 while the local log cannot be written, otherwise 0.
+    pub log_failing: u64,
+    pub meta: MetaStats,
+    pub process: ProcessUsage,
+    /// Open and refused connections per listener, in the order of [`LISTENER_LABELS`].
+    pub connections: [(u64, u64); 3],
+    /// Failed TLS handshakes per reason, in the order of [`HANDSHAKE_FAILURE_LABELS`].
+    pub handshakes_failed: [u64; HANDSHAKE_FAILURE_LABELS.len()],
+    /// Days until the server's TLS certificate expires; `None` without TLS.
+    pub certificate_days: Option<f64>,
+    pub certificates_refused: u64,
+}
+
+fn one(value: u64) -> Vec<Sample> {
+    vec![Sample { labels: Vec::new(), value: SampleValue::Integer(value) }]
+}
+
+fn float_sample(value: f64) -> Vec<Sample> {
+    vec![Sample { labels: Vec::new(), value: SampleValue::Float(value) }]
+}
+
+fn labelled_sample(label: &'static str, value_of: &str, value: u64) -> Sample {
+    Sample { labels: vec![(label, value_of.to_owned())], value: SampleValue::Integer(value) }
+}
+
+macro_rules! whole {
+    ($($name:ident: $($path:ident).+;)+) => {
+        $(pub(super) fn $name(&self) -> Vec<Sample> {
+            one(self.$($path).+)
+        })+
+    };
+}
+
+impl BrokerWideStats {
+    whole! {
+        topics_owned: topics_owned;
+        topics_loaded: topics_loaded;
+        flushes: store.groups;
+        syncs: store.syncs;
+        written_bytes: store.bytes;
+        frames: store.frames;
+        failures: store.failures;
+        log_failing: log_failing;
+        refused: store.refused;
+        queued_bytes: store.queued_bytes;
+        files: store.files;
+        segments: store.segments;
+        segment_bytes: store.segment_bytes;
+        cache_bytes: store.cache_bytes;
+        tend_failures: store.maintenance_failures;
+        damaged_topics: store.topics_damaged;
+        term: meta.term;
+        elections: meta.elections;
+        last_log_index: meta.last_log_index;
+        snapshot_bytes: meta.snapshot_bytes;
+        resident_bytes: process.resident_bytes;
+        open_files: process.open_files;
+        certificates_refused: certificates_refused;
+    }
+
+    pub(super) fn build(&self) -> Vec<Sample> {
+        vec![labelled_sample("version", env!("CARGO_PKG_VERSION"), 1)]
+    }
+
+    pub(super) fn connections(&self) -> Vec<Sample> {
+        let counts = LISTENER_LABELS.into_iter().zip(self.connections);
+        counts.map(|(address, (open, _))| labelled_sample("address", address, open)).collect()
+    }
+
+    pub(super) fn connections_refused(&self) -> Vec<Sample> {
+        let counts = LISTENER_LABELS.into_iter().zip(self.connections);
+        counts.map(|(address, (_, refused))| labelled_sample("address", address, refused)).collect()
+    }
+
+    pub(super) fn handshakes_failed(&self) -> Vec<Sample> {
+        let counts = HANDSHAKE_FAILURE_LABELS.into_iter().zip(self.handshakes_failed);
+        counts.map(|(reason, count)| labelled_sample("reason", reason, count)).collect()
+    }
+
+    pub(super) fn certificate_days(&self) -> Vec<Sample> {
+        self.certificate_days.map_or_else(Vec::new, float_sample)
+    }
+
+    pub(super) fn assignments(&self) -> Vec<Sample> {
+        let sample = |action: &str, count| Sample {
+            labels: vec![("broker_id", self.node.to_string()), ("action", action.to_owned())],
+            value: SampleValue::Integer(count),
+        };
+        vec![sample("assign", self.loads), sample("unassign", self.unloads)]
+    }
+
+    pub(super) fn flush_latency(&self) -> Vec<Sample> {
+        let times = &self.store.flushes;
+        let shown = |us: u64| us as f64 / 1_000.0;
+        let bounds = FLUSH_BOUNDS_US.iter().map(|us| shown(*us)).chain([f64::INFINITY]);
+        let classes = bounds.zip(times.buckets).collect();
+        vec![Sample {
+            labels: Vec::new(),
+            value: SampleValue::Histogram(classes, shown(times.sum_us)),
+        }]
+    }
+
+    pub(super) fn rotations(&self) -> Vec<Sample> {
+        vec![labelled_sample("reason", "size", self.store.rotations)]
+    }
+
+    pub(super) fn deletions(&self) -> Vec<Sample> {
+        vec![labelled_sample("reason", "retention", self.store.files_removed)]
+    }
+
+    pub(super) fn reads(&self) -> Vec<Sample> {
+        let StoreStats { reads_cached, reads_disk, .. } = self.store;
+        vec![
+            labelled_sample("mode", "cache", reads_cached),
+            labelled_sample("mode", "disk", reads_disk),
+        ]
+    }
+
+    pub(super) fn leads(&self) -> Vec<Sample> {
+        one(self.meta.is_leader.into())
+    }
+
+    pub(super) fn apply_lag(&self) -> Vec<Sample> {
+        one(self.meta.last_log_index.saturating_sub(self.meta.applied_index))
+    }
+
+    pub(super) fn cpu_seconds(&self) -> Vec<Sample> {
+        float_sample(self.process.cpu_seconds)
+    }
+
+    pub(super) fn start_time(&self) -> Vec<Sample> {
+        float_sample(self.process.start_seconds)
+    }
+}
+
+/// Resource usage of this process, as reported by `/proc`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ProcessUsage {
+    pub cpu_seconds: f64,
+    pub resident_bytes: u64,
+    pub(crate) open_files: u64,
+    /// Process start time in seconds since the Unix epoch.
+    pub(crate) start_seconds: f64,
+}
+
+impl ProcessUsage {
+    /// Reads the current resource usage from `/proc`. Unavailable values are 0.
+    pub fn read() -> ProcessUsage {
+        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+        let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+        let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, |fds| fds.count() as u64);
+        ProcessUsage { open_files, ..ProcessUsage::parse(&stat, &system).unwrap_or_default() }
+    }
+
+    /// Parses the contents of `/proc/self/stat`. Its start time is in clock ticks since boot, so
+    /// the boot time is taken from `system`, the contents of `/proc/stat`.
+    fn parse(stat: &str, system: &str) -> Option<ProcessUsage> {
+        // The program name is in parentheses and may contain any character.
+        let (_, fields) = stat.rsplit_once(')')?;
+        let fields: Vec<f64> =
+            fields.split_whitespace().skip(1).map(|field| field.parse().unwrap_or(0.0)).collect();
+        // Fields are numbered as in proc(5); `fields` begins with field 4.
+        let field = |number: usize| fields.get(number - 4).copied();
+        let started = system.lines().find_map(|line| line.strip_prefix("btime "))?;
+        let page = rustix::param::page_size() as f64;
+        let ticks = rustix::param::clock_ticks_per_second() as f64;
+        Some(ProcessUsage {
+            cpu_seconds: (field(14)? + field(15)?) / ticks,
+            resident_bytes: (field(24)? * page) as u64,
+            open_files: 0,
+            start_seconds: started.trim().parse::<f64>().ok()? + field(22)? / ticks,
+        })
+    }
+}
+
+/// Values of the `address` label of the connection metrics, one per listener.
+pub const LISTENER_LABELS: [&str; 3] = ["broker", "admin", "http"];
+/// Values of the `reason` label of the metric for failed TLS handshakes.
+pub const HANDSHAKE_FAILURE_LABELS: [&str; 5] =
+    ["too_many", "timeout", "closed", "refused", "protocol"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_with_a_hostile_name_is_read() {
+        let stat = "7 (a) b ) R 1 7 7 0 -1 0 10 0 0 0 150 50 0 0 20 0 9 0 4200 1000000 25 0 0";
+        let read = ProcessUsage::parse(stat, "cpu 1\nbtime 1000\n").expect("well formed");
+        let ticks = rustix::param::clock_ticks_per_second() as f64;
+        assert!((read.cpu_seconds - 200.0 / ticks).abs() < 1e-9);
+        assert_eq!(read.resident_bytes, 25 * rustix::param::page_size() as u64);
+        assert!((read.start_seconds - (1000.0 + 4200.0 / ticks)).abs() < 1e-9);
+        assert!(ProcessUsage::parse("", "").is_none());
+        assert!(ProcessUsage::parse("7 (a) R 1", "btime x").is_none());
+    }
+}

@@ -1,0 +1,25 @@
+//! The topics that a broker serves: one actor per topic partition, the table that loads and unloads
+//! them, and the reconciler that applies catalog changes to them.
+//!
+//! This crate knows the cluster only through the traits in [`cluster_hooks`].
+
+// The print macros panic if stdout or stderr cannot be written.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+pub mod cluster_hooks;
+pub mod reconcile;
+pub mod scan;
+mod sync;
+pub mod topic;
+mod topics;
+
+pub use topics::{
+    DormantRegistration, Suspended, Topics, TopicsConfig, key_filters, retry_if_not_found,
+    schedules,
+};
+
+/// A hash map with a fast non-cryptographic hasher, for lookups that happen once per message.
+pub type FastMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
+
+/// A vector that stores one item inline, so that the common single-message case does not allocate.
+pub type Few<T> = smallvec::SmallVec<[T; 1]>;

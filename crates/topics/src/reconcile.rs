@@ -1,0 +1,179 @@
+//! The reconciler: applies catalog changes (ownership, settings, retention, deletions) to this
+//! broker's topics and log.
+//!
+//! One task processes the catalog's revisions, so a change takes effect even if the caller that
+//! made it disconnects. Callers that need to see the effect use the catalog client's
+//! `commit_and_wait`.
+//!
+//! Invariant: absence from the catalog alone never deletes a topic's data. The catalog must have
+//! contained the topic, or have assigned later topic ids.
+
+use crate::cluster_hooks::TopicMover;
+use crate::topic::retention;
+use crate::topics::Topics;
+use crate::topics::schedules;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_catalog::{Catalog, Topic};
+use danube_core::ownership::DrainReason;
+use danube_core::{Delivery, NodeId, TopicId, TopicName};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+/// Moves topics between brokers. A standalone broker has none.
+type Mover = Arc<dyn TopicMover>;
+
+/// Registers this broker's topics and their retention with the log, then starts the reconciler
+/// task. Call this before serving any request.
+pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
+    let mut revisions = topics.deps.catalog.watch();
+    topics.deps.catalog.set_reconciled(*revisions.borrow_and_update());
+    let view = topics.deps.catalog.view();
+    topics.deps.store.retain(&|topic| !view.was_deleted(topic));
+    let node = topics.deps.catalog.node();
+    let ours = || view.topics().filter(|(_, topic)| topic.owner == node);
+    topics.deps.store.register_topics(ours().map(|(_, topic)| topic.id));
+    let later = ours().filter(|(_, topic)| topic.first_offset.0 > 0);
+    topics.deps.store.set_min_offsets(later.map(|(_, topic)| (topic.id, topic.first_offset)));
+    for (name, topic) in ours().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
+        let log = topics.deps.store.topic(topic.id, topic.epoch);
+        let is_subscribed = !topic.subscriptions.is_empty();
+        let settings = topics.deps.catalog.settings(&view, name, topic);
+        log.set_retention(retention(&settings, &log, is_subscribed));
+        log.set_persistence(settings.persistence.value);
+        log.set_subscriptions(
+            topic.subscriptions.values().map(|subscription| (subscription.id, subscription.start)),
+        );
+    }
+    // Resume topic moves that a restart interrupted.
+    if let Some(mover) = mover {
+        for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) {
+            Arc::clone(mover).start_sending(topic.id);
+        }
+    }
+    for (_, topic) in view
+        .topics()
+        .filter(|(_, topic)| topic.owner != node && topics.deps.store.has_topic(topic.id))
+    {
+        tokio::spawn(release_topic(Arc::clone(topics), mover.cloned(), topic.id, topic.owner));
+    }
+    tokio::spawn(run(Arc::downgrade(topics), mover.map(Arc::downgrade), revisions, view));
+}
+
+/// Applies each new catalog revision until the broker stops.
+async fn run(
+    topics: Weak<Topics>,
+    mover: Option<Weak<dyn TopicMover>>,
+    mut revisions: watch::Receiver<u64>,
+    mut before: Arc<Catalog>,
+) {
+    while revisions.changed().await.is_ok() {
+        let Some(topics) = topics.upgrade() else { return };
+        let revision = *revisions.borrow_and_update();
+        let view = topics.deps.catalog.view();
+        let mover = mover.as_ref().and_then(Weak::upgrade);
+        ReconcilePass { topics: &topics, mover, before: &before, view: &view }.apply().await;
+        before = view;
+        topics.deps.catalog.set_reconciled(revision);
+    }
+}
+
+/// One reconciliation pass, from the catalog snapshot `before` to the later snapshot `view`.
+struct ReconcilePass<'a> {
+    topics: &'a Arc<Topics>,
+    mover: Option<Mover>,
+    before: &'a Catalog,
+    view: &'a Catalog,
+}
+
+impl ReconcilePass<'_> {
+    async fn apply(&self) {
+        let ReconcilePass { before, view, .. } = self;
+        let mut ending = JoinSet::new();
+        for id in view.affected_since(before) {
+            match view.topic_by_id(id) {
+                Some((name, topic)) => self.follow(&mut ending, name, topic).await,
+                None => drop(ending.spawn(delete(Arc::clone(self.topics), self.mover.clone(), id))),
+            }
+        }
+        // A delete or move should complete only after the topic's actor has ended, but a stalled
+        // disk must not block reconciliation forever.
+        let ended = async { while ending.join_next().await.is_some() {} };
+        if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
+            tracing::warn!(
+                "the log has not confirmed the last writes of topics that are being unloaded"
+            );
+            ending.detach_all();
+        }
+    }
+
+    /// Applies the catalog's changes to one topic.
+    async fn follow(&self, ending: &mut JoinSet<()>, name: &TopicName, topic: &Topic) {
+        let ReconcilePass { topics, mover, before, view } = self;
+        let node = topics.deps.catalog.node();
+        if topic.owner != node {
+            let letting_go =
+                release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
+            // After a failover the topic's last writes may be stuck waiting for upload, so do not
+            // wait for its actor.
+            match view.unreplicated_suffix(node, topic.id) {
+                Some(_) => drop(tokio::spawn(letting_go)),
+                None => drop(ending.spawn(letting_go)),
+            }
+            return;
+        }
+        if topic.moving_to.is_some()
+            && let Some(mover) = mover
+        {
+            Arc::clone(mover).start_sending(topic.id);
+        }
+        let previous = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
+        if previous.is_none()
+            && let Some(mover) = mover
+        {
+            mover.finish_receiving(topic.id);
+        }
+        schedules::follow(topics, topic);
+        if let Some(handle) = topics.if_served(topic.id).await {
+            handle.apply_catalog(view, name, topic).await;
+        } else if topic.delivery == Delivery::Reliable {
+            let log = topics.deps.store.topic(topic.id, topic.epoch);
+            let is_subscribed = !topic.subscriptions.is_empty();
+            let settings = topics.deps.catalog.settings(view, name, topic);
+            log.set_retention(retention(&settings, &log, is_subscribed));
+            log.set_persistence(settings.persistence.value);
+            let ids = |topic: &Topic| -> BTreeSet<_> {
+                topic.subscriptions.values().map(|subscription| subscription.id).collect()
+            };
+            if previous.is_none_or(|(_, previous)| ids(previous) != ids(topic)) {
+                // Load the topic: only its actor may update the log's subscription list, because
+                // consumers may attach concurrently. If the load fails, the next one updates the
+                // list.
+                let _ = topics.get_by_id(topic.id).await;
+            }
+        }
+    }
+}
+
+/// Stops a topic that now belongs to the broker `owner`, and deletes its local log.
+async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, owner: NodeId) {
+    topics.assign(id, owner).await;
+    topics.notify_moved(id);
+    // A standalone broker has not transferred the log to another broker, so it keeps it.
+    if let Some(mover) = mover
+        && let Err(fault) = mover.forget_foreign(id).await
+    {
+        tracing::warn!(%id, %fault, "the log keeps a topic of another broker until the next start");
+    }
+}
+
+/// Stops a deleted topic and deletes its local log.
+async fn delete(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId) {
+    topics.drain(id, DrainReason::Delete).await;
+    if let Some(mover) = mover {
+        mover.finish_receiving(id);
+    }
+    topics.forget(id);
+    topics.deps.store.delete_topic(id);
+}

@@ -1,0 +1,47 @@
+//! Reads a topic's log directly, for inspection tools. These reads move no cursor and do not block
+//! the topic's actor.
+
+use danube_core::{Fault, Offset, Position, WallMs};
+use danube_store::{ReadBatch, ReadLimit, TopicLog};
+use tokio::sync::oneshot;
+
+/// Reads one batch of records starting at `from`. The batch is empty if there are none.
+///
+/// # Errors
+/// Fails if the log cannot be read or is closing.
+pub async fn read(log: &TopicLog, from: Offset, limit: ReadLimit) -> Result<ReadBatch, Fault> {
+    let (tx, batch) = oneshot::channel();
+    log.read(from, limit, move |result| {
+        // The send fails only if the caller was cancelled.
+        let _ = tx.send(result);
+    });
+    let batch = batch.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
+    Ok(batch?)
+}
+
+/// Resolves a position to an offset. An explicit offset is returned unchanged, even if it is
+/// outside the log's bounds.
+///
+/// # Errors
+/// Fails if the log cannot be read or is closing.
+pub async fn locate(log: &TopicLog, position: Position) -> Result<Offset, Fault> {
+    let bounds = log.bounds();
+    match position {
+        Position::Earliest => Ok(bounds.start),
+        Position::Latest => Ok(bounds.next),
+        Position::Offset(offset) => Ok(offset),
+        Position::Time(at) => first_since(log, at).await,
+    }
+}
+
+/// Returns the offset of the first message that the broker received at or after `at`, or the log
+/// end offset if there is none.
+async fn first_since(log: &TopicLog, at: WallMs) -> Result<Offset, Fault> {
+    let (tx, offset) = oneshot::channel();
+    log.offset_at(at, move |result| {
+        // The send fails only if the caller was cancelled.
+        let _ = tx.send(result);
+    });
+    let offset = offset.await.map_err(|_| Fault::retry("the log is closing; try again"))?;
+    Ok(offset?)
+}

@@ -1,0 +1,503 @@
+//! The actor that owns one topic partition.
+//!
+//! The actor works in turns. A turn drains the mailbox, handles external events, and then flushes
+//! its output in one batch, such as one progress record for all acks. Batching keeps a busy topic
+//! cheap, and an idle topic uses no CPU.
+//!
+//! Invariant: a turn never blocks. It only starts slow work, which wakes the actor on completion.
+
+use super::describe::{ConsumerDescription, TopicDescription};
+use super::dispatch::{AttachRefusal, Dispatch};
+use super::entrance::PublishAdmitError;
+use super::fanout::FanoutTopic;
+use super::handle::TopicShared;
+use super::message::{AccessMode, BatchFault, OpenedStream, PublishBatch, Subscribe, TopicMessage};
+use super::ownership::OwnershipCheck;
+use super::reliable::ReliableTopic;
+use super::stream::{ConsumerProtocol, StreamEndReason};
+use super::tasks::TaskCall;
+use super::vitals::RateBaseline;
+use crate::Few;
+use danube_catalog as catalog;
+use danube_catalog::change::{Change, DeleteSubscription};
+use danube_catalog::settings::{Limit, Setting};
+use danube_core::name::{ConsumerName, ProducerName};
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::{CacheLines, Footprint};
+use danube_core::small_map::SmallMap;
+use danube_core::{
+    ConsumerId, Delivery, Fault, FaultKind, ProducerId, SubscriptionName, SubscriptionType, Tick,
+    TopicPattern,
+};
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::task::coop::consume_budget;
+
+/// Maximum delay between a turn and the update of the topic's gauges.
+pub(super) const MEASURE_DELAY_MS: u64 = 1_000;
+
+/// An attached consumer, which may open a stream.
+struct Consumer {
+    name: ConsumerName,
+    subscription: SubscriptionName,
+    key_filters: Vec<String>,
+    pattern: Option<TopicPattern>,
+}
+
+/// The owner of one topic partition's state.
+pub(super) struct TopicActor {
+    shared: Arc<TopicShared>,
+    dispatch: Box<dyn Dispatch>,
+    consumers: SmallMap<ConsumerId, Consumer>,
+    measured: RateBaseline,
+    /// Time of the next gauge update; `None` while the gauges are current.
+    measure_at: Option<Tick>,
+    /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
+    /// busy.
+    footprint: Footprint<20>,
+}
+
+impl Drop for TopicActor {
+    /// Closes the mailbox, so that callers with queued requests get an error instead of hanging,
+    /// even after a panic.
+    fn drop(&mut self) {
+        self.shared.mailbox.close();
+    }
+}
+
+impl TopicActor {
+    pub(super) fn load(shared: &Arc<TopicShared>, record: &catalog::Topic) -> TopicActor {
+        let TopicShared { deps, topic, metrics, signals, vitals, .. } = &**shared;
+        let mut consumers = SmallMap::default();
+        for (name, subscription) in &record.subscriptions {
+            for (consumer, subscription_record) in &subscription.consumers {
+                let id = ConsumerId::derive(topic.id, name.as_str(), consumer.as_str());
+                let consumer = Consumer {
+                    name: consumer.clone(),
+                    subscription: name.clone(),
+                    key_filters: subscription_record.key_filters.clone(),
+                    pattern: None,
+                };
+                consumers.insert(id, consumer);
+            }
+        }
+        let mut dispatch: Box<dyn Dispatch> = match topic.delivery {
+            Delivery::Reliable => {
+                Box::new(ReliableTopic::load(deps, topic, record, metrics, signals))
+            }
+            Delivery::NonReliable => {
+                Box::new(FanoutTopic::load(deps, topic, record, metrics, signals))
+            }
+        };
+        metrics.subscriptions(dispatch.subscription_count());
+        let (tick, published) = (deps.clock.now(), dispatch.range().next.0);
+        let sums = dispatch.measure(tick);
+        let mut measured = RateBaseline::start(published, &sums);
+        measured.write(vitals, tick, MEASURE_DELAY_MS, published, 0, &sums);
+        TopicActor {
+            shared: Arc::clone(shared),
+            dispatch,
+            consumers,
+            measured,
+            measure_at: None,
+            footprint: Footprint::default(),
+        }
+    }
+
+    /// Runs turns until the actor is signalled to stop. Returns the consumers that were attached.
+    pub(super) async fn run(&mut self) -> Vec<ConsumerId> {
+        let signals = Arc::clone(&self.shared.signals);
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
+        let mut armed = None;
+        let why = loop {
+            if let Some(why) = signals.stopping() {
+                break why;
+            }
+            let deadline = self.dispatch.next_deadline().into_iter().chain(self.measure_at).min();
+            self.shared.vitals.set_idle(deadline.is_none());
+            signals.set_turn_scheduled(self.measure_at.is_some());
+            signals.set_waiting(true);
+            // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
+            // resetting on every iteration is expensive.
+            if let Some(at) = deadline
+                && armed.is_none_or(|armed| armed > at)
+            {
+                timer.as_mut().reset(self.shared.deps.clock.instant(at));
+                armed = Some(at);
+            }
+            let mut has_slept = false;
+            let woken = poll_fn(|cx| {
+                if std::mem::replace(&mut has_slept, true) {
+                    self.footprint.prefetch();
+                }
+                match signals.poll_woken(cx) {
+                    Poll::Pending if armed.is_some() => timer.as_mut().poll(cx).map(|()| true),
+                    woken => woken.map(|()| false),
+                }
+            });
+            let by_timer = woken.await;
+            signals.set_waiting(false);
+            if by_timer {
+                armed = None;
+                if deadline.is_none_or(|at| at > self.shared.deps.clock.now()) {
+                    continue;
+                }
+            }
+            // Mark the topic active before replying: a caller that has its reply may drop the last
+            // pinning handle.
+            self.shared.vitals.set_idle(false);
+            self.shared.metrics.actor_iteration(by_timer);
+            self.turn(self.shared.mailbox.take());
+            // Yield, so that a constantly busy topic does not starve other tasks.
+            consume_budget().await;
+        };
+        // Handle the requests already queued. Later ones find the mailbox closed and go to the
+        // topic's next actor.
+        self.turn(self.shared.mailbox.close());
+        self.end_streams(why);
+        self.consumers.keys().copied().collect()
+    }
+
+    fn turn(&mut self, requests: Few<TopicMessage>) {
+        let now = self.shared.deps.clock.now();
+        for message in requests {
+            self.on_message(now, message);
+        }
+        for subscription in self.dispatch.advance(now) {
+            self.expire(subscription);
+        }
+        self.dispatch.flush(now);
+        self.measure(now);
+    }
+
+    /// Updates the topic's gauges, at most once per [`MEASURE_DELAY_MS`].
+    fn measure(&mut self, now: Tick) {
+        match self.measure_at {
+            Some(at) if at <= now => {
+                let sums = self.dispatch.measure(now);
+                self.shared.metrics.consumers(sums.consumers);
+                let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
+                let (published, producers) =
+                    (self.dispatch.range().next.0, self.shared.admission.producer_count());
+                self.measured.write(&self.shared.vitals, now, span_ms, published, producers, &sums);
+                self.measure_at = None;
+            }
+            Some(_) => {}
+            None => {
+                self.measure_at = Some(now.after_ms(MEASURE_DELAY_MS));
+                self.footprint = self.cache_lines().collect();
+            }
+        }
+    }
+
+    fn cache_lines(&self) -> impl Iterator<Item = CacheLines> {
+        let TopicShared { signals, topic, metrics, .. } = &*self.shared;
+        let own = [
+            CacheLines::shared(signals),
+            CacheLines::of(&*self.shared),
+            CacheLines::of(&*self.dispatch),
+            CacheLines::shared(topic),
+        ];
+        own.into_iter().chain(metrics.actor_cache_lines()).chain(self.dispatch.lines())
+    }
+
+    fn on_message(&mut self, now: Tick, message: TopicMessage) {
+        match message {
+            TopicMessage::CreateProducer { name, mode, reply } => {
+                let _ = reply.send(self.attach_producer(now, name, mode));
+            }
+            TopicMessage::Publish(name, batch) => self.on_publish(now, &name, *batch),
+            TopicMessage::OpenProducer { name, mode, reply } => {
+                match self.attach_producer(now, name, mode) {
+                    Ok(id) => {
+                        self.shared.admission.mark_streaming(id);
+                        self.dispatch.open_producer(id, reply);
+                    }
+                    Err(fault) => drop(reply.send(Err(fault))),
+                }
+            }
+            TopicMessage::Admit { request, reply } => {
+                let admitted = self.admit(now, &request);
+                let _ = reply.send(admitted.map(|_| self.dispatch.range().next));
+            }
+            TopicMessage::Attach { request, record, reply } => {
+                let _ = reply.send(self.attach(now, *request, &record));
+            }
+            TopicMessage::Open { consumer, wire, reply } => {
+                let _ = reply.send(self.open(now, consumer, wire));
+            }
+            TopicMessage::Settle { subscription, claims, done } => {
+                self.dispatch.settle(now, &subscription, claims, done);
+            }
+            TopicMessage::ConsumerHealth { consumer, reply } => {
+                let _ = reply.send(self.find_consumer(consumer).map(|_| ()));
+            }
+            TopicMessage::ProducerHealth { producer, reply } => {
+                let lives = self.shared.admission.record_activity(now, producer);
+                let _ = reply.send(lives.then_some(()).ok_or_else(|| {
+                    Fault::not_found(format!(
+                        "topic `{}` has no producer {producer}",
+                        self.shared.topic.name
+                    ))
+                }));
+            }
+            TopicMessage::CatalogChanged => self.apply_catalog(now),
+            TopicMessage::Seek { subscription, to, before, reply } => {
+                if let Some(old) = self.dispatch.seek(now, &subscription, to, reply) {
+                    // The caller may have dropped the receiver.
+                    let _ = before.send(old);
+                }
+            }
+            TopicMessage::Purge { to, reply } => self.dispatch.purge(now, to, reply),
+            TopicMessage::Tasks(call) => self.on_tasks(now, *call),
+            TopicMessage::Describe { reply } => {
+                let _ = reply.send(Ok(self.describe(now)));
+            }
+        }
+    }
+
+    fn on_tasks(&mut self, now: Tick, call: TaskCall) {
+        if let TaskCall::Interrupted { .. } = call {
+            // Apply the cancellation before replying, even if the catalog change notification has
+            // not arrived yet.
+            self.apply_catalog(now);
+        }
+        let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
+        self.dispatch.tasks(now, call, &|id| {
+            name(id).unwrap_or_else(|| format!("consumer {id}, which is away"))
+        });
+    }
+
+    /// Applies the topic's current settings, cancellations and subscriptions from the catalog.
+    fn apply_catalog(&mut self, now: Tick) {
+        let view = self.shared.deps.catalog.view();
+        // If the topic was deleted, this actor is about to stop.
+        let Some((_, record)) = view.topic_by_id(self.shared.topic.id) else { return };
+        self.shared.admission.settings_changed();
+        self.dispatch.cancel(now, &record.cancelled);
+        self.dispatch.settings_changed(now);
+        for (name, id) in self.dispatch.subscriptions() {
+            // A subscription that was deleted and recreated has a new id.
+            if record
+                .subscriptions
+                .get(&name)
+                .is_none_or(|subscription_record| subscription_record.id != id)
+            {
+                self.remove_subscription(&name);
+            }
+        }
+        for (name, subscription_record) in &record.subscriptions {
+            self.dispatch.sync_subscription(now, name, subscription_record);
+        }
+        self.shared.metrics.subscriptions(self.dispatch.subscription_count());
+    }
+
+    fn attach_producer(
+        &self,
+        now: Tick,
+        name: ProducerName,
+        mode: AccessMode,
+    ) -> Result<ProducerId, Fault> {
+        let (attached, count) = self.shared.admission.attach(now, name, mode);
+        self.shared.metrics.producers(count);
+        attached
+    }
+
+    fn on_publish(&mut self, now: Tick, name: &ProducerName, batch: PublishBatch) {
+        let count = batch.batch.len() as u64;
+        match self.shared.admission.admit(now, batch.producer, name, count) {
+            Ok(()) => self.dispatch.publish(batch),
+            // Unreachable in practice: admission closes only after this actor has stopped.
+            Err(PublishAdmitError::Closed) => {}
+            Err(PublishAdmitError::Rejected(fault)) => (batch.done)(Err(BatchFault::Fault(fault))),
+        }
+    }
+
+    fn admit(&self, now: Tick, request: &Subscribe) -> Result<ConsumerId, Fault> {
+        let consumer = ConsumerId::derive(
+            self.shared.topic.id,
+            request.subscription.as_str(),
+            request.consumer.as_str(),
+        );
+        let Subscribe { subscription, kind, .. } = request;
+        let admitted = self.dispatch.admit(now, consumer, subscription, Some(*kind));
+        admitted.map_err(|refusal| self.refusal_fault(subscription, refusal))?;
+        self.check_limits(request, consumer)?;
+        Ok(consumer)
+    }
+
+    fn refusal_fault(&self, subscription: &SubscriptionName, refusal: AttachRefusal) -> Fault {
+        let topic = &self.shared.topic.name;
+        Fault::precondition(match refusal {
+            AttachRefusal::Held(holder) => {
+                let holder = self.consumers.get(&holder);
+                let holder = holder.map_or("another consumer", |holder| holder.name.as_str());
+                format!(
+                    "subscription `{subscription}` of `{topic}` is Exclusive and `{holder}` holds \
+                     it; wait until that consumer is gone, or use another subscription"
+                )
+            }
+            AttachRefusal::InUse(kind) => format!(
+                "subscription `{subscription}` of `{topic}` is {kind:?} and has consumers; it can \
+                 take another type once they are gone"
+            ),
+        })
+    }
+
+    fn check_limits(&self, request: &Subscribe, consumer: ConsumerId) -> Result<(), Fault> {
+        let settings = self.shared.topic.settings.load();
+        let check = |limit: Limit, count: usize| {
+            let Setting { value: max, origin } = settings.limit(limit);
+            if max == 0 || count < max as usize {
+                return Ok(());
+            }
+            Err(Fault::exhausted(format!(
+                "topic `{}` is at its {} of {max} ({}); remove one or raise the limit",
+                self.shared.topic.name,
+                limit.as_str(),
+                origin.as_str()
+            )))
+        };
+        if !self.dispatch.has_subscription(&request.subscription) {
+            let count = self.dispatch.subscription_count();
+            check(Limit::MaxSubscriptionsPerTopic, count)?;
+        }
+        if self.consumers.contains_key(&consumer) {
+            return Ok(());
+        }
+        let on_same = self.consumers.values().filter(|c| c.subscription == request.subscription);
+        check(Limit::MaxConsumersPerSubscription, on_same.count())?;
+        check(Limit::MaxConsumersPerTopic, self.consumers.len())
+    }
+
+    fn attach(
+        &mut self,
+        now: Tick,
+        request: Subscribe,
+        record: &catalog::Subscription,
+    ) -> Result<ConsumerId, Fault> {
+        // Check again: another consumer may have attached during the catalog update.
+        let id = self.admit(now, &request)?;
+        self.dispatch.attach(now, id, &request, record);
+        let Subscribe { subscription, consumer: name, key_filters, pattern, .. } = request;
+        self.consumers.insert(id, Consumer { name, subscription, key_filters, pattern });
+        self.shared.metrics.subscriptions(self.dispatch.subscription_count());
+        Ok(id)
+    }
+
+    fn find_consumer(&self, consumer: ConsumerId) -> Result<&Consumer, Fault> {
+        self.consumers.get(&consumer).ok_or_else(|| {
+            Fault::not_found(format!(
+                "topic `{}` has no consumer {consumer}",
+                self.shared.topic.name
+            ))
+        })
+    }
+
+    /// Opens the stream of a consumer that is attached, or was attached before the last restart.
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        wire: ConsumerProtocol,
+    ) -> Result<OpenedStream, Fault> {
+        let attached = self.find_consumer(consumer)?;
+        let (subscription, filters) = (attached.subscription.clone(), attached.key_filters.clone());
+        let admitted = self.dispatch.admit(now, consumer, &subscription, None);
+        admitted.map_err(|refusal| self.refusal_fault(&subscription, refusal))?;
+        let mut opened = self.dispatch.open(now, consumer, &subscription, &filters, wire)?;
+        let TopicShared { deps, topic, .. } = &*self.shared;
+        if let Some(ownership) = OwnershipCheck::of(deps, (topic.id, topic.epoch)) {
+            let view = deps.catalog.view();
+            let subscription_record =
+                view.topic_by_id(topic.id).and_then(|(_, it)| it.subscriptions.get(&subscription));
+            let is_ordered =
+                subscription_record.is_some_and(|it| it.kind != SubscriptionType::Shared);
+            let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
+            opened.reader.guard(ownership, is_ordered || is_worker);
+        }
+        Ok(opened)
+    }
+
+    fn remove_subscription(&mut self, subscription: &SubscriptionName) {
+        let fault = Fault::retry(format!(
+            "subscription `{subscription}` of topic `{}` was removed",
+            self.shared.topic.name
+        ));
+        self.dispatch.remove(subscription, &fault);
+        self.consumers.retain(|_, consumer| consumer.subscription != *subscription);
+        self.shared.metrics.subscriptions(self.dispatch.subscription_count());
+    }
+
+    /// Removes a subscription that has been idle for too long, from this actor and from the
+    /// catalog.
+    fn expire(&mut self, subscription: SubscriptionName) {
+        let is_listed = self.dispatch.subscriptions().iter().any(|(name, _)| *name == subscription);
+        self.remove_subscription(&subscription);
+        if !is_listed {
+            return;
+        }
+        let change = Change::DeleteSubscription(DeleteSubscription {
+            topic: self.shared.topic.name.clone(),
+            subscription: subscription.clone(),
+            ends: BTreeMap::new(),
+        });
+        let (deps, topic) = (Arc::clone(&self.shared.deps), self.shared.topic.name.clone());
+        tokio::spawn(async move {
+            match deps.catalog.commit(change).await {
+                Err(fault) if fault.kind != FaultKind::NotFound => {
+                    tracing::warn!(%topic, %subscription, %fault, "cannot remove an idle subscription from the catalog");
+                }
+                _ => tracing::info!(%topic, %subscription, "removed an idle subscription"),
+            }
+        });
+    }
+
+    fn describe(&mut self, now: Tick) -> TopicDescription {
+        let range = self.dispatch.range();
+        let mut subscriptions = self.dispatch.describe(now);
+        for subscription in &mut subscriptions {
+            let own = self.consumers.iter().filter(|(_, c)| c.subscription == subscription.name);
+            subscription.consumers = own
+                .map(|(id, consumer)| {
+                    let (connected, in_flight) = self.dispatch.consumer(&subscription.name, *id);
+                    ConsumerDescription {
+                        id: *id,
+                        name: consumer.name.clone(),
+                        connected,
+                        in_flight,
+                        key_filters: consumer.key_filters.clone(),
+                        pattern: consumer.pattern.clone(),
+                    }
+                })
+                .collect();
+            subscription.consumers.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        let producers = self.shared.producers(now);
+        TopicDescription { start: range.start, next: range.next, subscriptions, producers }
+    }
+
+    fn end_streams(&mut self, why: DrainReason) {
+        let name = &self.shared.topic.name;
+        let stopped = |why: String| StreamEndReason::Stopped(Fault::retry(why));
+        self.dispatch.stop(&match why {
+            DrainReason::Delete => {
+                StreamEndReason::Deleted(Fault::retry(format!("topic `{name}` was deleted")))
+            }
+            DrainReason::Idle => StreamEndReason::UnloadedIdle(Fault::retry(format!(
+                "topic `{name}` was unloaded; look it up again"
+            ))),
+            DrainReason::Unload => {
+                stopped(format!("topic `{name}` was unloaded; look it up again"))
+            }
+            DrainReason::Move(node) => {
+                stopped(format!("broker {node} serves topic `{name}` now; look it up again"))
+            }
+            DrainReason::Shutdown => stopped("the broker is stopping; connect again".to_owned()),
+        });
+    }
+}

@@ -1,0 +1,181 @@
+//! Settlements: a client's acks, nacks and lease extensions for delivered messages.
+//!
+//! Both protocols use these types. The native protocol names the delivery attempt and learns when
+//! it is stale; the compatible API cannot. The subscription engine decides the effect of a
+//! settlement.
+//!
+//! Invariant: an outcome is reported only after it is journaled.
+
+use super::message::Reply;
+use super::stream::PendingGrant;
+use crate::Few;
+use danube_broker_access::peer::Connection;
+use danube_core::delivery::{
+    AttemptId, EngineEvent, EventOutcome, ParkOptions, REASON_LEN_MAX, TaskHeartbeat,
+};
+use danube_core::{ConsumerId, Fault, Offset};
+use std::sync::Arc;
+
+/// Maximum number of messages that one request may settle.
+pub(crate) const SETTLED_LEN_MAX: u64 = 10_000;
+
+/// A client's ack, nack or other disposition for a contiguous range of delivered messages.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientSettlement {
+    /// First offset of the range.
+    pub first: Offset,
+    /// Exclusive end of the range.
+    pub end: Offset,
+    /// The delivery attempt being settled, if the protocol identifies attempts.
+    pub attempt: Option<AttemptId>,
+    /// The connection that sent the settlement, for protocols that do not identify delivery
+    /// attempts.
+    pub connection: Option<Connection>,
+    pub verdict: ClientDisposition,
+}
+
+/// What a client wants done with a delivered message: ack, nack, extend its lease, and so on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClientDisposition {
+    /// The message was processed.
+    Ack,
+    /// Processing of the message failed.
+    Nack {
+        /// Minimum delay before redelivery, in milliseconds.
+        delay_ms: Option<u64>,
+        /// Failure reason supplied by the client.
+        reason: Option<String>,
+    },
+    /// Extends the lease to `by_ms` milliseconds from now. 0 returns the message without counting
+    /// an attempt.
+    Extend { by_ms: u64 },
+    /// Reports the progress of a task that is still running.
+    Report(Box<TaskHeartbeat>),
+    /// Suspends the task until a person responds.
+    Park(Box<ParkOptions>),
+    /// Resumes a parked task with this response payload.
+    Resume(Arc<[u8]>),
+    /// Signals that the worker has listed every task that it still holds. Applies to no particular
+    /// message.
+    Reclaim(ConsumerId),
+}
+
+/// Builds the disposition that parks a task. A `timeout_ms` of 0 means no timeout.
+pub fn park(reason: &str, timeout_ms: u64, default: Vec<u8>) -> ClientDisposition {
+    let timeout_ms = Some(timeout_ms).filter(|ms| *ms > 0);
+    ClientDisposition::Park(Box::new(ParkOptions {
+        reason: shared_reason(reason),
+        timeout_ms,
+        default: default.into(),
+    }))
+}
+
+/// Truncates human-readable text to at most `REASON_LEN_MAX` bytes, at a character boundary.
+pub fn shared_reason(text: &str) -> Arc<str> {
+    text[..text.floor_char_boundary(REASON_LEN_MAX)].into()
+}
+
+/// The result of applying one settlement (ack, nack or lease extension).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SettlementOutcome {
+    /// Offsets whose delivery the client no longer holds; the settlement had no effect on them.
+    pub stale: Vec<Offset>,
+    /// The shortest lease extension that was granted, in milliseconds.
+    pub held_ms: Option<u64>,
+}
+
+impl ClientSettlement {
+    /// Creates a settlement of one message, for a client that cannot identify the delivery attempt.
+    pub fn of(offset: Offset, verdict: ClientDisposition) -> ClientSettlement {
+        ClientSettlement {
+            first: offset,
+            end: offset.next(),
+            attempt: None,
+            connection: None,
+            verdict,
+        }
+    }
+
+    /// Returns one subscription engine event per message in the range.
+    pub(super) fn events(&self) -> impl Iterator<Item = EngineEvent> {
+        (self.first.0..self.end.0).map(|offset| self.event(Offset(offset)))
+    }
+
+    fn event(&self, offset: Offset) -> EngineEvent {
+        let attempt = self.attempt;
+        match &self.verdict {
+            ClientDisposition::Ack => EngineEvent::Acked { offset, attempt },
+            ClientDisposition::Nack { delay_ms, reason } => {
+                EngineEvent::Nacked { offset, attempt, delay_ms: *delay_ms, reason: reason.clone() }
+            }
+            ClientDisposition::Extend { by_ms } => {
+                EngineEvent::Extended { offset, attempt, by_ms: *by_ms }
+            }
+            ClientDisposition::Report(report) => {
+                EngineEvent::Reported { offset, attempt, report: report.clone() }
+            }
+            ClientDisposition::Park(park) => {
+                EngineEvent::Parked { offset, attempt, park: park.clone() }
+            }
+            ClientDisposition::Resume(answer) => {
+                EngineEvent::Resumed { offset, answer: Arc::clone(answer) }
+            }
+            ClientDisposition::Reclaim(consumer) => {
+                EngineEvent::LeasesReclaimed { consumer: *consumer }
+            }
+        }
+    }
+}
+
+/// Rejects a request that settles more than [`SETTLED_LEN_MAX`] messages, which would occupy the
+/// topic's actor for too long.
+pub(super) fn check(claims: &[ClientSettlement]) -> Result<(), Fault> {
+    let lens = claims.iter().map(|claim| claim.end.0.saturating_sub(claim.first.0));
+    let len = lens.fold(0_u64, u64::saturating_add);
+    if len <= SETTLED_LEN_MAX {
+        return Ok(());
+    }
+    Err(Fault::invalid(format!(
+        "a request settles `{len}` messages, and at most {SETTLED_LEN_MAX} are allowed; split it"
+    )))
+}
+
+impl SettlementOutcome {
+    pub(super) fn add(&mut self, offset: Offset, answer: EventOutcome) {
+        match answer {
+            EventOutcome::Applied | EventOutcome::Unchanged => {}
+            EventOutcome::Stale => self.stale.push(offset),
+            EventOutcome::Extended { for_ms } => {
+                self.held_ms = Some(self.held_ms.map_or(for_ms, |held_ms| held_ms.min(for_ms)));
+            }
+        }
+    }
+}
+
+/// Callback invoked once, on any thread, with the outcomes of a request's settlements. It is
+/// dropped without being called if the topic's actor fails or is unreachable.
+pub(crate) type SettleCallback = Box<dyn FnOnce(Result<Few<SettlementOutcome>, Fault>) + Send>;
+
+/// A reply or delivery that is deferred until the current actor turn's progress is journaled.
+pub(super) enum JournalWaiter {
+    /// The reply to a request that moved a cursor.
+    CursorMoved(Reply<()>),
+    /// The callback and outcomes of a settlement request.
+    Settled(SettleCallback, Few<SettlementOutcome>),
+    /// Deliveries whose leases were granted to a worker.
+    Granted(PendingGrant),
+}
+
+impl JournalWaiter {
+    /// Completes the deferred reply with the result of the journal write.
+    pub(super) fn complete(self, result: Result<(), Fault>) {
+        // The caller may have dropped the receiver.
+        match self {
+            JournalWaiter::CursorMoved(reply) => drop(reply.send(result)),
+            JournalWaiter::Settled(done, outcomes) => done(result.map(|()| outcomes)),
+            // Release even if the write failed, so that workers can drain a queue when the disk is
+            // full.
+            JournalWaiter::Granted(granted) => granted.release(),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The broker services that a topic actor depends on.
+
+use super::{ReadyQueue, TopicHandle, VolatileOffsets};
+use crate::cluster_hooks::BrokerLease;
+use danube_broker_node::CatalogClient;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_registry::Schemas;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_broker_telemetry::traces::Traces;
+use danube_core::Incarnation;
+use danube_core::{Fault, TopicId, TopicName};
+use danube_store::Store;
+use danube_wire::peer::Copies;
+use futures::future::BoxFuture;
+use std::sync::{Arc, Weak};
+use tokio::sync::Semaphore;
+
+/// Lets a topic's actor reach other topics, for example to publish dead letters.
+pub(crate) trait TopicRouter: Send + Sync {
+    /// Returns the topic's current actor, loading the topic if necessary; `None` if the topic was
+    /// deleted.
+    fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>>;
+
+    /// Returns, without waiting, a topic that writes to this broker's log.
+    fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault>;
+
+    /// Publishes to a topic on whichever broker owns it.
+    fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
+    /// reloading the topic.
+    fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets;
+}
+
+/// The handles that all topic actors of one broker share.
+pub(crate) struct TopicDeps {
+    pub(crate) catalog: CatalogClient,
+    pub(crate) store: Arc<Store>,
+    pub(crate) storage: Arc<RemoteStorage>,
+    pub(crate) schemas: Arc<Schemas>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) traces: Traces,
+    pub(crate) clock: Clock,
+    pub(crate) incarnation: Incarnation,
+    /// This broker's URL, which the compatible API puts into message ids.
+    pub(crate) broker_url: String,
+    /// Memory budget for publishes that wait for the log: one permit per byte.
+    pub(crate) publish_memory: Arc<Semaphore>,
+    /// `None` on a standalone broker.
+    pub(crate) lease: Option<Arc<dyn BrokerLease>>,
+    /// Weak, because the table of topics owns the actors.
+    pub(crate) route: Weak<dyn TopicRouter>,
+    pub(crate) ready_queue: ReadyQueue,
+}
+
+impl TopicDeps {
+    /// Returns the router through which other topics are reached.
+    ///
+    /// # Errors
+    /// `Retry` if the broker is shutting down.
+    pub(super) fn route(&self) -> Result<Arc<dyn TopicRouter>, Fault> {
+        self.route.upgrade().ok_or_else(|| Fault::retry("the broker is stopping; connect again"))
+    }
+
+    /// Returns the offset counter of a non-reliable topic. The counter survives unloading and
+    /// reloading the topic.
+    pub(super) fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
+        let route = self.route.upgrade();
+        let anew = || VolatileOffsets::starting(self.incarnation);
+        route.map_or_else(anew, |route| route.volatile_offsets(id))
+    }
+}

@@ -1,0 +1,58 @@
+//! Snapshots of a topic's state for `describe` and metrics, built by the topic's actor on request.
+
+use danube_core::delivery::FailingMessage;
+use danube_core::name::ConsumerName;
+use danube_core::{ConsumerId, Offset, SubscriptionName, SubscriptionType, TopicPattern};
+
+/// A snapshot of a topic partition's state.
+#[derive(Debug, Clone)]
+pub struct TopicDescription {
+    /// First offset that can still be read.
+    pub start: Offset,
+    /// Offset of the next message.
+    pub next: Offset,
+    pub subscriptions: Vec<SubscriptionDescription>,
+    /// Number of active producers.
+    pub producers: usize,
+}
+
+/// A snapshot of a subscription's state.
+#[derive(Debug, Clone)]
+pub struct SubscriptionDescription {
+    pub name: SubscriptionName,
+    pub kind: SubscriptionType,
+    /// Offset of the subscription's first unacknowledged message.
+    pub cursor: Offset,
+    /// Number of messages that the subscription has not finished processing.
+    pub backlog: u64,
+    pub in_flight: u64,
+    pub waiting_redelivery: u64,
+    pub blocked: u64,
+    pub consumers: Vec<ConsumerDescription>,
+    /// Maximum number of in-flight deliveries; 0 means unlimited.
+    pub window_max: u32,
+    /// Number of messages skipped because they match no consumer's key filter.
+    pub unmatched: u64,
+    /// Messages dropped since the topic was loaded.
+    pub dropped: u64,
+    /// Human-readable primary reason why the subscription is not making progress.
+    pub why: String,
+    /// Machine-readable code for why the subscription is not making progress; empty for a
+    /// non-reliable topic.
+    pub why_code: &'static str,
+    /// A sample of messages that failed and are still unfinished. Those that block the subscription
+    /// come first.
+    pub failing: Vec<FailingMessage>,
+}
+
+/// A snapshot of a consumer's state.
+#[derive(Debug, Clone)]
+pub struct ConsumerDescription {
+    pub id: ConsumerId,
+    pub name: ConsumerName,
+    /// Whether the consumer has an open stream.
+    pub connected: bool,
+    pub in_flight: u64,
+    pub key_filters: Vec<String>,
+    pub pattern: Option<TopicPattern>,
+}

@@ -1,0 +1,311 @@
+//! Admission control for publishes: checks the producer and enforces the topic's rate limit.
+//!
+//! Publishes to a reliable topic bypass the topic's actor and go directly to the log, which orders
+//! them. That saves a thread wake-up per publish, and is why this state is shared under a lock by
+//! the actor and producer calls.
+//!
+//! Invariant: no publish is admitted after the topic is closed, and nothing blocks while holding
+//! the lock.
+
+use super::TopicIdentity;
+use super::message::AccessMode;
+use super::producers::Producers;
+use danube_catalog::settings::Limit;
+use danube_core::name::ProducerName;
+use danube_core::rate::RateLimit;
+use danube_core::{Fault, ProducerId, Tick};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// Publish admission control for one topic: its producers and its rate limit.
+pub(super) struct PublishAdmission {
+    topic: Arc<TopicIdentity>,
+    state: Mutex<AdmissionState>,
+}
+
+struct AdmissionState {
+    producers: Producers,
+    rate: RateLimit,
+    is_closed: bool,
+}
+
+/// Why a publish was not admitted.
+pub(super) enum PublishAdmitError {
+    /// The topic's actor has stopped; the caller must look the topic up again.
+    Closed,
+    /// The publish was rejected with this error.
+    Rejected(Fault),
+}
+
+impl PublishAdmission {
+    pub(super) fn new(topic: &Arc<TopicIdentity>) -> PublishAdmission {
+        let state = AdmissionState {
+            producers: Producers::new(topic.id, topic.limit(Limit::MaxProducersPerTopic)),
+            rate: RateLimit::new(topic.limit(Limit::MaxPublishRate)),
+            is_closed: false,
+        };
+        PublishAdmission { topic: Arc::clone(topic), state: Mutex::new(state) }
+    }
+
+    /// Applies the topic's current rate and producer limits.
+    pub(super) fn settings_changed(&self) {
+        let mut state = self.state.lock();
+        state.rate.set(self.topic.limit(Limit::MaxPublishRate));
+        state.producers.set_limit(self.topic.limit(Limit::MaxProducersPerTopic));
+    }
+
+    /// Admits `count` messages from a producer and charges them to the topic's rate limit.
+    ///
+    /// # Errors
+    /// [`PublishAdmitError`] if the topic is closed, the producer may not publish, or the rate
+    /// limit is reached.
+    pub(super) fn admit(
+        &self,
+        now: Tick,
+        producer: ProducerId,
+        name: &ProducerName,
+        count: u64,
+    ) -> Result<(), PublishAdmitError> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Err(PublishAdmitError::Closed);
+        }
+        state.producers.record_publish(now, producer, name).map_err(PublishAdmitError::Rejected)?;
+        match state.rate.wait_ms(now) {
+            0 => {
+                state.rate.take(count);
+                Ok(())
+            }
+            ms => Err(PublishAdmitError::Rejected(self.rate_limit_fault(ms))),
+        }
+    }
+
+    /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
+    /// it. `quota` is called last, under the lock, and must not block.
+    pub(super) fn admit_scheduled(&self, now: Tick, quota: impl FnOnce() -> bool) -> bool {
+        let mut state = self.state.lock();
+        let is_admitted = state.rate.wait_ms(now) == 0 && quota();
+        state.rate.take(is_admitted.into());
+        is_admitted
+    }
+
+    fn rate_limit_fault(&self, ms: u64) -> Fault {
+        let max = self.topic.limit(Limit::MaxPublishRate);
+        Fault::exhausted(format!(
+            "topic `{}` is at its max_publish_rate of {max} messages per second; retry after {ms} \
+             ms",
+            self.topic.name
+        ))
+    }
+
+    /// Attaches a producer. Returns the result and the number of producers attached afterwards.
+    pub(super) fn attach(
+        &self,
+        now: Tick,
+        name: ProducerName,
+        mode: AccessMode,
+    ) -> (Result<ProducerId, Fault>, usize) {
+        let mut state = self.state.lock();
+        let attached = state.producers.attach(now, name, mode);
+        (attached, state.producers.len())
+    }
+
+    /// Marks a producer as streaming: its open stream, rather than its recent activity, keeps the
+    /// topic loaded.
+    pub(super) fn mark_streaming(&self, producer: ProducerId) {
+        self.state.lock().producers.mark_streaming(producer);
+    }
+
+    /// Returns whether all producers have been inactive long enough at `now` for the topic to be
+    /// unloaded.
+    pub(super) fn all_producers_inactive(&self, now: Tick) -> bool {
+        self.state.lock().producers.all_inactive(now)
+    }
+
+    /// Returns whether the producer has recently published or sent a health check.
+    pub(super) fn is_active(&self, now: Tick, producer: ProducerId) -> bool {
+        self.state.lock().producers.is_active(now, producer)
+    }
+
+    /// Returns the number of producers that have recently published or sent a health check.
+    pub(super) fn active_producers(&self, now: Tick) -> usize {
+        self.state.lock().producers.active_count(now)
+    }
+
+    pub(super) fn producer_count(&self) -> u64 {
+        self.state.lock().producers.len() as u64
+    }
+
+    /// Records activity by a producer. Returns whether the producer is attached.
+    pub(super) fn record_activity(&self, now: Tick, producer: ProducerId) -> bool {
+        self.state.lock().producers.record_activity(now, producer)
+    }
+
+    /// Returns whether the topic has stopped admitting publishes.
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
+    /// Stops admitting publishes. Returns the producers that were attached.
+    pub(super) fn close(&self) -> Vec<ProducerId> {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        state.producers.ids()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use danube_catalog::Catalog;
+    use danube_catalog::change::{Change, Command, CreateTopic};
+    use danube_catalog::settings::{BrokerDefaults, TopicSettings};
+    use danube_core::{Delivery, FaultKind, TopicName, WallMs};
+
+    /// Test fixture: a topic's admission control and the catalog that defines the topic.
+    struct Fixture {
+        catalog: Catalog,
+        name: TopicName,
+        entrance: PublishAdmission,
+    }
+
+    impl Fixture {
+        fn new(limits: &[(Limit, u32)]) -> Fixture {
+            let name = TopicName::parse("/default/t").expect("well formed");
+            let create = CreateTopic {
+                name: name.clone(),
+                partitions: None,
+                intent: None,
+                delivery: Delivery::Reliable,
+                schema_subject: None,
+                dead_letter_topic: None,
+                implicit: false,
+            };
+            let mut catalog = Catalog::default();
+            let create = Command::new(Change::CreateTopic(create), WallMs(1));
+            catalog.apply(&create).expect("created");
+            let topic = catalog.topic(&name).expect("created");
+            let held = resolve(&catalog, &name, limits);
+            let entrance =
+                PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
+            Fixture { catalog, name, entrance }
+        }
+
+        /// Replaces all of the topic's limits with `limits`.
+        fn change(&self, limits: &[(Limit, u32)]) {
+            let held = resolve(&self.catalog, &self.name, limits);
+            self.entrance.topic.settings.store(Arc::new(held));
+            self.entrance.settings_changed();
+        }
+
+        fn id(&self, producer: &str) -> ProducerId {
+            ProducerId::derive(self.entrance.topic.id, producer)
+        }
+
+        fn admit(&self, now: u64, producer: &str, count: u64) -> Result<(), PublishAdmitError> {
+            self.entrance.admit(Tick(now), self.id(producer), &name(producer), count)
+        }
+
+        /// Attempts a publish. Returns the rejection, or `None` if the publish was admitted.
+        fn rejection(&self, now: u64, producer: &str, count: u64) -> Option<Fault> {
+            self.admit(now, producer, count).err().map(expect_rejected)
+        }
+    }
+
+    fn resolve(catalog: &Catalog, name: &TopicName, limits: &[(Limit, u32)]) -> TopicSettings {
+        let defaults = BrokerDefaults {
+            limits: limits.iter().copied().collect(),
+            max_unacked_messages: 64,
+            max_unacked_messages_native: 64,
+            message_len_max: 64,
+        };
+        TopicSettings::resolve(catalog, name, catalog.topic(name).expect("created"), &defaults)
+    }
+
+    fn name(text: &str) -> ProducerName {
+        ProducerName::parse(text).expect("well formed")
+    }
+
+    fn expect_rejected(turned: PublishAdmitError) -> Fault {
+        match turned {
+            PublishAdmitError::Rejected(fault) => fault,
+            PublishAdmitError::Closed => panic!("the topic is served"),
+        }
+    }
+
+    #[test]
+    fn closed_topic_admits_no_publish() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
+        let (attached, count) = fixture.entrance.attach(Tick(0), name("p"), AccessMode::Shared);
+        assert_eq!((attached, count), (Ok(fixture.id("p")), 1));
+        assert_eq!(fixture.rejection(0, "p", 1), None);
+        assert_eq!(fixture.entrance.close(), [fixture.id("p")]);
+        // The closed error takes precedence: over the rate limit, for an unknown producer, and much
+        // later.
+        for (now, producer) in [(0, "p"), (0, "q"), (60_000, "p")] {
+            assert!(
+                matches!(fixture.admit(now, producer, 1), Err(PublishAdmitError::Closed)),
+                "{producer}"
+            );
+        }
+        assert_eq!(fixture.entrance.producer_count(), 1, "nobody is attached any more");
+    }
+
+    #[test]
+    fn mismatched_producer_id_is_rejected_and_id_from_before_restart_is_accepted() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
+        let forged = fixture.entrance.admit(Tick(0), fixture.id("q"), &name("p"), 1);
+        let fault = expect_rejected(forged.expect_err("not the id of `p`"));
+        assert_eq!(fault.kind, FaultKind::Invalid);
+        assert!(fault.message.contains("`p`"), "{fault}");
+        assert_eq!(fixture.entrance.producer_count(), 0);
+        assert_eq!(
+            fixture.rejection(0, "p", 1),
+            None,
+            "what was turned down takes nothing of the rate"
+        );
+        assert!(fixture.entrance.record_activity(Tick(0), fixture.id("p")));
+        assert!(!fixture.entrance.record_activity(Tick(0), fixture.id("q")));
+    }
+
+    #[test]
+    fn rate_limit_error_gives_an_accurate_retry_delay() {
+        let fixture = Fixture::new(&[(Limit::MaxPublishRate, 10)]);
+        assert_eq!(fixture.rejection(5, "p", 10), None, "a second's worth at once");
+        assert_eq!(fixture.rejection(6, "p", 1), None);
+        let fault = fixture.rejection(6, "p", 1).expect("the rate is reached");
+        assert_eq!(fault.kind, FaultKind::Exhausted);
+        let told = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
+                    after 100 ms";
+        assert_eq!(fault.message, told);
+        assert!(
+            fixture.rejection(105, "q", 1).is_some(),
+            "the rate is the topic's, and 1 ms is missing"
+        );
+        assert_eq!(fixture.rejection(106, "q", 1), None);
+    }
+
+    #[test]
+    fn changed_limits_apply_immediately() {
+        let fixture = Fixture::new(&[]);
+        assert_eq!(fixture.rejection(0, "p", 1_000_000), None, "no limit");
+        assert_eq!(fixture.rejection(0, "q", 1), None);
+        fixture.change(&[(Limit::MaxPublishRate, 2), (Limit::MaxProducersPerTopic, 2)]);
+        assert_eq!(
+            fixture.rejection(0, "p", 2),
+            None,
+            "a limit that is new begins with a second's worth"
+        );
+        let fault = fixture.rejection(0, "p", 1).expect("the rate is reached");
+        assert!(fault.message.contains("max_publish_rate of 2 messages"), "{fault}");
+        let fault = fixture.rejection(2_000, "r", 1).expect("a third producer");
+        assert_eq!(fault.kind, FaultKind::Exhausted);
+        assert!(fault.message.contains("max_producers_per_topic"), "{fault}");
+        let (attached, count) = fixture.entrance.attach(Tick(2_000), name("r"), AccessMode::Shared);
+        assert!(attached.is_err());
+        assert_eq!(count, 2, "those who are here stay");
+        fixture.change(&[(Limit::MaxProducersPerTopic, 3)]);
+        assert_eq!(fixture.rejection(2_000, "r", 1_000_000), None);
+        assert_eq!(fixture.rejection(2_000, "r", 1), None, "neither limit is left");
+    }
+}

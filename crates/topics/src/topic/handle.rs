@@ -1,0 +1,469 @@
+//! The handle through which the rest of the broker sends requests to a topic's actor.
+//!
+//! If the actor has stopped, a request is redirected to the topic's next actor.
+//!
+//! Invariant: every call completes within [`CALL_TIMEOUT`].
+
+use super::TopicIdentity;
+use super::actor::TopicActor;
+use super::claim::{self, ClientSettlement, SettleCallback, SettlementOutcome};
+use super::deps::TopicDeps;
+use super::describe::TopicDescription;
+use super::entrance::PublishAdmission;
+use super::mailbox::Mailbox;
+use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe, TopicMessage};
+use super::stream::{ActorSignals, ConsumerProtocol};
+use super::vitals::TopicGauges;
+use crate::Few;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_broker_registry::{TaggedPayload, TopicValidator};
+use danube_broker_telemetry::metrics::TopicMetrics;
+use danube_catalog as catalog;
+use danube_catalog::settings::Limit;
+use danube_core::name::ProducerName;
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::CacheLines;
+use danube_core::{
+    ConsumerId, Delivery, Fault, Offset, ProducerId, SubscriptionName, Tick, TopicName,
+};
+use danube_store::TopicLog;
+use futures::FutureExt;
+use std::ops::Deref;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use tokio::sync::oneshot;
+
+/// Extra time, in milliseconds, that an idle topic stays loaded while it has non-pinning clients.
+/// This avoids reloading a topic that gets a message every few seconds.
+const UNPINNED_CLIENT_LINGER_MS: u64 = 60_000;
+/// Maximum number of requests queued in a topic's mailbox.
+const MAILBOX_LEN_MAX: usize = 1024;
+
+/// A handle to a topic's actor. Cheap to clone.
+///
+/// If the actor has stopped, a request is redirected to the topic's next actor.
+///
+/// A handle pins its topic: the topic is not unloaded as idle while the handle exists. The only
+/// exceptions are made by [`unpinned`](Self::unpinned), and a clone of those pins again.
+pub struct TopicHandle(pub(super) Arc<TopicShared>, Pinning);
+
+/// Whether a handle keeps its topic loaded, by being counted in `TopicShared::pins`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pinning {
+    Pinned,
+    Unpinned,
+}
+
+impl Clone for TopicHandle {
+    fn clone(&self) -> TopicHandle {
+        TopicHandle::pin(&self.0)
+    }
+}
+
+impl Drop for TopicHandle {
+    fn drop(&mut self) {
+        if self.1 == Pinning::Pinned {
+            self.0.pins.fetch_sub(1, Ordering::Release);
+        }
+    }
+}
+
+/// State shared between a topic's handles and its actor.
+pub(super) struct TopicShared {
+    pub(super) deps: Arc<TopicDeps>,
+    pub(super) topic: Arc<TopicIdentity>,
+    pub(super) admission: PublishAdmission,
+    gate: TopicValidator,
+    pub(super) metrics: Arc<TopicMetrics>,
+    pub(super) vitals: TopicGauges,
+    pub(super) signals: Arc<ActorSignals>,
+    pub(super) mailbox: Mailbox<TopicMessage>,
+    /// The topic's log; `None` for a non-reliable topic.
+    pub(super) log: Option<TopicLog>,
+    /// Number of connected clients that do not keep the topic loaded (see [`TopicClientKind`]). The
+    /// next field counts the consumers among them.
+    unpinned_clients: AtomicUsize,
+    unpinned_consumers: AtomicU64,
+    /// The number of handles that keep the topic loaded.
+    pins: AtomicUsize,
+}
+
+impl TopicShared {
+    /// Queues a request for the actor and wakes it, waiting if the mailbox is full.
+    ///
+    /// # Errors
+    /// Returns the request if the actor has stopped.
+    pub(super) async fn enqueue(&self, message: TopicMessage) -> Result<(), TopicMessage> {
+        self.mailbox.put(message).await.inspect(|()| self.signals.wake())
+    }
+
+    /// Returns the number of active producers, judged by open streams or by recent activity.
+    pub(super) fn producers(&self, now: Tick) -> usize {
+        let consumers = self.unpinned_consumers.load(Ordering::Acquire) as usize;
+        let on_streams = self.unpinned_clients.load(Ordering::Acquire).saturating_sub(consumers);
+        self.admission.active_producers(now).max(on_streams)
+    }
+}
+
+/// A topic handle that is held for as long as a client is connected.
+pub struct ClientHandle {
+    topic: TopicHandle,
+    kind: TopicClientKind,
+}
+
+/// Whether an idle client keeps its topic loaded. Non-pinning clients reattach automatically when
+/// the topic is needed again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TopicClientKind {
+    /// Keeps the topic loaded, so that the client cannot lose its attachment to another client.
+    Pinning,
+    /// A consumer that lets the topic be unloaded and reattaches when the next message arrives.
+    SharedConsumer,
+    /// A producer that lets the topic be unloaded and reattaches when it next publishes.
+    SharedProducer,
+}
+
+impl Deref for ClientHandle {
+    type Target = TopicHandle;
+
+    fn deref(&self) -> &TopicHandle {
+        &self.topic
+    }
+}
+
+impl Drop for ClientHandle {
+    fn drop(&mut self) {
+        let shared = &self.topic.0;
+        if self.kind == TopicClientKind::SharedConsumer {
+            shared.unpinned_consumers.fetch_sub(1, Ordering::Release);
+        }
+        if self.kind != TopicClientKind::Pinning {
+            shared.unpinned_clients.fetch_sub(1, Ordering::Release);
+        }
+    }
+}
+
+/// The consumers and producers that were attached when a topic's actor stopped, and must reattach.
+#[derive(Debug, Default)]
+pub struct AttachedClients {
+    pub(crate) consumers: Vec<ConsumerId>,
+    pub(crate) producers: Vec<ProducerId>,
+}
+
+impl TopicHandle {
+    fn pin(shared: &Arc<TopicShared>) -> TopicHandle {
+        shared.pins.fetch_add(1, Ordering::Relaxed);
+        TopicHandle(Arc::clone(shared), Pinning::Pinned)
+    }
+
+    /// Returns a handle that does not keep the topic loaded.
+    pub(crate) fn unpinned(&self) -> TopicHandle {
+        TopicHandle(Arc::clone(&self.0), Pinning::Unpinned)
+    }
+
+    /// Validates a message against the topic's schema, as its validation policy demands.
+    pub fn check_schema(&self, message: TaggedPayload<'_>) -> Result<(), Fault> {
+        self.0.gate.check(&self.0.deps.schemas, message)
+    }
+
+    /// Loads a topic from the catalog and the log. Returns its handle and a future that runs the
+    /// actor until it is stopped and its last log write completes.
+    ///
+    /// The actor is stored inline in the future, so extend the future with combinators: an `async`
+    /// block that awaits it reserves that space twice.
+    pub(crate) fn load(
+        deps: &Arc<TopicDeps>,
+        catalog: &catalog::Catalog,
+        name: &TopicName,
+        topic: &catalog::Topic,
+    ) -> (TopicHandle, impl Future<Output = AttachedClients> + Send + use<>) {
+        let settings = deps.catalog.settings(catalog, name, topic);
+        let identity = Arc::new(TopicIdentity::new(name, topic, settings));
+        let metrics = deps.metrics.topic(name);
+        let gate = TopicValidator::new(name, &metrics);
+        gate.set(&deps.schemas, catalog, topic);
+        let is_reliable = identity.delivery == Delivery::Reliable;
+        let shared = Arc::new(TopicShared {
+            deps: Arc::clone(deps),
+            admission: PublishAdmission::new(&identity),
+            gate,
+            metrics,
+            vitals: TopicGauges::default(),
+            signals: Arc::default(),
+            mailbox: Mailbox::new(MAILBOX_LEN_MAX),
+            log: is_reliable.then(|| deps.store.topic(identity.id, identity.epoch)),
+            unpinned_clients: AtomicUsize::new(0),
+            pins: AtomicUsize::new(0),
+            unpinned_consumers: AtomicU64::new(0),
+            topic: identity,
+        });
+        let mut actor = TopicActor::load(&shared, topic);
+        let handle = TopicHandle::pin(&shared);
+        let life = async move {
+            // Catch panics, so that the topic can be loaded again after a bug in its actor.
+            let ended = AssertUnwindSafe(actor.run()).catch_unwind().await;
+            drop(actor);
+            let identity = &shared.topic;
+            let consumers = ended.unwrap_or_else(|_| {
+                tracing::error!(topic = %identity.name, "the topic's actor failed, which is a defect of the broker; please report it. The next call loads the topic again");
+                Vec::new()
+            });
+            let producers = shared.admission.close();
+            identity.writes.close();
+            identity.writes.wait().await;
+            match shared.signals.stopping() {
+                // An idle unload is transparent to clients, so they need no notification.
+                Some(DrainReason::Idle) => AttachedClients::default(),
+                _ => AttachedClients { consumers, producers },
+            }
+        };
+        (handle, life)
+    }
+
+    /// Signals the actor to stop after it has handled the requests already queued.
+    pub(crate) fn stop(&self, why: DrainReason) {
+        self.0.signals.stop(why);
+    }
+
+    /// Returns whether the topic can be unloaded at `now` without affecting any client or pending
+    /// work. The caller must prevent new handles from being created during the check.
+    pub(crate) fn is_idle(&self, now: Tick) -> bool {
+        let shared = &self.0;
+        // Acquire: what the holder of the last pin did is visible from here on.
+        if shared.pins.load(Ordering::Acquire) > 0 {
+            return false;
+        }
+        let guests = shared.unpinned_clients.load(Ordering::Acquire);
+        let consumers = shared.unpinned_consumers.load(Ordering::Acquire);
+        let now =
+            if guests > 0 { Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS)) } else { now };
+        let dead_letter_log = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
+        let has_dead_letters =
+            dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
+        shared.vitals.is_quiescent(consumers)
+            && !has_dead_letters
+            && shared.admission.all_producers_inactive(now)
+    }
+
+    /// Converts this handle into one held by a connected client. `stay` decides whether it keeps
+    /// the topic loaded.
+    pub fn for_client(self, stay: TopicClientKind) -> ClientHandle {
+        if stay != TopicClientKind::Pinning {
+            self.0.unpinned_clients.fetch_add(1, Ordering::Release);
+        }
+        if stay == TopicClientKind::SharedConsumer {
+            self.0.unpinned_consumers.fetch_add(1, Ordering::Release);
+        }
+        ClientHandle {
+            topic: if stay == TopicClientKind::Pinning { self } else { self.unpinned() },
+            kind: stay,
+        }
+    }
+
+    pub fn identity(&self) -> &Arc<TopicIdentity> {
+        &self.0.topic
+    }
+
+    /// Returns the cache lines to prefetch before sending a request to the actor.
+    pub fn lines_of_call(&self) -> [CacheLines; 2] {
+        [CacheLines::of(&self.0.mailbox), CacheLines::of(&self.0.signals)]
+    }
+
+    /// Returns the current value of one of the topic's limits; 0 means unlimited.
+    pub fn limit(&self, limit: Limit) -> u32 {
+        self.0.topic.limit(limit)
+    }
+
+    /// Returns the topic's gauges, as last updated by its actor.
+    pub fn vitals(&self) -> &TopicGauges {
+        &self.0.vitals
+    }
+
+    /// Returns whether the producer has recently published or sent a health check.
+    pub fn has_producer(&self, producer: ProducerId) -> bool {
+        self.0.admission.is_active(self.0.deps.clock.now(), producer)
+    }
+
+    /// Returns the schema validator that messages must pass before they are published.
+    pub fn gate(&self) -> &TopicValidator {
+        &self.0.gate
+    }
+
+    pub fn metrics(&self) -> &Arc<TopicMetrics> {
+        &self.0.metrics
+    }
+
+    /// Returns a handle to the actor that replaces this one, reloading the topic if necessary.
+    pub(super) async fn next_actor(&self) -> Result<TopicHandle, Fault> {
+        let name = &self.0.topic.name;
+        let next = self.0.deps.route()?.served(self.0.topic.id).await?;
+        let next = next.ok_or_else(|| Fault::retry(format!("topic `{name}` was deleted")))?;
+        if Arc::ptr_eq(&next.0, &self.0) { Err(self.actor_failed_fault()) } else { Ok(next) }
+    }
+
+    fn actor_failed_fault(&self) -> Fault {
+        Fault::retry(format!(
+            "topic `{}` failed and is being reloaded; it is not known whether the request \
+             took effect, so check before trying again",
+            self.0.topic.name
+        ))
+    }
+
+    /// Queues a message for the topic's current actor, following reloads of the topic.
+    async fn send(&self, message: TopicMessage) -> Result<(), Fault> {
+        let mut sent = self.0.enqueue(message).await;
+        let mut last: Option<TopicHandle> = None;
+        while let Err(unsent) = sent {
+            let next = Box::pin(last.as_ref().unwrap_or(self).next_actor()).await?;
+            sent = last.insert(next).0.enqueue(unsent).await;
+        }
+        Ok(())
+    }
+
+    /// Awaits `sent` and then the response, failing with `Retry` after [`CALL_TIMEOUT`].
+    pub(super) async fn await_response<T>(
+        &self,
+        sent: impl Future<Output = Result<(), Fault>>,
+        response: oneshot::Receiver<Result<T, Fault>>,
+    ) -> Result<T, Fault> {
+        let answered = async {
+            sent.await?;
+            response.await.map_err(|_| self.actor_failed_fault())?
+        };
+        tokio::time::timeout(CALL_TIMEOUT, answered).await.unwrap_or_else(|_| {
+            Err(Fault::retry(format!(
+                "topic `{}` did not answer within {} s; it is not known whether the request \
+                 took effect",
+                self.0.topic.name,
+                CALL_TIMEOUT.as_secs()
+            )))
+        })
+    }
+
+    pub(super) async fn call<T>(
+        &self,
+        make: impl FnOnce(Reply<T>) -> TopicMessage,
+    ) -> Result<T, Fault> {
+        let (reply, response) = oneshot::channel();
+        self.await_response(self.send(make(reply)), response).await
+    }
+
+    pub async fn create_producer(
+        &self,
+        name: ProducerName,
+        mode: AccessMode,
+    ) -> Result<ProducerId, Fault> {
+        self.call(|reply| TopicMessage::CreateProducer { name, mode, reply }).await
+    }
+
+    /// Checks whether a consumer may attach. Returns the offset at which a new subscription would
+    /// start.
+    pub(crate) async fn admit(&self, request: Subscribe) -> Result<Offset, Fault> {
+        self.call(|reply| TopicMessage::Admit { request: Box::new(request), reply }).await
+    }
+
+    pub(crate) async fn attach(
+        &self,
+        request: Subscribe,
+        record: catalog::Subscription,
+    ) -> Result<ConsumerId, Fault> {
+        let (request, record) = (Box::new(request), Box::new(record));
+        self.call(|reply| TopicMessage::Attach { request, record, reply }).await
+    }
+
+    /// Opens the stream of an attached consumer, ending its previous stream if it has one.
+    pub async fn open(
+        &self,
+        consumer: ConsumerId,
+        wire: ConsumerProtocol,
+    ) -> Result<OpenedStream, Fault> {
+        self.call(|reply| TopicMessage::Open { consumer, wire, reply }).await
+    }
+
+    /// Attaches an idempotent producer (one that sends sequence numbers) and fences its earlier
+    /// streams.
+    pub async fn open_producer(
+        &self,
+        name: ProducerName,
+        mode: AccessMode,
+    ) -> Result<OpenedProducer, Fault> {
+        self.call(|reply| TopicMessage::OpenProducer { name, mode, reply }).await
+    }
+
+    /// Applies a client's acks, nacks and lease extensions. Returns the outcome of each once it is
+    /// journaled.
+    pub async fn settle(
+        &self,
+        subscription: SubscriptionName,
+        claims: Vec<ClientSettlement>,
+    ) -> Result<Few<SettlementOutcome>, Fault> {
+        let (reply, response) = oneshot::channel();
+        // The caller may have dropped the receiver.
+        let done: SettleCallback = Box::new(move |outcomes| drop(reply.send(outcomes)));
+        self.await_response(self.settle_then(subscription, claims, done), response).await
+    }
+
+    /// Submits settlements like [`settle`](Self::settle), but passes the outcomes to the callback
+    /// `done`.
+    ///
+    /// # Errors
+    /// Fails if the topic has no actor and cannot be reloaded; `done` is then dropped without being
+    /// called.
+    pub async fn settle_then(
+        &self,
+        subscription: SubscriptionName,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
+    ) -> Result<(), Fault> {
+        if let Err(fault) = claim::check(&claims) {
+            done(Err(fault));
+            return Ok(());
+        }
+        self.send(TopicMessage::Settle { subscription, claims, done }).await
+    }
+
+    pub async fn consumer_health(&self, consumer: ConsumerId) -> Result<(), Fault> {
+        self.call(|reply| TopicMessage::ConsumerHealth { consumer, reply }).await
+    }
+
+    pub async fn producer_health(&self, producer: ProducerId) -> Result<(), Fault> {
+        self.call(|reply| TopicMessage::ProducerHealth { producer, reply }).await
+    }
+
+    pub async fn describe(&self) -> Result<TopicDescription, Fault> {
+        self.call(|reply| TopicMessage::Describe { reply }).await
+    }
+
+    /// Applies a catalog change to the topic. Settings and schema validation change immediately;
+    /// the rest changes in the actor's next turn.
+    pub(crate) async fn apply_catalog(
+        &self,
+        catalog: &catalog::Catalog,
+        name: &TopicName,
+        topic: &catalog::Topic,
+    ) {
+        let settings = self.0.deps.catalog.settings(catalog, name, topic);
+        self.0.topic.settings.store(settings);
+        self.0.gate.set(&self.0.deps.schemas, catalog, topic);
+        // If the actor has just stopped, its replacement reads the catalog on load.
+        let _ = self.0.enqueue(TopicMessage::CatalogChanged).await;
+    }
+
+    /// Wakes the actor after messages were appended to the topic's log from outside the actor.
+    pub fn log_grew(&self) {
+        self.0.signals.wake();
+    }
+
+    /// Removes all messages below `to`. Returns once the purge is journaled.
+    pub async fn purge(&self, to: Offset) -> Result<(), Fault> {
+        self.call(|reply| TopicMessage::Purge { to, reply }).await
+    }
+
+    /// Moves a subscription's cursor. Returns the previous cursor once the move is journaled.
+    pub async fn seek(&self, subscription: SubscriptionName, to: Offset) -> Result<Offset, Fault> {
+        let (before, old) = oneshot::channel();
+        self.call(|reply| TopicMessage::Seek { subscription, to, before, reply }).await?;
+        old.await.map_err(|_| self.actor_failed_fault())
+    }
+}

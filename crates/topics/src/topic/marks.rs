@@ -1,0 +1,58 @@
+//! Persistent flags that record which task features a topic has used, so that other topics do not
+//! pay for those features.
+//!
+//! Marks are stored as keys of the broker's internal subscription in the topic's log, so they move
+//! with the log.
+//!
+//! Invariant: a mark is never cleared.
+
+use danube_catalog::settings::TopicSettings;
+use danube_core::delivery::ProgressRecord;
+use danube_core::delivery::records::{DedupEntry, TaskStep};
+use danube_core::task::KeyHash;
+use danube_core::{Offset, Retention, SubscriptionId};
+use danube_store::TopicLog;
+use std::collections::BTreeMap;
+
+/// A flag recording that a topic has used a task feature. The discriminants are persisted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FeatureMark {
+    /// The topic has received a message with task queue attributes, which can change the delivery
+    /// order.
+    Reorders = 0,
+    /// The topic has received a task that belongs to a task tree.
+    Trees = 1,
+    /// A client of the compatible API has requested a lease extension.
+    Leases = 2,
+}
+
+impl FeatureMark {
+    pub const ALL: [FeatureMark; 3] =
+        [FeatureMark::Reorders, FeatureMark::Trees, FeatureMark::Leases];
+
+    /// Returns the key under which this mark is stored in [`task_keys`].
+    pub(crate) fn key(self) -> KeyHash {
+        KeyHash([self as u8; 16])
+    }
+
+    pub fn is_in(self, log: &TopicLog) -> bool {
+        task_keys(log).contains_key(&self.key())
+    }
+
+    pub(super) fn record(self) -> ProgressRecord {
+        let step = TaskStep::Dedup(self.key(), Some(DedupEntry::default())).into();
+        ProgressRecord { subscription: SubscriptionId::TASKS, step }
+    }
+}
+
+/// Returns the broker's internal entries in a topic's log: feature marks, and how far each schedule
+/// has fired.
+pub fn task_keys(log: &TopicLog) -> BTreeMap<KeyHash, DedupEntry> {
+    log.subscription(SubscriptionId::TASKS, Offset(0)).tasks().keys.clone()
+}
+
+/// Returns the retention policy of a topic's log, from the topic's settings and whether it has used
+/// task trees.
+pub fn retention(settings: &TopicSettings, log: &TopicLog, is_subscribed: bool) -> Retention {
+    settings.retention(is_subscribed).with_trees(is_subscribed && FeatureMark::Trees.is_in(log))
+}

@@ -1,0 +1,104 @@
+//! Loaded topics. One actor per topic partition owns its state; other code uses a [`TopicHandle`].
+//!
+//! The actor handles its mailbox in order, and the log assigns offsets to publishes.
+//! [`crate::topics`] maps topic names to actors.
+//!
+//! Invariant: only the actor accesses a topic's state, except for publish admission, and it waits
+//! only for its own inputs. A topic finishes unloading only after all its log writes have
+//! completed.
+
+mod actor;
+mod arrivals;
+mod claim;
+mod deps;
+mod describe;
+mod dispatch;
+mod entrance;
+mod fanout;
+mod handle;
+mod mailbox;
+mod marks;
+mod message;
+mod ownership;
+mod producers;
+mod publish;
+mod reliable;
+mod stream;
+mod tasks;
+mod vitals;
+
+pub(crate) use arrivals::ReadyQueue;
+pub use claim::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
+pub(crate) use deps::{TopicDeps, TopicRouter};
+pub use describe::{SubscriptionDescription, TopicDescription};
+pub(crate) use fanout::{VolatileOffsets, ephemeral};
+pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
+pub use marks::{FeatureMark, retention, task_keys};
+pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
+pub use stream::{ConsumerProtocol, DeliveryTerms, QueueReader, StreamEndReason};
+pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
+pub use tasks::{InspectedTask, TaskSelector};
+pub use vitals::TopicGaugeSnapshot;
+
+use arc_swap::ArcSwap;
+use danube_catalog as catalog;
+use danube_catalog::settings::{Limit, TopicSettings};
+use danube_core::intent::Persistence;
+use danube_core::{Delivery, Epoch, Fault, SubscriptionName, TopicId, TopicName, WalSyncMode};
+pub use reliable::check_target;
+use std::sync::Arc;
+use tokio_util::task::TaskTracker;
+
+/// The identity and settings of a loaded topic, shared by all its components.
+#[derive(Debug)]
+pub struct TopicIdentity {
+    pub name: TopicName,
+    pub id: TopicId,
+    pub epoch: Epoch,
+    pub delivery: Delivery,
+    /// The topic's current settings, which can change while messages are being published.
+    settings: ArcSwap<TopicSettings>,
+    /// Tracks pending log writes. Unloading waits for them, so that the topic's next actor sees
+    /// every write that this one accepted.
+    writes: TaskTracker,
+}
+
+impl TopicIdentity {
+    fn new(
+        name: &TopicName,
+        topic: &catalog::Topic,
+        settings: Arc<TopicSettings>,
+    ) -> TopicIdentity {
+        TopicIdentity {
+            name: name.clone(),
+            id: topic.id,
+            epoch: topic.epoch,
+            delivery: topic.delivery,
+            settings: ArcSwap::new(settings),
+            writes: TaskTracker::new(),
+        }
+    }
+
+    /// Returns the current value of one of the topic's limits; 0 means unlimited.
+    fn limit(&self, limit: Limit) -> u32 {
+        self.settings.load().limit(limit).value
+    }
+
+    /// Returns the topic's current fsync policy for writes to the local log.
+    fn wal_sync_mode(&self) -> WalSyncMode {
+        self.settings.load().wal_sync_mode.value
+    }
+
+    /// Returns the topic's current persistence level, which decides where a write must be stored
+    /// before it is acknowledged.
+    fn persistence(&self) -> Persistence {
+        self.settings.load().persistence.value
+    }
+
+    fn no_subscription(&self, name: &SubscriptionName) -> Fault {
+        Fault::not_found(format!(
+            "topic `{}` has no subscription `{name}`; subscribe first",
+            self.name
+        ))
+    }
+}

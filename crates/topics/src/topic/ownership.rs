@@ -1,0 +1,43 @@
+//! The check, before a delivery, that no other broker can have taken over the topic.
+
+use super::TopicDeps;
+use crate::cluster_hooks::BrokerLease;
+use danube_broker_node::CatalogClient;
+use danube_core::intent::Persistence;
+use danube_core::{Epoch, TopicId};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Context;
+use tokio::sync::futures::OwnedNotified;
+
+/// Checks, for one consumer stream, that this broker still owns the topic.
+pub(crate) struct OwnershipCheck {
+    lease: Arc<dyn BrokerLease>,
+    catalog: CatalogClient,
+    topic: (TopicId, Epoch),
+    renewed: Option<Pin<Box<OwnedNotified>>>,
+}
+
+impl OwnershipCheck {
+    /// Creates the ownership check for a topic. Returns `None` on a standalone broker, which needs
+    /// no check.
+    pub(crate) fn of(deps: &TopicDeps, topic: (TopicId, Epoch)) -> Option<OwnershipCheck> {
+        let lease = Arc::clone(deps.lease.as_ref()?);
+        Some(OwnershipCheck { lease, catalog: deps.catalog.clone(), topic, renewed: None })
+    }
+
+    /// Returns whether this broker certainly owns the topic. If not, `cx` is woken at the next
+    /// renewal of the broker's lease.
+    pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
+        // Read the lease first, so that the catalog view is at least as recent as the renewal.
+        let (holds, view) = (self.lease.is_held(), self.catalog.view());
+        let is_sure = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
+            topic.epoch == self.topic.1 && (holds || topic.persistence() == Persistence::Wal)
+        });
+        self.renewed = (!is_sure).then(|| Box::pin(self.lease.next_renewal()));
+        if self.renewed.as_mut().is_some_and(|renewed| renewed.as_mut().poll(cx).is_ready()) {
+            cx.waker().wake_by_ref();
+        }
+        is_sure
+    }
+}

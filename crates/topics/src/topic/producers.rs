@@ -1,0 +1,200 @@
+//! The producers attached to a topic. A producer is identified by its name, and an exclusive
+//! producer blocks others while it is active.
+//!
+//! A producer id is derived from the topic and the name, so an unknown id that matches its name
+//! belongs to a producer from before the last restart and is accepted.
+
+use super::message::AccessMode;
+use danube_core::name::ProducerName;
+use danube_core::small_map::SmallMap;
+use danube_core::{Fault, ProducerId, Tick, TopicId};
+
+/// Inactivity timeout after which a producer counts as gone and an exclusive producer can be
+/// replaced. Equals three health check intervals of the upstream clients.
+const INACTIVITY_MAX_MS: u64 = 15_000;
+/// Inactivity timeout for a streaming producer whose stream has closed. Short enough to unload the
+/// topic promptly, and long enough for a client that opens one stream per message.
+const STREAM_INACTIVITY_MAX_MS: u64 = 1_000;
+/// Maximum number of producers tracked per topic. Beyond it, the least recently active one is
+/// evicted; its next message reattaches it.
+const REMEMBERED_MAX: usize = 10_000;
+
+struct Producer {
+    name: ProducerName,
+    exclusive: bool,
+    /// Whether the producer uses a stream, which keeps the topic loaded while it is open.
+    is_streaming: bool,
+    last_active: Tick,
+}
+
+/// The producers of one topic.
+pub(super) struct Producers {
+    topic: TopicId,
+    by_id: SmallMap<ProducerId, Producer>,
+    /// Maximum number of attached producers; 0 means unlimited.
+    limit: u32,
+}
+
+impl Producers {
+    pub(super) fn new(topic: TopicId, limit: u32) -> Producers {
+        Producers { topic, by_id: SmallMap::default(), limit }
+    }
+
+    /// Sets the maximum number of producers. Producers that are already attached stay attached.
+    pub(super) fn set_limit(&mut self, limit: u32) {
+        self.limit = limit;
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub(super) fn ids(&self) -> Vec<ProducerId> {
+        self.by_id.keys().copied().collect()
+    }
+
+    /// Attaches the producer `name`, or reattaches it if it is already known.
+    ///
+    /// # Errors
+    /// `Precondition` if another producer is active and either of the two is exclusive; `Exhausted`
+    /// if the topic is at its producer limit.
+    pub(super) fn attach(
+        &mut self,
+        now: Tick,
+        name: ProducerName,
+        mode: AccessMode,
+    ) -> Result<ProducerId, Fault> {
+        let id = ProducerId::derive(self.topic, name.as_str());
+        let exclusive = mode == AccessMode::Exclusive;
+        let conflicting = self.by_id.iter().find(|(other, producer)| {
+            **other != id
+                && (exclusive || producer.exclusive)
+                && now < producer.last_active.after_ms(INACTIVITY_MAX_MS)
+        });
+        if let Some((_, other)) = conflicting {
+            return Err(Fault::precondition(format!(
+                "producer `{name}` cannot attach: producer `{}` is attached{}; it can be \
+                 replaced after {INACTIVITY_MAX_MS} ms of inactivity",
+                other.name,
+                if other.exclusive { " exclusively" } else { "" },
+            )));
+        }
+        if !self.by_id.contains_key(&id) {
+            if self.limit > 0 && self.by_id.len() >= self.limit as usize {
+                return Err(Fault::exhausted(format!(
+                    "the topic has {} producers, its max_producers_per_topic; try again later",
+                    self.limit
+                )));
+            }
+            self.forget_one_if_full();
+        }
+        self.by_id.insert(id, Producer { name, exclusive, is_streaming: false, last_active: now });
+        Ok(id)
+    }
+
+    /// Records a publish by producer `id`, reattaching the producer if it is unknown.
+    ///
+    /// # Errors
+    /// Those of [`Producers::attach`], and `Invalid` if `id` does not match `name`.
+    pub(super) fn record_publish(
+        &mut self,
+        now: Tick,
+        id: ProducerId,
+        name: &ProducerName,
+    ) -> Result<(), Fault> {
+        if let Some(producer) = self.by_id.get_mut(&id) {
+            producer.last_active = now;
+            return Ok(());
+        }
+        if ProducerId::derive(self.topic, name.as_str()) != id {
+            return Err(Fault::invalid(format!(
+                "producer id {id} is not that of producer `{name}` on this topic; \
+                 create the producer again"
+            )));
+        }
+        self.attach(now, name.clone(), AccessMode::Shared).map(|_| ())
+    }
+
+    /// Records activity by producer `id`. Returns whether the producer is attached.
+    pub(super) fn record_activity(&mut self, now: Tick, id: ProducerId) -> bool {
+        self.by_id.get_mut(&id).map(|producer| producer.last_active = now).is_some()
+    }
+
+    /// Marks a producer as streaming, so that it counts as gone soon after its stream closes.
+    pub(super) fn mark_streaming(&mut self, id: ProducerId) {
+        if let Some(producer) = self.by_id.get_mut(&id) {
+            producer.is_streaming = true;
+        }
+    }
+
+    /// Returns whether the producer was active within [`INACTIVITY_MAX_MS`].
+    pub(super) fn is_active(&self, now: Tick, id: ProducerId) -> bool {
+        self.by_id
+            .get(&id)
+            .is_some_and(|producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS))
+    }
+
+    /// Returns the number of producers that were active within [`INACTIVITY_MAX_MS`].
+    pub(super) fn active_count(&self, now: Tick) -> usize {
+        let lives = |producer: &&Producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS);
+        self.by_id.values().filter(lives).count()
+    }
+
+    /// Returns whether every producer's inactivity timeout has expired. The caller must check
+    /// separately for open streams.
+    pub(super) fn all_inactive(&self, now: Tick) -> bool {
+        self.by_id.values().all(|producer| {
+            let short = producer.is_streaming && !producer.exclusive;
+            let silence_max_ms = if short { STREAM_INACTIVITY_MAX_MS } else { INACTIVITY_MAX_MS };
+            now >= producer.last_active.after_ms(silence_max_ms)
+        })
+    }
+
+    fn forget_one_if_full(&mut self) {
+        if self.by_id.len() < REMEMBERED_MAX {
+            return;
+        }
+        let silent = self.by_id.iter().min_by_key(|(_, producer)| producer.last_active);
+        if let Some(id) = silent.map(|(id, _)| *id) {
+            self.by_id.remove(&id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> ProducerName {
+        ProducerName::parse(text).expect("well formed")
+    }
+
+    #[test]
+    fn the_same_name_is_the_same_producer() {
+        let mut producers = Producers::new(TopicId(3), 0);
+        let first = producers.attach(Tick(0), name("p"), AccessMode::Shared).expect("free");
+        let again = producers.attach(Tick(9), name("p"), AccessMode::Shared).expect("free");
+        assert_eq!((first, producers.len()), (again, 1));
+    }
+
+    #[test]
+    fn an_exclusive_producer_keeps_others_out_until_it_is_silent() {
+        let mut producers = Producers::new(TopicId(3), 0);
+        let id = producers.attach(Tick(0), name("a"), AccessMode::Exclusive).expect("free");
+        let refusal = producers.attach(Tick(10), name("b"), AccessMode::Shared);
+        assert!(refusal.expect_err("taken").message.contains("`a` is attached exclusively"));
+        assert!(producers.record_activity(Tick(10_000), id));
+        assert!(producers.attach(Tick(20_000), name("b"), AccessMode::Shared).is_err());
+        assert!(producers.attach(Tick(25_000), name("b"), AccessMode::Shared).is_ok());
+    }
+
+    #[test]
+    fn an_id_from_before_a_restart_is_attached_by_its_message() {
+        let mut producers = Producers::new(TopicId(3), 1);
+        let id = ProducerId::derive(TopicId(3), "p");
+        assert!(producers.record_publish(Tick(0), id, &name("p")).is_ok());
+        assert!(producers.record_publish(Tick(0), ProducerId(id.0 ^ 1), &name("p")).is_err());
+        let over = producers.attach(Tick(0), name("q"), AccessMode::Shared);
+        assert!(over.expect_err("limit").message.contains("max_producers_per_topic"));
+    }
+}

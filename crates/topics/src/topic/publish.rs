@@ -1,0 +1,280 @@
+//! The publish path. Messages for a reliable topic bypass the topic's actor and go directly to the
+//! log.
+//!
+//! Once an append is as durable as the topic requires, the log runs a callback on the writing
+//! thread. The callback responds to the producer and schedules the actor, which then sees the new
+//! end of the log. Only non-reliable topics receive messages through the mailbox.
+//!
+//! Invariant: a publish is never acknowledged before the log has acknowledged it.
+
+use super::entrance::PublishAdmitError;
+use super::message::{BatchFault, PublishBatch, TopicMessage};
+use super::{TopicHandle, TopicIdentity};
+use bytes::{BufMut, Bytes};
+use danube_broker_telemetry::Clock;
+use danube_core::delivery::ProgressRecord;
+use danube_core::name::ProducerName;
+use danube_core::prefetch::{CacheLines, Footprint};
+use danube_core::{Fault, Offset, ProducerId, WalSyncMode};
+use danube_store::{AppendError, Appended, PendingAppends, RecordBatchBuilder, TopicLog};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+impl TopicHandle {
+    /// Publishes records atomically. Returns the offset of the first one once they are as durable
+    /// as the topic's settings require.
+    pub async fn publish(
+        &self,
+
+        producer: ProducerId,
+        producer_name: ProducerName,
+        records: &[Bytes],
+    ) -> Result<Offset, Fault> {
+        let len = records.iter().map(Bytes::len).sum();
+        let bytes = u32::try_from(len).unwrap_or(u32::MAX);
+        let memory = Arc::clone(&self.0.deps.publish_memory);
+        let permit = memory.try_acquire_many_owned(bytes).map_err(|_| {
+            Fault::exhausted(format!(
+                "topic `{}`: too many publishes wait for the log; retry after 100 ms",
+                self.0.topic.name
+            ))
+        })?;
+        let mut batch = RecordBatchBuilder::with_capacity(records.len(), len);
+        records.iter().for_each(|record| batch.push(|out| out.put_slice(record)));
+        let batch = batch.build().ok_or_else(|| Fault::internal("nothing to publish"))?;
+        let (reply, response) = oneshot::channel();
+        let arrived = self.0.deps.clock.elapsed();
+        let done = move |result: Result<Appended, BatchFault>| {
+            // The producer may have disconnected.
+            let _ = reply.send(result.map(|appended| appended.first).map_err(Fault::from));
+        };
+        let publish = PublishBatch {
+            producer,
+            batch,
+            arrived,
+            permit,
+            done,
+            footprint: Footprint::default(),
+        };
+        let sent = async {
+            let mut sent =
+                self.publish_batch(&producer_name, publish, &mut PendingAppends::default()).await;
+            let mut last = self.clone();
+            while let Err(unsent) = sent {
+                last = last.next_actor().await?;
+                sent = last
+                    .publish_batch(&producer_name, *unsent, &mut PendingAppends::default())
+                    .await;
+            }
+            Ok(())
+        };
+        self.await_response(sent, response).await
+    }
+
+    /// Submits a batch for publishing. For a reliable topic it joins the log writes in `appends`;
+    /// for a non-reliable topic it goes to the actor, waiting if the mailbox is full.
+    ///
+    /// # Errors
+    /// Returns the batch if the topic's actor has stopped. It is not redirected, because a
+    /// producer's sequence numbers are valid only for the actor that opened the producer.
+    pub async fn publish_batch(
+        &self,
+        producer: &ProducerName,
+        batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
+        appends: &mut PendingAppends,
+    ) -> Result<(), Box<PublishBatch>> {
+        if let Some(log) = &self.0.log {
+            return self.append(log, producer, batch, appends);
+        }
+        // Flush the pending appends first, so that they do not wait for space in this mailbox.
+        appends.send();
+        let sent = self.0.enqueue(TopicMessage::Publish(producer.clone(), batch.boxed())).await;
+        sent.map_err(|refused| match refused {
+            TopicMessage::Publish(_, batch) => batch,
+            _ => unreachable!("it comes back as it was sent"),
+        })
+    }
+
+    /// Appends the broker's copies of previously admitted messages, such as dead letters, bypassing
+    /// the topic's limits. Always fsyncs, because the source discards its messages next.
+    pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
+        let topic = &self.0.topic;
+        let keeps_nothing =
+            || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
+        let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
+        self.0.deps.storage.check(topic.persistence())?;
+        let (held, handle, began) =
+            (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
+        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let (reply, response) = oneshot::channel();
+        log.append(records, WalSyncMode::FsyncBatch, move |result| {
+            let _ = reply.send(handle.on_copies_appended(result, count, len, began));
+            drop(held);
+        });
+        self.await_response(async { Ok(()) }, response).await
+    }
+
+    /// Charges one scheduled message to the topic's rate limit, if both the limit and `quota` allow
+    /// it.
+    pub(crate) fn admit_scheduled(&self, quota: impl FnOnce() -> bool) -> bool {
+        self.0.admission.admit_scheduled(self.0.deps.clock.now(), quota)
+    }
+
+    /// Atomically appends broker-generated messages, if any, together with the progress records in
+    /// `notes`. Has no timeout, because a caller that timed out would not know whether the progress
+    /// was recorded.
+    pub(crate) async fn append_with_progress(
+        &self,
+        records: Vec<Bytes>,
+        notes: Vec<ProgressRecord>,
+    ) -> Result<(), Fault> {
+        let (topic, sync) = (&self.0.topic, WalSyncMode::FsyncBatch);
+        let Some(log) = &self.0.log else { return Ok(()) };
+        self.0.deps.storage.check(topic.persistence())?;
+        let (_held, began) = (self.write_token()?, self.0.deps.clock.elapsed());
+        let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
+        let (reply, response) = oneshot::channel();
+        match count {
+            0 => log.record(notes, sync, |result| drop(reply.send(result.map(|()| None)))),
+            _ => log.append_with(records, vec![(log.clone(), notes)], sync, |result| {
+                drop(reply.send(result.map(Some)))
+            }),
+        }
+        let appended = response.await.unwrap_or(Err(AppendError::Closed)).transpose();
+        appended.map_or(Ok(()), |result| self.on_copies_appended(result, count, len, began))
+    }
+
+    /// Handles the result of appending broker-generated messages: updates the metrics and wakes the
+    /// actor to deliver them.
+    pub(super) fn on_copies_appended(
+        &self,
+        result: Result<Appended, AppendError>,
+        count: usize,
+        len: usize,
+        began: Duration,
+    ) -> Result<(), Fault> {
+        result.map_err(|error| append_fault(&self.0.topic, &error))?;
+        self.metrics().stored(count, len, self.0.deps.clock.elapsed().saturating_sub(began));
+        self.metrics().appended(count, len);
+        self.log_grew();
+        Ok(())
+    }
+
+    /// Returns a token that keeps this topic from finishing its unload while another topic writes
+    /// to its log.
+    ///
+    /// # Errors
+    /// `Retry` if the topic is already unloading.
+    pub(super) fn write_token(&self) -> Result<TaskTrackerToken, Fault> {
+        // Take the token before checking for closure; otherwise the unload might not wait for this
+        // write.
+        let held = self.0.topic.writes.token();
+        if self.0.admission.is_closed() {
+            return Err(Fault::retry(format!(
+                "topic `{}` is being unloaded; try again",
+                self.0.topic.name
+            )));
+        }
+        Ok(held)
+    }
+
+    /// Returns the cache lines to prefetch for a publish: first those of the append, then those of
+    /// its completion callback.
+    pub fn lines(&self) -> ([CacheLines; 3], [CacheLines; 4]) {
+        let shared = &self.0;
+        let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
+        let [metrics, numbers] = shared.metrics.cache_lines();
+        let answer =
+            [CacheLines::shared(shared), metrics, numbers, CacheLines::of(&*shared.signals)];
+        ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], answer)
+    }
+
+    /// Appends a batch to the log if it passes the topic's admission control.
+    fn append(
+        &self,
+        log: &TopicLog,
+        producer: &ProducerName,
+        batch: PublishBatch<impl FnOnce(Result<Appended, BatchFault>) + Send + 'static>,
+        appends: &mut PendingAppends,
+    ) -> Result<(), Box<PublishBatch>> {
+        // The clone keeps the topic loaded until the write has completed.
+        let pinned = self.clone();
+        let shared = &pinned.0;
+        let (now, count) = (Clock::tick(batch.arrived), batch.batch.len() as u64);
+        // Take the token before admission, so that closing the topic waits for every admitted
+        // write.
+        let write = shared.topic.writes.token();
+        let level = shared.topic.persistence();
+        // If the topic is closed, the producer must look it up again instead of waiting for remote
+        // storage to recover.
+        if let Err(fault) = shared.deps.storage.check(level)
+            && !shared.admission.is_closed()
+        {
+            let why =
+                Fault::new(fault.kind, format!("topic `{}`: {}", shared.topic.name, fault.message));
+            (batch.done)(Err(BatchFault::Fault(why)));
+            return Ok(());
+        }
+        match shared.admission.admit(now, batch.producer, producer, count) {
+            Ok(()) => {}
+            Err(PublishAdmitError::Closed) => return Err(batch.boxed()),
+            Err(PublishAdmitError::Rejected(fault)) => {
+                (batch.done)(Err(BatchFault::Fault(fault)));
+                return Ok(());
+            }
+        }
+        let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
+        let (count, bytes) = (batch.len(), batch.byte_len());
+        let is_held = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
+        let sync = shared.topic.wal_sync_mode();
+        log.append_batch(batch, sync, appends, move |result| {
+            let shared = &pinned.0;
+            let is_unwritten = sync == WalSyncMode::Async && result.is_ok();
+            if result.is_ok() {
+                let latency = shared.deps.clock.elapsed().saturating_sub(arrived);
+                shared.metrics.published(count, bytes, latency);
+                shared.metrics.appended(count, bytes);
+            }
+            drop(permit);
+            match result {
+                Ok(appended) if is_held => {
+                    let topic = Arc::clone(&shared.topic);
+                    shared.deps.store.when_uploaded(move |it| {
+                        done(to_batch_result(&topic, it.map(|()| appended)))
+                    });
+                }
+                result => done(to_batch_result(&shared.topic, result)),
+            }
+            // In async mode, wake the actor only after the write: an earlier turn would find
+            // nothing, and no later wake-up would follow.
+            let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
+            let offer = move || {
+                pinned.0.deps.ready_queue.add(&pinned.0.signals, now);
+                drop((write, pinned));
+            };
+            match later {
+                Some(log) => log.once_written(offer),
+                None => offer(),
+            }
+        });
+        appends.set_callback_footprint(footprint);
+        Ok(())
+    }
+}
+
+fn to_batch_result(
+    topic: &TopicIdentity,
+    result: Result<Appended, AppendError>,
+) -> Result<Appended, BatchFault> {
+    result.map_err(|error| match error {
+        AppendError::Sequence { why, .. } => BatchFault::Sequence(why),
+        error => BatchFault::Fault(append_fault(topic, &error)),
+    })
+}
+
+/// Converts a log append error into the error returned to the client for its publish or ack.
+pub(super) fn append_fault(topic: &TopicIdentity, error: &AppendError) -> Fault {
+    Fault::new(error.kind(), format!("topic `{}`: {error}", topic.name))
+}

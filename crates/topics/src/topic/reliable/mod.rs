@@ -1,0 +1,576 @@
+//! A reliable topic: stores messages in the log and delivers them at least once, with
+//! acknowledgements.
+//!
+//! Invariant: only the log's completion callback confirms a publish, or an ack that changes
+//! progress.
+
+mod bodies;
+mod dead_letter;
+mod progress;
+mod roster;
+mod subscription;
+mod tasks;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use super::claim::{ClientSettlement, JournalWaiter, SettleCallback};
+use super::describe::SubscriptionDescription;
+use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
+use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use super::publish::append_fault;
+use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
+use super::tasks::TaskCall;
+use super::vitals::SubscriptionTotals;
+use super::{FeatureMark, TopicIdentity};
+use crate::topic::TopicDeps;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::TopicMetrics;
+use danube_catalog as catalog;
+use danube_catalog::settings::Limit;
+use danube_core::delivery::{EngineEvent, ProgressRecord, ProgressStep};
+use danube_core::prefetch::CacheLines;
+use danube_core::{
+    ConsumerId, Fault, Offset, ProducerId, SubscriptionId, SubscriptionName, SubscriptionType, Tick,
+};
+use danube_store::{ReadBatch, ReadError, TopicLog};
+use dead_letter::PendingDeadLetter;
+pub use dead_letter::check_target;
+use parking_lot::Mutex;
+use progress::ProgressJournal;
+use roster::SubscriptionSet;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use subscription::{ReliableSubscription, Turn};
+
+/// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
+/// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
+/// oldest message, a few re-reads, and one dead letter per message in the in-flight window.
+enum Completion {
+    Fetched {
+        subscription: SubscriptionId,
+        result: Result<ReadBatch, ReadError>,
+    },
+    /// Messages that were evicted from memory were read again, starting at `from`.
+    Refetched {
+        subscription: SubscriptionId,
+        from: Offset,
+        result: Result<ReadBatch, ReadError>,
+    },
+    /// The first unfinished message was read, for its age.
+    FirstRead {
+        subscription: SubscriptionId,
+        from: Offset,
+        result: Result<ReadBatch, ReadError>,
+    },
+    DeadLettered {
+        subscription: SubscriptionId,
+        offset: Offset,
+        result: Result<(), Fault>,
+    },
+    /// A progress record could not be journaled.
+    ProgressWriteFailed,
+    /// The rewrite of all the topic's subscription progress reached the journal.
+    ProgressRestated,
+}
+
+/// Queue through which asynchronous work returns its results to the topic actor and wakes it.
+#[derive(Clone)]
+struct Completions {
+    done: Arc<Mutex<Vec<Completion>>>,
+    signals: Arc<ActorSignals>,
+}
+
+impl Completions {
+    fn new(signals: &Arc<ActorSignals>) -> Completions {
+        Completions { done: Arc::default(), signals: Arc::clone(signals) }
+    }
+
+    fn send(&self, completion: Completion) {
+        self.done.lock().push(completion);
+        self.signals.completed();
+    }
+
+    fn take(&self) -> Vec<Completion> {
+        match self.signals.take_completed() {
+            true => std::mem::take(&mut self.done.lock()),
+            false => Vec::new(),
+        }
+    }
+}
+
+/// A topic that delivers at least once.
+pub(super) struct ReliableTopic {
+    deps: Arc<TopicDeps>,
+    topic: Arc<TopicIdentity>,
+    log: TopicLog,
+    metrics: Arc<TopicMetrics>,
+    signals: Arc<ActorSignals>,
+    subscriptions: SubscriptionSet,
+    completions: Completions,
+    /// The log end offset that was last reported to the subscriptions.
+    tail: Offset,
+    progress: ProgressJournal,
+    /// Maximum messages per second that each subscription delivers; 0 means no limit.
+    dispatch_rate: u32,
+    /// Dead letters to write at the end of the current actor iteration.
+    dead_letters: Vec<PendingDeadLetter>,
+    /// The task cancellations that have been applied to the subscriptions.
+    cancelled: catalog::Tombstones,
+    /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
+    /// cancelling call collects it.
+    interrupted: VecDeque<(Arc<str>, u32)>,
+    /// For each task feature flag ([`Mark`]), whether it has been written to the log.
+    marks: [bool; FeatureMark::ALL.len()],
+}
+
+impl ReliableTopic {
+    pub(super) fn load(
+        deps: &Arc<TopicDeps>,
+        topic: &Arc<TopicIdentity>,
+        record: &catalog::Topic,
+        metrics: &Arc<TopicMetrics>,
+        signals: &Arc<ActorSignals>,
+    ) -> ReliableTopic {
+        let log = deps.store.topic(topic.id, topic.epoch);
+        let mut loaded = ReliableTopic {
+            deps: Arc::clone(deps),
+            topic: Arc::clone(topic),
+            tail: log.bounds().next,
+            marks: FeatureMark::ALL.map(|mark| mark.is_in(&log)),
+            cancelled: record.cancelled.clone(),
+            interrupted: VecDeque::new(),
+            log,
+            metrics: Arc::clone(metrics),
+            signals: Arc::clone(signals),
+            subscriptions: SubscriptionSet::default(),
+            completions: Completions::new(signals),
+            progress: ProgressJournal::default(),
+            dispatch_rate: 0,
+            dead_letters: Vec::new(),
+        };
+        let now = deps.clock.now();
+        for mark in FeatureMark::ALL.into_iter().filter(|mark| loaded.marks[*mark as usize]) {
+            signals.mark(mark);
+        }
+        for (name, stored) in &record.subscriptions {
+            loaded.insert(now, name, stored);
+            if stored.kind == SubscriptionType::KeyShared {
+                loaded.restore_consumers(name, stored);
+            }
+        }
+        loaded.sync_log_subscriptions();
+        loaded.set_rate(now);
+        loaded
+    }
+
+    fn set_rate(&mut self, now: Tick) {
+        let rate = self.topic.limit(Limit::MaxSubscriptionDispatchRate);
+        if rate == self.dispatch_rate {
+            return;
+        }
+        self.dispatch_rate = rate;
+        self.with_each(now, |sub, turn| sub.set_rate(turn, rate));
+    }
+
+    /// Passes the subscriptions and the retention settings to the log, so that it keeps
+    /// unacknowledged messages.
+    fn sync_log_subscriptions(&self) {
+        self.sync_log_retention();
+        // Enable append notifications before the log end is read again, so that no append is
+        // missed.
+        self.signals.listen(!self.subscriptions.all().is_empty());
+        let sub = self.subscriptions.all().iter();
+        self.log.set_subscriptions(sub.map(|sub| (sub.id, sub.start)));
+    }
+
+    fn sync_log_retention(&self) {
+        let settings = self.topic.settings.load();
+        let is_subscribed = !self.subscriptions.all().is_empty();
+        let has_trees = is_subscribed && self.signals.has(FeatureMark::Trees);
+        self.log.set_retention(settings.retention(is_subscribed).with_trees(has_trees));
+        self.log.set_persistence(settings.persistence.value);
+    }
+
+    /// Reattaches the consumers recorded in the catalog, so that their key filters apply from the
+    /// first delivery after a restart, before they reconnect.
+    fn restore_consumers(&mut self, name: &SubscriptionName, record: &catalog::Subscription) {
+        let (now, id) = (self.deps.clock.now(), self.topic.id);
+        self.with_subscription(now, name, |subscription, turn| {
+            for (consumer, stored) in &record.consumers {
+                let consumer = ConsumerId::derive(id, name.as_str(), consumer.as_str());
+                let filters = stored.key_filters.clone();
+                subscription.attach(turn, consumer, record.kind, filters);
+            }
+        });
+    }
+
+    fn insert(&mut self, now: Tick, name: &SubscriptionName, record: &catalog::Subscription) {
+        let loaded = ReliableSubscription::load(&self.deps, &self.topic, &self.log, name, record);
+        self.subscriptions.insert(loaded);
+        let cancelled = self.cancelled.clone();
+        self.with_subscription(now, name, |sub, turn| {
+            sub.apply_queue_policy(turn);
+            sub.cancel(turn, &cancelled, |_, _| ());
+        });
+    }
+
+    /// Adds a new subscription and registers it with the log.
+    fn add_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    ) {
+        self.insert(now, name, record);
+        self.sync_log_subscriptions();
+        let rate = self.dispatch_rate;
+        self.with_subscription(now, name, |sub, turn| sub.set_rate(turn, rate));
+    }
+
+    /// Runs `act` on the named subscription. Returns `None` if it does not exist.
+    fn with_subscription<T>(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
+    ) -> Option<T> {
+        self.with_id(now, self.subscriptions.id(name)?, act)
+    }
+
+    /// Runs `act` on the subscription with this id. Returns `None` if it has been removed.
+    fn with_id<T>(
+        &mut self,
+        now: Tick,
+        id: SubscriptionId,
+        act: impl FnOnce(&mut ReliableSubscription, &mut Turn<'_>) -> T,
+    ) -> Option<T> {
+        let sub = self.subscriptions.get_mut(id)?;
+        let turn = &mut Turn {
+            now,
+            topic: &self.topic,
+            log: &self.log,
+            signals: &self.signals,
+            completions: &self.completions,
+            steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
+            dead_letters: &mut self.dead_letters,
+        };
+        Some(act(sub, turn))
+    }
+
+    /// Runs `act` on every subscription.
+    fn with_each(
+        &mut self,
+        now: Tick,
+        mut act: impl FnMut(&mut ReliableSubscription, &mut Turn<'_>),
+    ) {
+        let turn = &mut Turn {
+            now,
+            topic: &self.topic,
+            log: &self.log,
+            signals: &self.signals,
+            completions: &self.completions,
+            steps: &mut self.progress.steps,
+            waiting: &mut self.progress.waiting,
+            dead_letters: &mut self.dead_letters,
+        };
+        for sub in self.subscriptions.all_mut() {
+            act(sub, turn);
+        }
+    }
+
+    fn on_tail(&mut self, now: Tick) {
+        let next = self.log.end();
+        if next > self.tail {
+            let before = std::mem::replace(&mut self.tail, next);
+            self.with_each(now, |sub, turn| {
+                sub.report_gaps(turn, before);
+                sub.step(turn, EngineEvent::Tail { next });
+            });
+        }
+    }
+
+    fn on_drained(&mut self, now: Tick) {
+        for key in self.signals.take_drained() {
+            self.with_id(now, key.subscription, |sub, turn| sub.drained(turn, key));
+        }
+    }
+
+    fn on_completion(&mut self, now: Tick, completion: Completion) {
+        match completion {
+            Completion::Fetched { subscription, result } => {
+                self.with_id(now, subscription, |sub, turn| sub.fetched(turn, result));
+            }
+            Completion::Refetched { subscription, from, result } => {
+                self.with_id(now, subscription, |sub, turn| sub.refetched(turn, from, result));
+            }
+            Completion::DeadLettered { subscription, offset, result } => {
+                self.with_id(now, subscription, |sub, turn| {
+                    sub.dead_lettered(turn, offset, result);
+                });
+            }
+            Completion::FirstRead { subscription, from, result } => {
+                self.with_id(now, subscription, |sub, _| sub.first_read(from, result));
+            }
+            Completion::ProgressWriteFailed => self.progress.on_write_failed(now, &self.topic),
+            Completion::ProgressRestated => self.progress.on_restated(&self.topic),
+        }
+    }
+}
+
+impl Dispatch for ReliableTopic {
+    /// Never called: publishes to a reliable topic go directly to the log. Dropping the batch sends
+    /// the publisher a response.
+    fn publish(&mut self, batch: PublishBatch) {
+        drop(batch);
+    }
+
+    fn open_producer(&mut self, id: ProducerId, reply: Reply<OpenedProducer>) {
+        let (topic, write) = (Arc::clone(&self.topic), self.topic.writes.token());
+        self.log.open_producer(id, move |result| {
+            let opened = result.map(|opened| OpenedProducer { id, opened });
+            // The send fails only if the client has disconnected.
+            let _ = reply.send(opened.map_err(|error| append_fault(&topic, &error)));
+            drop(write);
+        });
+    }
+
+    fn range(&self) -> ReadableRange {
+        let bounds = self.log.bounds();
+        ReadableRange { start: bounds.start, next: bounds.next }
+    }
+
+    fn admit(
+        &self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        kind: Option<SubscriptionType>,
+    ) -> Result<(), AttachRefusal> {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or(Ok(()), |sub| sub.admit(now, consumer, kind.unwrap_or(sub.kind)))
+    }
+
+    fn settings_changed(&mut self, now: Tick) {
+        self.sync_log_retention();
+        self.set_rate(now);
+        self.with_each(now, ReliableSubscription::apply_queue_policy);
+    }
+
+    fn sync_subscription(
+        &mut self,
+        now: Tick,
+        name: &SubscriptionName,
+        record: &catalog::Subscription,
+    ) {
+        if !self.has_subscription(name) {
+            self.add_subscription(now, name, record);
+        }
+        self.with_subscription(now, name, |sub, turn| sub.follow(turn, record));
+    }
+
+    fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
+        self.subscriptions.by_name().map(|sub| (sub.name.clone(), sub.id)).collect()
+    }
+
+    fn has_subscription(&self, subscription: &SubscriptionName) -> bool {
+        self.subscriptions.id(subscription).is_some()
+    }
+
+    fn attach(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        request: &Subscribe,
+        record: &catalog::Subscription,
+    ) {
+        if !self.has_subscription(&request.subscription) {
+            self.add_subscription(now, &request.subscription, record);
+        }
+        self.with_subscription(now, &request.subscription, |sub, turn| {
+            sub.attach(turn, consumer, request.kind, request.key_filters.clone());
+        });
+    }
+
+    fn open(
+        &mut self,
+        now: Tick,
+        consumer: ConsumerId,
+        subscription: &SubscriptionName,
+        key_filters: &[String],
+        wire: ConsumerProtocol,
+    ) -> Result<OpenedStream, Fault> {
+        let opened = self.with_subscription(now, subscription, |sub, turn| {
+            sub.attach(turn, consumer, sub.kind, key_filters.to_vec());
+            OpenedStream {
+                reader: sub.open(turn, consumer, wire),
+                subscription: subscription.clone(),
+                envelope: Arc::clone(&sub.envelope),
+                cursor: sub.cursor(),
+            }
+        });
+        opened.ok_or_else(|| self.topic.no_subscription(subscription))
+    }
+
+    fn settle(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        claims: Vec<ClientSettlement>,
+        done: SettleCallback,
+    ) {
+        if let Err(fault) = self.check_saved(subscription, &claims) {
+            return done(Err(fault));
+        }
+        // First record which deliveries the clients have received, since a settlement refers to one
+        // of them.
+        self.on_drained(now);
+        let outcomes = self.with_subscription(now, subscription, |sub, turn| {
+            claims.iter().map(|claim| sub.settle(turn, claim)).collect()
+        });
+        match outcomes {
+            Some(outcomes) => self.progress.waiting.push(JournalWaiter::Settled(done, outcomes)),
+            None => done(Err(self.topic.no_subscription(subscription))),
+        }
+    }
+
+    fn seek(
+        &mut self,
+        now: Tick,
+        subscription: &SubscriptionName,
+        to: Offset,
+        reply: Reply<()>,
+    ) -> Option<Offset> {
+        let old = self.with_subscription(now, subscription, |sub, turn| sub.seek(turn, to));
+        match old {
+            Some(_) => self.progress.waiting.push(JournalWaiter::CursorMoved(reply)),
+            None => {
+                let _ = reply.send(Err(self.topic.no_subscription(subscription)));
+            }
+        }
+        old
+    }
+
+    fn purge(&mut self, now: Tick, to: Offset, reply: Reply<()>) {
+        self.with_each(now, |sub, turn| {
+            sub.step(turn, EngineEvent::Purged { to });
+        });
+        // Journal the purge in the same record as the cursors, so that it is atomic across a crash.
+        let step = ProgressStep::Moved { cursor: to };
+        self.progress.steps.push(ProgressRecord { subscription: SubscriptionId::PURGED, step });
+        self.progress.waiting.push(JournalWaiter::CursorMoved(reply));
+    }
+
+    fn cancel(&mut self, now: Tick, cancelled: &catalog::Tombstones) {
+        self.on_tombstones(now, cancelled);
+    }
+
+    fn tasks(&mut self, now: Tick, call: TaskCall, name: &dyn Fn(ConsumerId) -> String) {
+        self.on_task_call(now, call, name);
+    }
+
+    fn remove(&mut self, subscription: &SubscriptionName, fault: &Fault) {
+        if let Some(mut sub) = self.subscriptions.remove(subscription) {
+            sub.end_streams(&StreamEndReason::Stopped(fault.clone()));
+            self.sync_log_subscriptions();
+        }
+    }
+
+    fn advance(&mut self, now: Tick) -> Vec<SubscriptionName> {
+        self.record_new_marks(now);
+        self.on_tail(now);
+        self.on_drained(now);
+        for key in self.signals.take_closed() {
+            self.with_id(now, key.subscription, |sub, turn| sub.closed(turn, key));
+        }
+        let wall = Clock::wall();
+        self.with_each(now, |sub, turn| sub.on_deadline(turn, wall));
+        // Cached reads complete immediately and may trigger more reads, so repeat until none is
+        // left.
+        let mut has_more = true;
+        while has_more {
+            has_more = false;
+            for completion in self.completions.take() {
+                self.on_completion(now, completion);
+                has_more = true;
+            }
+            self.with_each(now, |sub, turn| has_more |= sub.take_cached(turn));
+        }
+        self.with_each(now, |sub, turn| sub.check_stall(turn));
+        Vec::new()
+    }
+
+    fn flush(&mut self, now: Tick) {
+        let (topic, log) = (&self.topic, &self.log);
+        let restate = || {
+            let each = self.subscriptions.all().iter();
+            each.flat_map(ReliableSubscription::restate).collect()
+        };
+        self.progress.flush(now, topic, log, &self.completions, restate);
+        for letter in self.dead_letters.drain(..) {
+            letter.send(&self.deps, topic, log, &self.completions);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Tick> {
+        let own = self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
+        own.chain(self.progress.next_deadline()).min()
+    }
+
+    fn lines(&self) -> Vec<CacheLines> {
+        let subscriptions =
+            self.subscriptions.all().iter().take(1).flat_map(ReliableSubscription::lines);
+        [self.log.lines_of_read(), CacheLines::shared(&self.completions.done)]
+            .into_iter()
+            .chain(subscriptions)
+            .collect()
+    }
+
+    fn subscription_count(&self) -> usize {
+        self.subscriptions.all().len()
+    }
+
+    fn connected(&self) -> u64 {
+        self.subscriptions.all().iter().map(ReliableSubscription::connected).sum()
+    }
+
+    fn measure(&mut self, now: Tick) -> SubscriptionTotals {
+        let mut sums = SubscriptionTotals::default();
+        let tail = self.tail;
+        self.with_each(now, |sub, turn| {
+            let stats = sub.measure(turn);
+            sums.subscriptions += 1;
+            sums.consumers += stats.consumers;
+            sums.backlog += stats.backlog;
+            sums.unattended += u64::from(stats.backlog > 0 && stats.consumers == 0);
+            sums.in_flight += stats.queued + stats.in_flight;
+            sums.waiting += stats.waiting_redelivery;
+            sums.blocked += stats.blocked;
+            sums.dead_lettering += stats.dead_lettering;
+            sums.finished += tail.0.saturating_sub(stats.backlog);
+        });
+        if self.topic.name.is_dead_letter() {
+            let bounds = self.log.bounds();
+            let replayed = self.log.subscription(SubscriptionId::REPLAY, Offset(0));
+            let waiting = replayed.backlog(bounds.next) - replayed.backlog(bounds.start);
+            self.metrics.dead_letters(waiting);
+        }
+        sums
+    }
+
+    fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {
+        // Include messages that the caller published just before this request.
+        self.on_tail(now);
+        self.subscriptions.by_name().map(|sub| sub.describe(now)).collect()
+    }
+
+    fn consumer(&self, subscription: &SubscriptionName, consumer: ConsumerId) -> (bool, u64) {
+        let sub = self.subscriptions.get(subscription);
+        sub.map_or((false, 0), |sub| sub.consumer(consumer))
+    }
+
+    fn stop(&mut self, end: &StreamEndReason) {
+        self.subscriptions.all_mut().iter_mut().for_each(|sub| sub.end_streams(end));
+    }
+}

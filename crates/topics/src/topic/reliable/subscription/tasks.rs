@@ -1,0 +1,119 @@
+//! Task queue support in a subscription's driver: passes queue policy, cancellations and task
+//! options to the engine, and adds saved checkpoints to deliveries.
+
+use super::{ReliableSubscription, Turn};
+use crate::topic::{ClientDisposition, ClientSettlement, FeatureMark, TopicIdentity};
+use danube_catalog::Tombstones;
+use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::{EngineEffect, EngineEvent};
+use danube_core::task::{TaskId, TaskOptions};
+use danube_core::{Offset, Tick};
+use danube_wire::limit::MESSAGE_LEN_MAX;
+use danube_wire::record::Record;
+use danube_wire::record::header::POISON_POLICY;
+use std::sync::Arc;
+
+/// How long a task stays queued for a busy worker while another worker is free, in milliseconds.
+const STRANDED_MS: u64 = 50;
+
+impl ReliableSubscription {
+    /// Applies the topic's task queue policy and feature flags to the engine.
+    pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
+        let policy = Arc::clone(&turn.topic.settings.load().queue);
+        let begins =
+            !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
+        self.reorders |= begins;
+        let uses_leases = policy.uses_leases || turn.signals.has(FeatureMark::Leases);
+        let events = [
+            Some(EngineEvent::QueueChanged(policy)),
+            begins.then_some(EngineEvent::Reorders),
+            uses_leases.then_some(EngineEvent::UsesLeases),
+        ];
+        self.step_all(turn, events.into_iter().flatten());
+    }
+
+    /// Returns whether to accept a settlement that does not identify its delivery attempt. The
+    /// first lease extension also enables leases on the topic.
+    pub(super) fn accepts_settlement(
+        &mut self,
+        turn: &mut Turn<'_>,
+        claim: &ClientSettlement,
+    ) -> bool {
+        if matches!(claim.verdict, ClientDisposition::Report(_)) {
+            turn.signals.mark(FeatureMark::Leases);
+            self.step(turn, EngineEvent::UsesLeases);
+        }
+        let is_own = |consumer| {
+            self.streams.get(&consumer).is_some_and(|queue| queue.connection == claim.connection)
+        };
+        claim.connection.is_none() || !self.engine.is_superseded(claim.first, is_own)
+    }
+
+    /// Applies new task cancellations. Calls `on_revoked` with the root of each cancelled task tree
+    /// and the number of deliveries revoked.
+    pub(in crate::topic::reliable) fn cancel(
+        &mut self,
+        turn: &mut Turn<'_>,
+        cancelled: &Tombstones,
+        mut on_revoked: impl FnMut(&Arc<str>, u32),
+    ) {
+        let before = std::mem::replace(&mut self.cancelled, cancelled.clone());
+        for tombstone in cancelled.since(&before) {
+            let mut effects = super::EFFECTS.take();
+            self.engine.step(turn.now, cancellation(turn.topic, &tombstone.root), &mut effects);
+            let revoked =
+                effects.iter().filter(|effect| matches!(effect, EngineEffect::Revoke { .. }));
+            on_revoked(&tombstone.root, revoked.count() as u32);
+            self.perform_all(turn, effects);
+        }
+    }
+
+    /// Returns the task options in a message's attributes. Those of a dead letter are ignored.
+    pub(super) fn task(&self, record: &Record) -> Option<Box<TaskOptions>> {
+        let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
+        task.is_cancelled =
+            task.root.as_ref().is_some_and(|root| self.cancelled.get(root).is_some());
+        Some(task)
+    }
+
+    pub(super) fn note_stranded(&mut self, now: Tick) {
+        if self.stranded.is_none() {
+            let stranded = self.engine.stranded();
+            self.stranded = (!stranded.is_empty()).then(|| (now.after_ms(STRANDED_MS), stranded));
+        }
+    }
+
+    pub(super) fn move_stranded(&mut self, turn: &mut Turn<'_>) {
+        let Some((_, stranded)) = self.stranded.take_if(|(at, _)| *at <= turn.now) else { return };
+        for (consumer, ticket) in stranded {
+            if self.streams.get(&consumer).is_some_and(|queue| queue.withdraw(ticket)) {
+                self.step(turn, EngineEvent::WorkerBusy { consumer });
+            }
+        }
+    }
+}
+
+/// Builds the event that cancels a task tree. If `root` is the id of a task in this topic, that
+/// task is cancelled too.
+fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> EngineEvent {
+    let itself = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
+    EngineEvent::Cancelled { root: Arc::clone(root), offset: itself.map(|id| id.offset) }
+}
+
+/// Returns the message with its saved checkpoint and resume answer attached. Omits them if the
+/// result would exceed the message size limit, because it would break the client's stream on every
+/// redelivery.
+pub(super) fn with_saved(
+    topic: &TopicIdentity,
+    offset: Offset,
+    body: &Record,
+    saved: &SavedTaskState,
+) -> Record {
+    let record = body.with_saved(saved);
+    if record.body().len() <= MESSAGE_LEN_MAX as usize {
+        return record;
+    }
+    tracing::warn!(topic = %topic.name, %offset, "the message is too large for clients with its checkpoint and answer; delivering it \
+         without them");
+    body.clone()
+}

@@ -1,0 +1,206 @@
+//! Task queue operations that span all subscriptions of a reliable topic: cancellation, inspection,
+//! and the limit on saved task state.
+//!
+//! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
+//! transfers them that way.
+
+use super::super::claim::{ClientDisposition, ClientSettlement, JournalWaiter};
+use super::super::dispatch::Dispatch;
+use super::super::message::Reply;
+use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
+use super::ReliableTopic;
+use super::subscription::ReliableSubscription;
+use crate::Few;
+use crate::topic::FeatureMark;
+use danube_broker_telemetry::Clock;
+use danube_catalog::Tombstones;
+use danube_core::delivery::records::SavedTaskState;
+use danube_core::delivery::{TaskDeliveryStatus, TaskPhase};
+use danube_core::task::CHECKPOINT_LEN_MAX;
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionName, Tick};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Maximum total size of the checkpoints, resume answers and park reasons of a topic's unfinished
+/// tasks, in bytes.
+const SAVED_BYTES_MAX: usize = 16 << 20;
+/// Maximum number of revoked-delivery counts kept until a cancelling call collects them.
+const INTERRUPTED_MAX: usize = 1_024;
+
+impl ReliableTopic {
+    /// Journals newly set task feature flags and applies them to all subscriptions. Later
+    /// subscriptions inherit them.
+    pub(super) fn record_new_marks(&mut self, now: Tick) {
+        for mark in FeatureMark::ALL {
+            if self.signals.has(mark) && !std::mem::replace(&mut self.marks[mark as usize], true) {
+                self.progress.steps.push(mark.record());
+                self.sync_log_retention();
+                self.with_each(now, ReliableSubscription::apply_queue_policy);
+            }
+        }
+    }
+
+    pub(super) fn on_tombstones(&mut self, now: Tick, cancelled: &Tombstones) {
+        // The cancellation may refer to a task that was published a moment ago.
+        self.on_tail(now);
+        self.cancelled = cancelled.clone();
+        let mut counts = std::mem::take(&mut self.interrupted);
+        self.with_each(now, |sub, turn| {
+            sub.cancel(turn, cancelled, |root, count| {
+                counts.extend((count > 0).then(|| (Arc::clone(root), count)))
+            });
+        });
+        counts.drain(..counts.len().saturating_sub(INTERRUPTED_MAX));
+        self.interrupted = counts;
+    }
+
+    pub(super) fn on_task_call(
+        &mut self,
+        now: Tick,
+        call: TaskCall,
+        name: &dyn Fn(ConsumerId) -> String,
+    ) {
+        let wall = Clock::wall();
+        self.with_each(now, |sub, _| sub.engine.set_clock(now, wall));
+        self.on_tail(now);
+        self.on_drained(now);
+        match call {
+            TaskCall::Interrupted { root, reply } => {
+                let own = self.interrupted.iter().filter(|(of, _)| **of == root);
+                let _ = reply.send(Ok(own.map(|(_, count)| count).sum()));
+                self.interrupted.retain(|(of, _)| **of != root);
+            }
+            TaskCall::Change { subscription, claim, reply } => {
+                self.change_task(now, subscription, &claim, reply)
+            }
+            TaskCall::Inspect { selector: wanted, reply } => {
+                drop(reply.send(Ok(self.inspect_tasks(now, &wanted, name))))
+            }
+        }
+    }
+
+    fn change_task(
+        &mut self,
+        now: Tick,
+        only: Option<SubscriptionName>,
+        claim: &ClientSettlement,
+        reply: Reply<Vec<SubscriptionName>>,
+    ) {
+        let mut names = only.map_or_else(
+            || self.subscriptions.by_name().map(|sub| sub.name.clone()).collect(),
+            |name| vec![name],
+        );
+        if let Err(fault) =
+            names.iter().try_for_each(|name| self.check_saved(name, std::slice::from_ref(claim)))
+        {
+            return drop(reply.send(Err(fault)));
+        }
+        names.retain(|name| {
+            self.with_subscription(now, name, |sub, turn| sub.settle(turn, claim))
+                .is_some_and(|outcome| outcome.stale.is_empty())
+        });
+        let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
+        self.progress.waiting.push(JournalWaiter::Settled(Box::new(done), Few::new()));
+    }
+
+    fn inspect_tasks(
+        &self,
+        now: Tick,
+        wanted: &TaskSelector,
+        name: &dyn Fn(ConsumerId) -> String,
+    ) -> TaskInspection {
+        let mut seen = TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
+        for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
+        {
+            seen.backlog += engine.progress().backlog(self.tail);
+            let offsets: BTreeSet<Offset> = match wanted {
+                TaskSelector::At(offsets) => offsets.iter().copied().collect(),
+                TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
+            };
+            seen.tasks.extend(offsets.into_iter().map(|offset| {
+                let standing = engine.task_status(now, offset);
+                let worker = if let TaskPhase::Running { consumer, .. } = standing.phase {
+                    Some(name(consumer))
+                } else {
+                    None
+                };
+                InspectedTask {
+                    offset,
+                    subscription: Some(subscription.clone()),
+                    status: standing,
+                    worker,
+                }
+            }));
+        }
+        if self.subscriptions.all().is_empty() {
+            seen.backlog = self.log.count();
+            let offsets = match wanted {
+                TaskSelector::At(offsets) => offsets.clone(),
+                TaskSelector::Unfinished(len_max) => {
+                    (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
+                }
+            };
+            let unheard = |offset| InspectedTask {
+                offset,
+                subscription: None,
+                status: TaskDeliveryStatus::default(),
+                worker: None,
+            };
+            seen.tasks.extend(offsets.into_iter().map(unheard));
+        }
+        seen
+    }
+
+    /// Rejects settlements that would exceed the limits on saved task state. Replacing a checkpoint
+    /// with one that is no larger, or resuming with a short answer, is always allowed, because that
+    /// is how clients free space.
+    pub(super) fn check_saved(
+        &self,
+        subscription: &SubscriptionName,
+        claims: &[ClientSettlement],
+    ) -> Result<(), Fault> {
+        let (topic, mut more) = (&self.topic.name, 0);
+        for claim in claims {
+            let (bytes, status_text) = match &claim.verdict {
+                ClientDisposition::Report(report) => {
+                    (report.checkpoint.as_deref(), report.status.as_deref())
+                }
+                ClientDisposition::Park(park) => (Some(&*park.default), Some(&*park.reason)),
+                ClientDisposition::Resume(answer) => (Some(&**answer), None),
+                _ => continue,
+            };
+            self.deps.catalog.check_tasks()?;
+            let len = bytes.map_or(0, <[u8]>::len);
+            if len > CHECKPOINT_LEN_MAX {
+                return Err(Fault::invalid(format!(
+                    "topic `{topic}`: a checkpoint or answer has {len} bytes, and at most \
+                     {CHECKPOINT_LEN_MAX} are allowed; store it elsewhere and pass a \
+                     reference"
+                )));
+            }
+            let sub = self
+                .subscriptions
+                .get(subscription)
+                .ok_or_else(|| self.topic.no_subscription(subscription))?;
+            let empty = SavedTaskState::default().bytes();
+            more += match (&claim.verdict, sub.engine.progress().tasks().saved.get(&claim.first)) {
+                (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,
+                (ClientDisposition::Report(_), Some(before)) => {
+                    len.saturating_sub(before.checkpoint.len())
+                }
+                (ClientDisposition::Resume(_), _) => len.saturating_sub(empty),
+                _ => empty + len + status_text.map_or(0, str::len),
+            };
+        }
+        let kept =
+            self.subscriptions.all().iter().map(|sub| sub.engine.progress().tasks().saved_bytes);
+        if more > 0 && kept.sum::<usize>() + more > SAVED_BYTES_MAX {
+            return Err(Fault::exhausted(format!(
+                "topic `{topic}`: its unfinished tasks have {} MiB of checkpoints and answers, which is all that a topic \
+                 keeps; make them smaller, or resume or cancel parked tasks",
+                SAVED_BYTES_MAX >> 20
+            )));
+        }
+        Ok(())
+    }
+}

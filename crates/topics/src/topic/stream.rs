@@ -1,0 +1,701 @@
+//! The delivery queue between a topic's actor and one consumer's connection.
+//!
+//! The actor pushes deliveries, and the connection takes them as HTTP/2 flow control allows. A
+//! message counts as delivered only once taken: until then no timer runs and no attempt is used.
+//! The connection therefore reports how many it took, and when it closes, through [`ActorSignals`].
+//!
+//! Nothing here blocks, so the pushing side bounds the queue: the subscription engine never exceeds
+//! [`ConsumerProtocol::queue_len_max`], and the fan-out drops the oldest messages.
+
+use super::FeatureMark;
+use super::arrivals::ReadyQueueSlot;
+use super::ownership::OwnershipCheck;
+use crate::Few;
+use danube_broker_access::peer::{Connection, Role};
+use danube_core::delivery::AttemptId;
+use danube_core::ownership::DrainReason;
+use danube_core::prefetch::CacheLines;
+use danube_core::task::attribute::ROOT;
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionId};
+use danube_wire::delivery::{Delivery, Envelope};
+use danube_wire::status::to_status;
+use danube_wire::stream::Delivered;
+use futures::future::BoxFuture;
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::num::NonZeroU32;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Waker};
+use tonic::Status;
+
+/// The protocol of the client that reads a delivery queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ConsumerProtocol {
+    /// A client of the compatible API. It buffers messages itself, and its acks do not identify the
+    /// delivery attempt.
+    Compatible(Option<Connection>),
+    /// A client of `danube.stream.v1`, which grants flow control credit and identifies the delivery
+    /// attempt in each ack.
+    Native {
+        /// Requested limit on the subscription's in-flight messages.
+        in_flight_max: Option<NonZeroU32>,
+        /// Maximum number of tasks that the client holds at once; set only for workers.
+        concurrency: Option<NonZeroU32>,
+    },
+}
+
+impl ConsumerProtocol {
+    /// Returns the maximum number of deliveries of a reliable subscription that may wait in one
+    /// consumer's queue.
+    pub(super) fn queue_len_max(self) -> u32 {
+        match self {
+            ConsumerProtocol::Compatible(_) => 32,
+            ConsumerProtocol::Native { .. } => 1024,
+        }
+    }
+
+    /// Returns how many deliveries the connection may take before the topic's actor must be woken.
+    pub(super) fn drained_max(self) -> u32 {
+        match self {
+            // The client buffers messages for the application, so the actor starts their attempts
+            // one at a time.
+            ConsumerProtocol::Compatible(_) => 1,
+            // The actor must know exactly which tasks a worker holds, in case another worker takes
+            // over.
+            ConsumerProtocol::Native { concurrency: Some(_), .. } => 1,
+            ConsumerProtocol::Native { .. } => self.queue_len_max() / 2,
+        }
+    }
+}
+
+/// The subscription epoch and lease duration that apply to a batch of deliveries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DeliveryTerms {
+    /// The subscription epoch of the deliveries; incremented by each seek.
+    pub epoch: u32,
+    /// How long a consumer may hold a delivery, in milliseconds; 0 if deliveries are not
+    /// acknowledged.
+    pub lease_ms: u64,
+}
+
+/// Maximum number of deliveries queued for one consumer of a `NonReliable` topic.
+pub const FANOUT_LEN_MAX: usize = 16_384;
+/// Maximum number of bytes queued for one consumer of a `NonReliable` topic.
+pub(super) const FANOUT_BYTES_MAX: usize = 8 << 20;
+
+/// Why the broker ended a consumer's stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StreamEndReason {
+    /// A newer stream of the same consumer replaced this one. Reconnecting would end the newer
+    /// stream.
+    Replaced(Fault),
+    /// The topic or subscription stopped on this broker; the consumer may reconnect.
+    Stopped(Fault),
+    /// The topic was deleted. Reconnecting could only create a new topic of the same name.
+    Deleted(Fault),
+    /// The topic was unloaded as idle. A dormant consumer reattaches automatically when a message
+    /// arrives.
+    UnloadedIdle(Fault),
+}
+
+impl StreamEndReason {
+    /// Converts the reason to a gRPC status, for a compatible API client or a broker that forwards
+    /// to one.
+    fn into_status(self) -> Status {
+        let is_replaced = matches!(self, StreamEndReason::Replaced(_));
+        let mut status = to_status(&self.into_fault());
+        if is_replaced {
+            danube_wire::peer::replace(status.metadata_mut());
+        }
+        status
+    }
+
+    /// Returns the error to report to the client.
+    pub fn into_fault(self) -> Fault {
+        match self {
+            StreamEndReason::Replaced(fault)
+            | StreamEndReason::Stopped(fault)
+            | StreamEndReason::Deleted(fault)
+            | StreamEndReason::UnloadedIdle(fault) => fault,
+        }
+    }
+}
+
+/// Identifies one stream of one consumer. A replaced stream has an older generation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct StreamKey {
+    pub(super) subscription: SubscriptionId,
+    pub(super) consumer: ConsumerId,
+    pub(super) generation: u64,
+}
+
+/// Notifications to a topic's actor that bypass its mailbox, mostly from consumer streams. The
+/// drained and closed lists hold each stream at most once, so the number of streams bounds them.
+#[derive(Debug, Default)]
+pub(super) struct ActorSignals {
+    is_woken: AtomicBool,
+    actor: AtomicWaker,
+    /// Why the actor must stop; set once.
+    stop: OnceLock<DrainReason>,
+    /// Whether any subscription needs the actor to be woken when the log grows.
+    listens: AtomicBool,
+    /// The topic's state in the ready queue of topics with new messages.
+    pub(super) ready_slot: ReadyQueueSlot,
+    /// Whether the actor is between turns and must be woken when background work completes.
+    waits: AtomicBool,
+    /// Whether background work has completed since the actor last checked.
+    has_completed: AtomicBool,
+    /// The topic's feature marks, including those not yet recorded in its log.
+    marks: [AtomicBool; FeatureMark::ALL.len()],
+    drained: Mutex<Drained>,
+    closed: Mutex<Vec<StreamKey>>,
+}
+
+#[derive(Debug, Default)]
+struct Drained {
+    streams: Few<StreamKey>,
+    /// Whether the actor will run a turn within
+    /// [`MEASURE_DELAY_MS`](super::actor::MEASURE_DELAY_MS) without being woken.
+    is_turn_scheduled: bool,
+}
+
+impl ActorSignals {
+    /// Wakes the topic's actor. Multiple wake-ups before it runs are coalesced.
+    pub(super) fn wake(&self) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.actor.wake();
+        }
+    }
+
+    pub(super) fn has(&self, mark: FeatureMark) -> bool {
+        self.marks[mark as usize].load(Ordering::Acquire)
+    }
+
+    pub(super) fn mark(&self, mark: FeatureMark) {
+        if !self.marks[mark as usize].swap(true, Ordering::AcqRel) {
+            self.wake();
+        }
+    }
+
+    /// Signals the topic's actor to stop.
+    pub(super) fn stop(&self, why: DrainReason) {
+        // Keep the first reason; it is the one reported to clients.
+        let _ = self.stop.set(why);
+        self.wake();
+    }
+
+    /// Returns the stop reason if the actor has been signalled to stop.
+    pub(super) fn stopping(&self) -> Option<DrainReason> {
+        self.stop.get().copied()
+    }
+
+    /// Sets whether any subscription needs the actor to be woken for new messages.
+    pub(super) fn listen(&self, listens: bool) {
+        self.listens.store(listens, Ordering::SeqCst);
+    }
+
+    /// Returns whether any subscription needs the actor to be woken for new messages.
+    pub(super) fn listens(&self) -> bool {
+        self.listens.load(Ordering::SeqCst)
+    }
+
+    /// Signals that background work for the topic has completed. Work that completes during an
+    /// actor turn is handled in that turn, without a wake-up.
+    pub(super) fn completed(&self) {
+        self.has_completed.store(true, Ordering::SeqCst);
+        if self.waits.load(Ordering::SeqCst) {
+            self.wake();
+        }
+    }
+
+    /// Returns whether any background work has completed since the last call.
+    pub(super) fn take_completed(&self) -> bool {
+        self.has_completed.swap(false, Ordering::SeqCst)
+    }
+
+    /// Records whether the actor is waiting (`true`) or starting a turn (`false`). Wakes it if it
+    /// starts waiting with completed work unhandled.
+    pub(super) fn set_waiting(&self, waits: bool) {
+        self.waits.store(waits, Ordering::SeqCst);
+        if waits && self.has_completed.load(Ordering::SeqCst) {
+            self.wake();
+        }
+    }
+
+    /// Records whether the actor already has a turn scheduled, in which case drained streams need
+    /// not wake it immediately.
+    pub(super) fn set_turn_scheduled(&self, is_ahead: bool) {
+        let mut drained = self.drained.lock();
+        drained.is_turn_scheduled = is_ahead;
+        if !is_ahead && !drained.streams.is_empty() {
+            self.wake();
+        }
+    }
+
+    /// Returns `Ready` and consumes the wake-up if the actor was woken; otherwise registers the
+    /// waker.
+    pub(super) fn poll_woken(&self, cx: &Context<'_>) -> Poll<()> {
+        let take = || self.is_woken.swap(false, Ordering::AcqRel);
+        let is_woken = take() || {
+            self.actor.register(cx.waker());
+            take()
+        };
+        if is_woken { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    pub(super) fn take_drained(&self) -> Few<StreamKey> {
+        std::mem::take(&mut self.drained.lock().streams)
+    }
+
+    pub(super) fn take_closed(&self) -> Vec<StreamKey> {
+        std::mem::take(&mut self.closed.lock())
+    }
+}
+
+struct QueueShared {
+    key: StreamKey,
+    signals: Arc<ActorSignals>,
+    queue: Mutex<Queue>,
+    /// Number of deliveries that the connection has taken and the actor has not yet accounted for.
+    drained: AtomicU32,
+    /// Number of taken deliveries at which the actor is woken, since it may have paused on a full
+    /// queue. Smaller counts wait for its next turn.
+    drained_max: u32,
+    /// Whether the client closed the stream gracefully.
+    is_clean: AtomicBool,
+    revoke: OnceLock<Revoke>,
+}
+
+/// Callback that notifies a client that one of its deliveries was revoked. It needs no flow control
+/// credit.
+type Revoke = Box<dyn Fn(Offset, AttemptId) + Send + Sync>;
+
+/// Lease state of a worker's delivery queue. A delivery is released only after its lease is
+/// journaled; otherwise a restart could give the task to a second worker.
+#[derive(Default)]
+struct Grants {
+    /// Pairs of (last delivery ticket, lease epoch), one per lease epoch.
+    epochs: VecDeque<(u64, u32)>,
+    /// The highest delivery ticket whose lease is journaled, and which may therefore be sent.
+    released: u64,
+}
+
+/// A queue's deliveries, up to a given ticket, that are held back until their leases are journaled.
+pub(super) struct PendingGrant(Arc<QueueShared>, u64);
+
+impl PendingGrant {
+    pub(super) fn release(self) {
+        let mut queue = self.0.queue.lock();
+        if let Some(grants) = &mut queue.grants {
+            grants.released = grants.released.max(self.1);
+        }
+        let waker = queue.waker.take();
+        drop(queue);
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl QueueShared {
+    /// Reports to the actor that `count` entries have left the queue, waking it if necessary.
+    fn count_drained(&self, count: u32) {
+        if count == 0 {
+            return;
+        }
+        let before = self.drained.fetch_add(count, Ordering::AcqRel);
+        let mut can_defer_wake = before > 0;
+        if before == 0 {
+            let mut drained = self.signals.drained.lock();
+            drained.streams.push(self.key);
+            can_defer_wake = drained.is_turn_scheduled;
+        }
+        let is_due = before < self.drained_max && before.saturating_add(count) >= self.drained_max;
+        if is_due || !can_defer_wake {
+            self.signals.wake();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Deliveries with their subscription engine tickets. A cancelled delivery keeps its slot as
+    /// `None`.
+    items: VecDeque<(u64, Option<Delivered>)>,
+    bytes: usize,
+    terms: DeliveryTerms,
+    grants: Option<Box<Grants>>,
+    waker: Option<Waker>,
+    end: StreamEndState,
+}
+
+impl Queue {
+    /// Returns the highest ticket that may be sent in the next batch, and that batch's epoch and
+    /// lease duration.
+    fn next_terms(&mut self) -> (u64, DeliveryTerms) {
+        let (Some(grants), Some((first, _))) = (&mut self.grants, self.items.front()) else {
+            return (u64::MAX, self.terms);
+        };
+        while grants.epochs.pop_front_if(|(last, _)| *last < *first).is_some() {}
+        let (last, epoch) = grants.epochs.front().copied().unwrap_or_default();
+        (last.min(grants.released), DeliveryTerms { epoch, ..self.terms })
+    }
+
+    /// Removes cancelled entries from the front of the queue and returns their number.
+    fn skip_void(&mut self) -> u32 {
+        let mut skipped = 0;
+        while matches!(self.items.front(), Some((_, None))) {
+            self.items.pop_front();
+            skipped += 1;
+        }
+        skipped
+    }
+}
+
+#[derive(Default)]
+enum StreamEndState {
+    #[default]
+    Open,
+    /// The stream has ended, and the reason has not yet been reported to the client.
+    Pending(StreamEndReason),
+    Reported,
+}
+
+/// The sending half of a consumer's delivery queue, owned by the topic's actor.
+pub(super) struct ConsumerQueue {
+    shared: Arc<QueueShared>,
+    /// Deliveries staged during one engine step, to be enqueued together.
+    staged: VecDeque<(u64, Option<Delivered>)>,
+    /// The consumer's connection, if it uses the compatible API.
+    pub(super) connection: Option<Connection>,
+}
+
+/// The receiving half of a consumer's delivery queue, owned by its connection.
+pub struct QueueReader {
+    shared: Arc<QueueShared>,
+    guard: Option<Box<OwnershipGuard>>,
+}
+
+/// Holds deliveries back while another broker may have taken over the topic.
+struct OwnershipGuard {
+    ownership: OwnershipCheck,
+    /// Whether to hold back all deliveries, rather than only tasks that belong to a task tree.
+    is_strict: bool,
+}
+
+/// The gRPC response stream of deliveries for a compatible API client. It ends with an error
+/// status.
+pub struct ConsumerStream {
+    /// `None` once the client is no longer allowed to receive messages.
+    reader: Option<QueueReader>,
+    envelope: Arc<Envelope>,
+    /// Resolves if the client loses permission to receive messages; `None` if that cannot happen.
+    ended: Option<BoxFuture<'static, Fault>>,
+    /// Keeps this consumer listed among the client's open streams for as long as the stream exists.
+    _role: Arc<Role>,
+}
+
+impl ConsumerStream {
+    pub fn new(
+        reader: QueueReader,
+        envelope: Arc<Envelope>,
+        role: Arc<Role>,
+        ended: Option<BoxFuture<'static, Fault>>,
+    ) -> ConsumerStream {
+        ConsumerStream { reader: Some(reader), envelope, ended, _role: role }
+    }
+}
+
+/// Returns the number of bytes that a delivery counts towards its queue's size limit.
+pub(super) fn queued_len(delivery: &Delivered) -> usize {
+    delivery.record.bytes().len()
+}
+
+impl ConsumerQueue {
+    /// Creates a queue that wakes the actor once the connection has taken `drained_max` deliveries.
+    pub(super) fn new(
+        key: StreamKey,
+        signals: Arc<ActorSignals>,
+        drained_max: u32,
+    ) -> ConsumerQueue {
+        let queue = Mutex::new(Queue::default());
+        let drained = AtomicU32::new(0);
+        let is_clean = AtomicBool::new(false);
+        let shared = Arc::new(QueueShared {
+            key,
+            signals,
+            queue,
+            drained,
+            drained_max,
+            is_clean,
+            revoke: OnceLock::new(),
+        });
+        ConsumerQueue { shared, staged: VecDeque::new(), connection: None }
+    }
+
+    /// Returns the cache lines, apart from `self`, to prefetch before pushing a delivery.
+    pub(super) fn lines(&self) -> [CacheLines; 2] {
+        let queue = self.shared.queue.lock();
+        let waker =
+            queue.waker.as_ref().map(|waker| CacheLines::at(waker.data())).unwrap_or_default();
+        [CacheLines::shared(&self.shared), waker]
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.shared.key.generation
+    }
+
+    /// Returns the receiving half of the queue. Call it only once: dropping the reader tells the
+    /// actor that the stream closed.
+    pub(super) fn reader(&self) -> QueueReader {
+        QueueReader { shared: Arc::clone(&self.shared), guard: None }
+    }
+
+    /// Sets the epoch and lease duration for subsequent deliveries. If they change, the caller must
+    /// first cancel all queued deliveries.
+    pub(super) fn set_terms(&self, terms: DeliveryTerms) {
+        self.shared.queue.lock().terms = terms;
+    }
+
+    /// Returns whether the client closed the stream gracefully.
+    pub(super) fn is_clean(&self) -> bool {
+        self.shared.is_clean.load(Ordering::Acquire)
+    }
+
+    /// Stages a delivery with its subscription engine ticket. Returns whether it is the first since
+    /// the last [`push_staged`](Self::push_staged).
+    pub(super) fn stage(&mut self, ticket: u64, delivery: Delivered) -> bool {
+        self.staged.reserve_exact(self.staged.is_empty().into());
+        self.staged.push_back((ticket, Some(delivery)));
+        self.staged.len() == 1
+    }
+
+    /// Holds the staged deliveries back until their leases are journaled. Returns `None`, holding
+    /// nothing back, if `epoch_of` finds no lease for the last one.
+    pub(super) fn hold_back(
+        &self,
+        epoch_of: impl FnOnce(Offset) -> Option<u32>,
+    ) -> Option<PendingGrant> {
+        let (ticket, last) = self.staged.back()?;
+        let epoch = epoch_of(last.as_ref()?.offset)?;
+        let mut queue = self.shared.queue.lock();
+        let epochs = &mut queue.grants.get_or_insert_default().epochs;
+        epochs.pop_back_if(|(_, before)| *before == epoch);
+        epochs.push_back((*ticket, epoch));
+        Some(PendingGrant(Arc::clone(&self.shared), *ticket))
+    }
+
+    /// Cancels all queued deliveries if the first one, `ticket`, is ready to send but has not been
+    /// taken. Returns whether it did. The connection skips the cancelled entries when it has credit
+    /// again, which notifies the actor.
+    pub(super) fn withdraw(&self, ticket: u64) -> bool {
+        let mut queue = self.shared.queue.lock();
+        let is_left = queue.items.front().is_some_and(|first| first.0 == ticket)
+            && ticket <= queue.next_terms().0;
+        if is_left {
+            queue.items.iter_mut().for_each(|entry| entry.1 = None);
+            queue.bytes = 0;
+        }
+        is_left
+    }
+
+    /// Notifies the client that a delivery was revoked, if its protocol supports that.
+    pub(super) fn revoke(&self, offset: Offset, attempt: AttemptId) {
+        if let Some(revoke) = self.shared.revoke.get() {
+            revoke(offset, attempt);
+        }
+    }
+
+    /// Enqueues the staged deliveries. Returns their count and total size in bytes.
+    pub(super) fn push_staged(&mut self) -> (usize, usize) {
+        let mut staged = std::mem::take(&mut self.staged);
+        let count = staged.len();
+        let bytes = staged.iter().filter_map(|(_, it)| it.as_ref()).map(queued_len).sum();
+        let mut queue = self.shared.queue.lock();
+        queue.bytes += bytes;
+        match queue.items.is_empty() {
+            true => queue.items = staged,
+            false => queue.items.append(&mut staged),
+        }
+        let waker = queue.waker.take();
+        drop(queue);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        (count, bytes)
+    }
+
+    /// Cancels a delivery, so that it is never sent if the connection has not taken it yet.
+    pub(super) fn void(&self, ticket: u64) {
+        let mut queue = self.shared.queue.lock();
+        if let Some(entry) = queue.items.iter_mut().find(|entry| entry.0 == ticket)
+            && let Some(void) = entry.1.take()
+        {
+            queue.bytes -= queued_len(&void);
+        }
+        let skipped = queue.skip_void();
+        drop(queue);
+        self.shared.count_drained(skipped);
+    }
+
+    /// Returns whether a delivery of `len` bytes fits within the queue limits of a non-reliable
+    /// topic.
+    pub(super) fn has_fanout_capacity(&self, len: usize) -> bool {
+        let queue = self.shared.queue.lock();
+        queue.items.len() < FANOUT_LEN_MAX && queue.bytes + len <= FANOUT_BYTES_MAX
+    }
+
+    /// Enqueues deliveries of a non-reliable topic, dropping the oldest when the queue is full.
+    /// Returns the number dropped.
+    pub(super) fn push_newest(&self, batch: &[Delivered]) -> u64 {
+        let mut queue = self.shared.queue.lock();
+        let mut dropped = 0;
+        for delivery in batch {
+            let len = queued_len(delivery);
+            while queue.items.len() >= FANOUT_LEN_MAX
+                || (!queue.items.is_empty() && queue.bytes + len > FANOUT_BYTES_MAX)
+            {
+                if let Some((_, Some(oldest))) = queue.items.pop_front() {
+                    queue.bytes -= queued_len(&oldest);
+                    dropped += 1;
+                }
+            }
+            queue.bytes += len;
+            queue.items.push_back((0, Some(delivery.clone())));
+        }
+        let waker = queue.waker.take();
+        drop(queue);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        dropped
+    }
+
+    /// Returns how many deliveries the connection has taken since the last call.
+    pub(super) fn take_drained(&self) -> u32 {
+        self.shared.drained.swap(0, Ordering::AcqRel)
+    }
+
+    /// Ends the stream: discards queued deliveries and reports `ended` to the client.
+    pub(super) fn end(&self, ended: StreamEndReason) {
+        let mut queue = self.shared.queue.lock();
+        queue.items.clear();
+        queue.bytes = 0;
+        queue.end = StreamEndState::Pending(ended);
+        let waker = queue.waker.take();
+        drop(queue);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+}
+
+impl QueueReader {
+    /// Passes queued deliveries to `take`, each with the number still queued, until `fits` rejects
+    /// one. Returns the epoch and lease duration that they share. When the stream ends, returns the
+    /// reason once and then `None`.
+    pub fn poll_take(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut fits: impl FnMut(&Delivered) -> bool,
+        mut take: impl FnMut(Delivered, usize),
+    ) -> Poll<Option<Result<DeliveryTerms, StreamEndReason>>> {
+        let unconfirmed = self
+            .guard
+            .as_mut()
+            .and_then(|it| (!it.ownership.is_confirmed(cx)).then_some(it.is_strict));
+        let shared = &self.shared;
+        let mut queue = shared.queue.lock();
+        let mut drained = queue.skip_void();
+        let mut took = false;
+        let (last, terms) = queue.next_terms();
+        while let Some((ticket, Some(next))) = queue.items.front()
+            && *ticket <= last
+            && !unconfirmed
+                .is_some_and(|is_strict| is_strict || next.record.attribute(ROOT).is_some())
+            && fits(next)
+            && let Some((_, Some(delivery))) = queue.items.pop_front()
+        {
+            queue.bytes -= queued_len(&delivery);
+            drained += 1 + queue.skip_void();
+            took = true;
+            take(delivery, queue.items.len());
+        }
+        if queue.items.is_empty() {
+            // A non-reliable queue reuses its buffer. Reliable deliveries arrive in their own, so
+            // an idle queue frees its memory.
+            match terms.lease_ms {
+                0 => queue.items.clear(),
+                _ => queue.items.shrink_to_fit(),
+            }
+        }
+        shared.count_drained(drained);
+        // Also register the waker after taking the last delivery, so that the caller is woken for
+        // the next without polling again.
+        if (!took || queue.items.is_empty())
+            && !queue.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker()))
+        {
+            queue.waker = Some(cx.waker().clone());
+        }
+        if took {
+            return Poll::Ready(Some(Ok(terms)));
+        }
+        match std::mem::replace(&mut queue.end, StreamEndState::Reported) {
+            StreamEndState::Open => {
+                queue.end = StreamEndState::Open;
+                Poll::Pending
+            }
+            StreamEndState::Pending(ended) => Poll::Ready(Some(Err(ended))),
+            StreamEndState::Reported => Poll::Ready(None),
+        }
+    }
+
+    /// Makes the reader hold deliveries back while this broker's ownership of the topic is
+    /// unconfirmed.
+    pub(super) fn guard(&mut self, ownership: OwnershipCheck, is_strict: bool) {
+        self.guard = Some(Box::new(OwnershipGuard { ownership, is_strict }));
+    }
+
+    /// Registers the callback that notifies the client of revoked deliveries.
+    pub fn on_revoked(&self, revoke: Revoke) {
+        self.shared.revoke.get_or_init(|| revoke);
+    }
+
+    /// Closes the stream gracefully: the consumer's in-flight messages are requeued without
+    /// counting an attempt.
+    pub fn close(self) {
+        self.shared.is_clean.store(true, Ordering::Release);
+    }
+}
+
+impl Drop for QueueReader {
+    fn drop(&mut self) {
+        self.shared.signals.closed.lock().push(self.shared.key);
+        self.shared.signals.wake();
+    }
+}
+
+impl futures::Stream for ConsumerStream {
+    type Item = Result<Delivery, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if let Some(ended) = &mut self.ended
+            && let Poll::Ready(why) = ended.as_mut().poll(cx)
+        {
+            (self.ended, self.reader) = (None, None);
+            return Poll::Ready(Some(Err(to_status(&why))));
+        }
+        let Some(reader) = &mut self.reader else { return Poll::Ready(None) };
+        let (mut one, mut room) = (None, true);
+        let fits = |_: &Delivered| std::mem::replace(&mut room, false);
+        let taken = reader.poll_take(cx, fits, |delivery, _| one = Some(delivery));
+        taken.map(|next| {
+            let ended = next?.map_err(StreamEndReason::into_status);
+            let Some(Delivered { offset, record, .. }) = one else {
+                return ended.err().map(Err);
+            };
+            Some(Ok(Delivery::new(record, offset, Arc::clone(&self.envelope))))
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! Task queue requests to a topic's actor, and validation of task attributes on publish.
+//!
+//! Invariant: a topic is marked as reordering before the first message that can be delivered out of
+//! order reaches its log.
+
+use super::claim::ClientSettlement;
+use super::message::{Reply, TopicMessage};
+use super::{FeatureMark, TopicHandle};
+use danube_broker_telemetry::Clock;
+use danube_catalog::time_limits::check_task;
+use danube_core::delivery::TaskDeliveryStatus;
+use danube_core::task::{TaskOptions, attribute};
+use danube_core::{Fault, Offset, SubscriptionName};
+
+pub(crate) enum TaskCall {
+    /// Counts the deliveries that were revoked by cancelling the task tree `root`.
+    Interrupted {
+        root: String,
+        reply: Reply<u32>,
+    },
+    /// Applies a settlement to one subscription, or to all if `None`. Replies, once it is
+    /// journaled, with the subscriptions that it affected.
+    Change {
+        subscription: Option<SubscriptionName>,
+        claim: ClientSettlement,
+        reply: Reply<Vec<SubscriptionName>>,
+    },
+    Inspect {
+        selector: TaskSelector,
+        reply: Reply<TaskInspection>,
+    },
+}
+
+/// Selects the tasks to inspect.
+pub enum TaskSelector {
+    At(Vec<Offset>),
+    /// Unfinished tasks, up to roughly this many in each state.
+    Unfinished(usize),
+}
+
+#[derive(Default)]
+pub struct TaskInspection {
+    /// Number of consumers with an open stream.
+    pub consumers: u64,
+    /// Number of unfinished tasks across all subscriptions.
+    pub backlog: u64,
+    pub tasks: Vec<InspectedTask>,
+}
+
+pub struct InspectedTask {
+    pub offset: Offset,
+    /// The subscription that this status belongs to; `None` if the topic has no subscription.
+    pub subscription: Option<SubscriptionName>,
+    pub status: TaskDeliveryStatus,
+    /// Name of the worker that is running the task.
+    pub worker: Option<String>,
+}
+
+impl TopicHandle {
+    /// Validates the task attributes of a message before it is published.
+    ///
+    /// # Errors
+    /// `Invalid`, naming the offending attribute.
+    pub fn admit_task<'a>(
+        &self,
+        mut attributes: impl Iterator<Item = (&'a str, &'a str)>,
+    ) -> Result<(), Fault> {
+        let refuse = |why: String| Fault::invalid(format!("topic `{}`: {why}", self.0.topic.name));
+        let mut task = TaskOptions::default();
+        attributes
+            .try_for_each(|(name, value)| task.apply_attribute(name, value))
+            .and_then(|()| check_task(&task))
+            .map_err(|it| refuse(it.message))?;
+        if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
+            return Err(refuse(format!(
+                "the topic does not store messages, so no task can wait for `{}`; use a \
+                 task_queue",
+                attribute::DELIVER_AT
+            )));
+        }
+        if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
+            self.0.deps.catalog.check_tasks().map_err(|it| refuse(it.message))?;
+            self.0.signals.mark(FeatureMark::Reorders);
+        }
+        Ok(())
+    }
+
+    /// Waits until the committed cancellation of task tree `root` is applied to this topic. Returns
+    /// the number of deliveries that it revoked.
+    pub async fn interrupted(&self, root: String) -> Result<u32, Fault> {
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Interrupted { root, reply })))
+            .await
+    }
+
+    pub async fn change_task(
+        &self,
+        subscription: Option<SubscriptionName>,
+        claim: ClientSettlement,
+    ) -> Result<Vec<SubscriptionName>, Fault> {
+        self.call(|reply| {
+            TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, claim, reply }))
+        })
+        .await
+    }
+
+    pub async fn inspect_tasks(&self, selector: TaskSelector) -> Result<TaskInspection, Fault> {
+        self.call(|reply| TopicMessage::Tasks(Box::new(TaskCall::Inspect { selector, reply })))
+            .await
+    }
+}

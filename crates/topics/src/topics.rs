@@ -1,0 +1,594 @@
+//! The topics that this broker serves. A topic is loaded on first use and stays loaded until it is
+//! idle, deleted or unloaded, or the broker stops.
+//!
+//! Invariant: each topic has at most one actor at a time, which [`table`] enforces. Requests that
+//! arrive during an unload wait for the next actor.
+
+mod attach;
+mod audit_writer;
+mod copies;
+mod expiry;
+mod handover;
+mod idle;
+mod resting;
+pub mod schedules;
+mod table;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use crate::cluster_hooks::{BrokerLease, RemotePublisher};
+use crate::topic::{
+    AttachedClients, ReadyQueue, TopicDeps, TopicHandle, TopicRouter, VolatileOffsets,
+};
+pub use attach::key_filters;
+use danube_broker_access::AccessControl;
+use danube_broker_node::CALL_TIMEOUT;
+use danube_broker_node::storage::RemoteStorage;
+use danube_broker_node::{Availability, CatalogClient};
+use danube_broker_registry::Schemas;
+use danube_broker_telemetry::Clock;
+use danube_broker_telemetry::metrics::Metrics;
+use danube_broker_telemetry::traces::Traces;
+use danube_catalog as catalog;
+use danube_catalog::change::CreateTopic;
+use danube_core::Incarnation;
+use danube_core::idle::IdleTopics;
+use danube_core::ownership::{DrainReason, LifecycleEvent, LifecycleState};
+use danube_core::{
+    ConsumerId, Delivery, Epoch, Fault, FaultKind, Intent, NodeId, Offset, ProducerId, TopicId,
+    TopicName,
+};
+use danube_store::Store;
+use danube_store::TopicBounds;
+use danube_store::TopicLog;
+use danube_wire::peer::Copies;
+use futures::FutureExt;
+use futures::future::{BoxFuture, lazy};
+pub use handover::Suspended;
+use parking_lot::Mutex;
+use resting::DormantConsumers;
+pub use resting::DormantRegistration;
+use schedules::Schedules;
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Arc, Weak};
+use table::{Handle, Table, Unavailable};
+use tokio::sync::Semaphore;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// Maximum number of producer and consumer ids remembered for a "close" response to their next
+/// health check.
+const CLOSING_LEN_MAX: usize = 65_536;
+
+/// Number of topics checked at startup between yields to the runtime.
+const STARTUP_YIELD_INTERVAL: usize = 64;
+
+/// The topics that a broker serves.
+pub struct Topics {
+    pub(crate) deps: Arc<TopicDeps>,
+    table: Table<TopicHandle>,
+    volatile: Mutex<HashMap<TopicId, VolatileOffsets>>,
+    closing: Arc<Mutex<ClosingClients>>,
+    /// Idle timers of topics that can expire. A timer starts when the topic's actor ends.
+    unused: Arc<Mutex<IdleTopics>>,
+    dormant: Arc<DormantConsumers>,
+    /// Cache for finding uninitialized branches: the first topic id not yet scanned, and the
+    /// candidates found before it.
+    uninitialized_branches: Mutex<(TopicId, Vec<TopicId>)>,
+    /// Topics that may not be loaded, because the last part of their log is being sent to another broker.
+    suspended: Mutex<HashSet<TopicId>>,
+    schedules: Schedules,
+    access: Arc<AccessControl>,
+    availability: Arc<Availability>,
+    remote: Option<Arc<dyn RemotePublisher>>,
+    stopping: CancellationToken,
+    auto_create_topics: bool,
+    default_intent: Option<Intent>,
+}
+
+/// The handles and settings from which [`Topics`] is built.
+pub struct TopicsConfig {
+    pub catalog: CatalogClient,
+    pub store: Arc<Store>,
+    pub storage: Arc<RemoteStorage>,
+    pub availability: Arc<Availability>,
+    pub schemas: Arc<Schemas>,
+    /// Authorizes schedules and applies the quotas of their creators.
+    pub access: Arc<AccessControl>,
+    pub metrics: Arc<Metrics>,
+    pub traces: Traces,
+    pub clock: Clock,
+    pub incarnation: Incarnation,
+    /// The URL under which clients reach this broker.
+    pub broker_url: String,
+    /// One permit for each byte of publishes that may wait for the log.
+    pub publish_memory: Arc<Semaphore>,
+    /// `None` on a standalone broker.
+    pub lease: Option<Arc<dyn BrokerLease>>,
+    /// `None` on a standalone broker.
+    pub remote: Option<Arc<dyn RemotePublisher>>,
+    /// Cancelled when the broker begins to stop.
+    pub stopping: CancellationToken,
+    /// Whether the first producer of an unknown topic creates it.
+    pub auto_create_topics: bool,
+    /// The intent of topics that are created without one.
+    pub default_intent: Option<Intent>,
+}
+
+impl TopicRouter for Topics {
+    fn served(&self, id: TopicId) -> BoxFuture<'_, Result<Option<TopicHandle>, Fault>> {
+        self.get_by_id(id).boxed()
+    }
+
+    fn local_topic(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+        let id = self.id_of(name)?;
+        self.table.get_now(id, || self.build_actor(id)).map_err(|why| unavailable(name, why))
+    }
+
+    fn publish(&self, copies: Copies) -> BoxFuture<'_, Result<(), Fault>> {
+        self.publish_copies(copies).boxed()
+    }
+
+    fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
+        let starting = || VolatileOffsets::starting(self.deps.incarnation);
+        self.volatile.lock().entry(id).or_insert_with(starting).clone()
+    }
+}
+
+impl Handle for TopicHandle {
+    fn stop(&self, why: DrainReason) {
+        TopicHandle::stop(self, why);
+    }
+
+    fn unpinned(&self) -> TopicHandle {
+        TopicHandle::unpinned(self)
+    }
+}
+
+/// Converts `NotFound` into `Retry`, so that the client looks the topic up again: it may have been
+/// recreated or moved.
+pub fn retry_if_not_found(fault: Fault) -> Fault {
+    match fault.kind {
+        FaultKind::NotFound => Fault::new(FaultKind::Retry, fault.message),
+        _ => fault,
+    }
+}
+
+fn served_by(name: &TopicName, node: NodeId) -> Fault {
+    Fault::retry(format!("broker {node} serves topic `{name}`; look it up again"))
+}
+
+fn unavailable(name: &TopicName, why: Unavailable<Fault>) -> Fault {
+    match why {
+        Unavailable::Failed(fault) => fault,
+        Unavailable::NotYet(_) => {
+            Fault::retry(format!("topic `{name}` is being loaded or unloaded; try again"))
+        }
+        Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)) => {
+            Fault::retry("the broker is stopping; connect again")
+        }
+        Unavailable::Refused(
+            LifecycleState::Draining(DrainReason::Move(node)) | LifecycleState::Elsewhere(node),
+        ) => served_by(name, node),
+        Unavailable::Refused(_) => Fault::retry(format!("topic `{name}` was deleted")),
+    }
+}
+
+impl Topics {
+    pub fn new(config: TopicsConfig) -> Arc<Topics> {
+        Arc::new_cyclic(|topics: &Weak<Topics>| Topics {
+            deps: Arc::new(TopicDeps {
+                catalog: config.catalog,
+                store: config.store,
+                storage: config.storage,
+                schemas: config.schemas,
+                metrics: config.metrics,
+                traces: config.traces,
+                clock: config.clock,
+                incarnation: config.incarnation,
+                broker_url: config.broker_url,
+                publish_memory: config.publish_memory,
+                lease: config.lease,
+                route: topics.clone(),
+                ready_queue: ReadyQueue::start(config.clock),
+            }),
+            table: Table::new(),
+            volatile: Mutex::default(),
+            closing: Arc::default(),
+            unused: Arc::default(),
+            dormant: Arc::default(),
+            uninitialized_branches: Mutex::new((TopicId(0), Vec::new())),
+            suspended: Mutex::default(),
+            schedules: Schedules::default(),
+            access: config.access,
+            availability: config.availability,
+            remote: config.remote,
+            stopping: config.stopping,
+            auto_create_topics: config.auto_create_topics,
+            default_intent: config.default_intent,
+        })
+    }
+
+    /// Returns the id of the named topic, or `NotFound`.
+    pub fn id_of(&self, name: &TopicName) -> Result<TopicId, Fault> {
+        let view = self.deps.catalog.view();
+        view.topic(name).map(|topic| topic.id).ok_or_else(|| {
+            Fault::not_found(format!(
+                "topic `{name}` not found; create it, or let its first producer do so"
+            ))
+        })
+    }
+
+    /// Builds the topic's handle and actor future from the current catalog.
+    fn build_actor(
+        &self,
+        id: TopicId,
+    ) -> Result<(TopicHandle, impl Future<Output = ()> + Send + use<>), Fault> {
+        let view = self.deps.catalog.view();
+        let (name, topic) = view
+            .topic_by_id(id)
+            .ok_or_else(|| Fault::not_found(format!("topic number {id} was deleted")))?;
+        if topic.owner != self.deps.catalog.node() {
+            return Err(served_by(name, topic.owner));
+        }
+        if let Some(why) = self.availability.may_have_lost(topic) {
+            return Err(Fault::retry(format!("topic `{name}`: {why}")));
+        }
+        if self.suspended.lock().contains(&id) {
+            return Err(served_by(name, topic.eventual_owner()));
+        }
+        if self.is_uninitialized_branch(topic) {
+            return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
+        }
+        let (handle, life) = TopicHandle::load(&self.deps, &view, name, topic);
+        let (deps, closing) = (Arc::clone(&self.deps), Arc::clone(&self.closing));
+        let dormant = Arc::clone(&self.dormant);
+        let made = topic.template.clone().map(|by| (by, name.clone(), Arc::clone(&self.unused)));
+        let life = lazy(move |_| dormant.wake(id)).then(|()| life).map(move |attached| {
+            closing.lock().add(attached);
+            if let Some((template, name, unused)) = made {
+                unused.lock().mark_idle(deps.clock.now(), &template, &name);
+            }
+        });
+        Ok((handle, life))
+    }
+
+    /// Returns the named topic, loading it if needed.
+    ///
+    /// # Errors
+    /// `NotFound` if the catalog has no such topic. `Retry` if the broker is stopping, or an unload
+    /// outlasts the call timeout.
+    pub async fn get(&self, name: &TopicName) -> Result<TopicHandle, Fault> {
+        let id = match self.id_of(name) {
+            Ok(id) => id,
+            Err(_) => {
+                Box::pin(self.deps.catalog.catch_up_if_missing(name))
+                    .map(|()| self.id_of(name))
+                    .await?
+            }
+        };
+        self.load(id, name).await
+    }
+
+    /// Returns the topic with this id, loading it if needed, or `None` if the catalog has no such
+    /// topic.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub async fn get_by_id(&self, id: TopicId) -> Result<Option<TopicHandle>, Fault> {
+        if let Some(handle) = self.table.serving(id) {
+            return Ok(Some(handle));
+        }
+        let view = self.deps.catalog.view();
+        let Some((name, _)) = view.topic_by_id(id) else { return Ok(None) };
+        match self.load(id, name).await {
+            // The topic was deleted while this call waited.
+            Err(fault) if fault.kind == FaultKind::NotFound => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    async fn load(&self, id: TopicId, name: &TopicName) -> Result<TopicHandle, Fault> {
+        if let Some(handle) = self.table.serving(id) {
+            return Ok(handle);
+        }
+        self.branch(id).await?;
+        let found = timeout(CALL_TIMEOUT, self.table.get(id, || self.build_actor(id))).await;
+        let found = found.map_err(|_| {
+            Fault::retry(format!(
+                "topic `{name}` is being unloaded, and the log has not confirmed its last \
+                 writes for {} s; try again",
+                CALL_TIMEOUT.as_secs()
+            ))
+        })?;
+        found.map_err(|why| unavailable(name, why))
+    }
+
+    /// Returns whether the topic is a branch whose log does not yet include the messages that it
+    /// shares with its source topic.
+    fn is_uninitialized_branch(&self, topic: &catalog::Topic) -> bool {
+        let shares = topic.branch_of.as_ref().is_some_and(|branch| branch.end > Offset(0));
+        shares
+            && topic.owner == self.deps.catalog.node()
+            && !self.deps.store.topic(topic.id, topic.epoch).is_recorded()
+    }
+
+    /// Initializes the logs of all branches of a topic. Call this before the source topic's log is
+    /// deleted.
+    pub async fn finish_branches_of(&self, id: TopicId) -> Result<(), Fault> {
+        for branch in self.uninitialized_branches_of(id) {
+            self.branch(branch).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the uninitialized branches of `source`. The scan is incremental, so removing many
+    /// topics does not rescan the catalog for each.
+    fn uninitialized_branches_of(&self, source: TopicId) -> Vec<TopicId> {
+        let (next, bare) = &mut *self.uninitialized_branches.lock();
+        let view = self.deps.catalog.view();
+        let topic = |id: &TopicId| view.topic_by_id(*id).map(|(_, topic)| topic);
+        bare.extend(view.topics_from(std::mem::replace(next, view.next_topic())).map(|(id, _)| id));
+        bare.retain(|id| topic(id).is_some_and(|record| self.is_uninitialized_branch(record)));
+        let is_of_it = |id: &TopicId| {
+            topic(id).and_then(|record| record.branch_of.as_ref()).is_some_and(|of| of.id == source)
+        };
+        bare.iter().copied().filter(is_of_it).collect()
+    }
+
+    /// Initializes a branch's log with the messages that it shares with its source topic. Does
+    /// nothing for other topics, or if already done.
+    pub async fn branch(&self, id: TopicId) -> Result<(), Fault> {
+        let view = self.deps.catalog.view();
+        let Some((name, topic)) =
+            view.topic_by_id(id).filter(|(_, record)| self.is_uninitialized_branch(record))
+        else {
+            return Ok(());
+        };
+        let Some(catalog::Branch { source, id: from, end }) = topic.branch_of.clone() else {
+            return Ok(());
+        };
+        if view.topic_by_id(from).is_none() {
+            tracing::warn!(topic = %name, %source, "a topic was deleted while it was branched; what is left of it is shared");
+        }
+        let log = self.deps.store.topic(id, topic.epoch);
+        log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
+        let (deps, (tx, rx)) = (Arc::clone(&self.deps), oneshot::channel());
+        // Branching blocks on disk I/O.
+        let branch = move || {
+            let from = deps.store.topic(from, Epoch(0));
+            deps.store.branch(&from, &log, end, move |outcome| drop(tx.send(outcome)));
+        };
+        let branched = async {
+            let _ = tokio::task::spawn_blocking(branch).await;
+            rx.await
+        };
+        let unclear =
+            |_| Fault::retry(format!("topic `{name}` is still being branched; try again"));
+        let branched = timeout(CALL_TIMEOUT, branched).await.map_err(unclear)?;
+        branched.map_err(|_| Fault::retry("the log is closing; try again"))??;
+        Ok(())
+    }
+
+    /// Returns the named topic, creating it if it does not exist and a template matches its name.
+    ///
+    /// # Errors
+    /// As [`Topics::get`], or the catalog's error if creation is rejected.
+    pub async fn get_or_create_from_template(
+        &self,
+        name: &TopicName,
+    ) -> Result<TopicHandle, Fault> {
+        match self.get(name).await {
+            Err(fault) if fault.kind == FaultKind::NotFound && self.has_template(name) => {
+                self.get_or_create(name, Delivery::NonReliable).await
+            }
+            found => found,
+        }
+    }
+
+    fn has_template(&self, name: &TopicName) -> bool {
+        self.deps.catalog.view().template_for(name).is_some()
+    }
+
+    /// Returns the named topic, creating it if it does not exist. A matching template takes
+    /// precedence over `delivery`.
+    ///
+    /// # Errors
+    /// As [`Topics::get`], or the catalog's error if creation is rejected.
+    pub async fn get_or_create(
+        &self,
+        name: &TopicName,
+        delivery: Delivery,
+    ) -> Result<TopicHandle, Fault> {
+        match self.get(name).await {
+            Err(fault) if fault.kind == FaultKind::NotFound => {}
+            found => return found,
+        }
+        self.create(name, delivery, self.default_intent).await
+    }
+
+    /// Creates a topic on first use. Its settings come from a matching template, else from
+    /// `intent`, else from `delivery`.
+    pub async fn create(
+        &self,
+        name: &TopicName,
+        delivery: Delivery,
+        intent: Option<Intent>,
+    ) -> Result<TopicHandle, Fault> {
+        // A matching template permits creation even when `auto_create_topics` is off.
+        if !self.auto_create_topics && !self.has_template(name) {
+            return Err(Fault::not_found(format!(
+                "topic `{name}` not found, auto_create_topics is off, and no template matches it; \
+                 create it with `danube ctl topics create {name}`"
+            )));
+        }
+        let create = CreateTopic {
+            name: name.clone(),
+            partitions: None,
+            intent: None,
+            delivery,
+            schema_subject: None,
+            dead_letter_topic: None,
+            implicit: true,
+        };
+        let create = create.or_intent(&self.deps.catalog.view(), intent);
+        match self.deps.catalog.commit(create).await {
+            Ok(_) => tracing::info!(topic = %name, "created for its first use"),
+            // Either another producer created the topic first, or the name conflicts, in which case
+            // `get` fails.
+            Err(fault) if fault.kind == FaultKind::AlreadyExists => {
+                return self.get(name).await.map_err(|_| fault);
+            }
+            Err(fault) => return Err(fault),
+        }
+        self.get(name).await.map_err(retry_if_not_found)
+    }
+
+    /// Stops the topic's actor, if any, and waits for its last log write. Its consumers and
+    /// producers receive "close" at their next health check.
+    pub async fn drain(&self, id: TopicId, why: DrainReason) {
+        self.table.tell(id, LifecycleEvent::Drain(why)).await;
+    }
+
+    /// Like [`drain`](Self::drain), for a topic that has been reassigned to the broker `to`.
+    pub async fn assign(&self, id: TopicId, to: NodeId) {
+        self.table.tell(id, LifecycleEvent::Assigned(Some(to))).await;
+    }
+
+    /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
+    /// their metrics exist before any client connects.
+    pub async fn load_backlogged(self: &Arc<Topics>) {
+        let catalog = self.deps.catalog.view();
+        let node = self.deps.catalog.node();
+        for (index, (name, topic)) in catalog.topics().enumerate() {
+            if topic.owner == node {
+                schedules::follow(self, topic);
+            }
+            if topic.delivery == Delivery::Reliable
+                && topic.owner == node
+                && (self.is_uninitialized_branch(topic) || self.has_backlog(name, topic))
+            {
+                // Ignore errors: a deleted topic or a stopping broker needs no metrics.
+                if let Ok(Some(handle)) = self.get_by_id(topic.id).await {
+                    handle.log_grew();
+                }
+            }
+            if index % STARTUP_YIELD_INTERVAL == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+
+    /// Returns the topic's handle if it is loaded now.
+    pub fn if_loaded(&self, id: TopicId) -> Option<TopicHandle> {
+        self.table.serving(id)
+    }
+
+    /// Like [`if_loaded`](Self::if_loaded), but waits for a load in progress, which may be using an
+    /// older catalog snapshot.
+    pub(crate) async fn if_served(&self, id: TopicId) -> Option<TopicHandle> {
+        self.table.if_served(id).await
+    }
+
+    /// Returns the number of topics that are loaded, loading or unloading.
+    pub fn loaded_count(&self) -> usize {
+        self.table.len()
+    }
+
+    /// Stops every topic actor and rejects further loads.
+    pub async fn stop_all(&self) {
+        self.table.close().await;
+    }
+
+    /// Returns `true`, once, if the topic of the producer or consumer `id` has stopped, so that the
+    /// client must close.
+    pub fn take_closing(&self, id: u64) -> bool {
+        self.closing.lock().remove(id)
+    }
+
+    /// Cancels the pending "close" response for a consumer that has reattached.
+    pub(crate) fn not_closing(&self, consumer: ConsumerId) {
+        self.closing.lock().remove(consumer.0);
+    }
+
+    /// Returns whether a subscription of the topic has a backlog, or the topic is a non-empty
+    /// dead-letter topic.
+    pub fn has_backlog(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
+        let log = self.deps.store.topic(topic.id, topic.epoch);
+        let bounds = log.bounds();
+        let behind = |subscription: &catalog::Subscription| {
+            log.subscription(subscription.id, subscription.start).backlog(bounds.next) > 0
+        };
+        bounds.next > bounds.start
+            && (name.is_dead_letter() || topic.subscriptions.values().any(behind))
+    }
+
+    /// Returns the default start offset for a new subscription, or `None` if the topic is missing
+    /// or not reliable.
+    pub fn start(&self, name: &TopicName) -> Option<Offset> {
+        let view = self.deps.catalog.view();
+        let topic = view.topic(name).filter(|topic| topic.delivery == Delivery::Reliable)?;
+        let TopicBounds { start, next } = self.deps.store.topic(topic.id, topic.epoch).bounds();
+        Some(view.default_start_offset(name, topic, start..next))
+    }
+
+    /// Returns the log of a reliable topic that this broker owns.
+    ///
+    /// # Errors
+    /// `Precondition` if the topic is `NonReliable`; `Retry` if another broker owns it.
+    pub fn log_of(&self, name: &TopicName, topic: &catalog::Topic) -> Result<TopicLog, Fault> {
+        match topic.delivery {
+            Delivery::Reliable if topic.owner != self.deps.catalog.node() => Err(Fault::retry(
+                format!("broker {} serves topic `{name}`; try again", topic.owner),
+            )),
+            Delivery::Reliable => Ok(self.deps.store.topic(topic.id, topic.epoch)),
+            Delivery::NonReliable => Err(Fault::precondition(format!(
+                "topic `{name}` keeps no messages: it is NonReliable, so they go only to \
+                 connected consumers"
+            ))),
+        }
+    }
+
+    /// Wakes the dormant consumers of a topic that has moved to another broker.
+    pub fn notify_moved(&self, id: TopicId) {
+        self.dormant.wake(id);
+    }
+
+    /// Drops the in-memory state of a deleted topic and wakes its dormant consumers.
+    pub(crate) fn forget(&self, id: TopicId) {
+        self.volatile.lock().remove(&id);
+
+        self.dormant.wake(id);
+    }
+}
+
+/// Ids of producers and consumers whose next health check returns "close". When the set is full the
+/// oldest ids are dropped; those clients get "not found", which also ends their health checks.
+#[derive(Default)]
+struct ClosingClients {
+    ids: HashSet<u64>,
+    order: VecDeque<u64>,
+}
+
+impl ClosingClients {
+    fn add(&mut self, attached: AttachedClients) {
+        attached.consumers.into_iter().for_each(|ConsumerId(id)| self.insert(id));
+        attached.producers.into_iter().for_each(|ProducerId(id)| self.insert(id));
+    }
+
+    fn insert(&mut self, id: u64) {
+        if self.ids.insert(id) {
+            self.order.push_back(id);
+        }
+        while self.order.len() > CLOSING_LEN_MAX {
+            if let Some(oldest) = self.order.pop_front() {
+                self.ids.remove(&oldest);
+            }
+        }
+    }
+
+    fn remove(&mut self, id: u64) -> bool {
+        self.ids.remove(&id)
+    }
+}

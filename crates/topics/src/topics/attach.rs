@@ -1,0 +1,94 @@
+//! Attaches a consumer to a subscription, creating the subscription if needed. Used by both client
+//! protocols.
+//!
+//! Invariant: a new subscription, and a consumer that reconnects by id alone, is committed to the
+//! catalog before the client gets a response, so it survives a restart. Ephemeral reply
+//! subscriptions are never stored.
+
+use super::Topics;
+use crate::topic::{Subscribe, TopicHandle, ephemeral};
+use danube_catalog::change::{AttachConsumer, Change};
+use danube_core::{ConsumerId, Fault, Offset, SubscriptionType, TopicName};
+
+/// Maximum number of key filters per consumer.
+const FILTERS_MAX: usize = 256;
+/// Maximum length of one key filter, in bytes.
+const FILTER_LEN_MAX: usize = 1024;
+
+/// Validates the number and length of a consumer's key filters and returns them.
+///
+/// # Errors
+/// `Invalid`, naming the limit that was exceeded.
+pub fn key_filters(filters: Vec<String>) -> Result<Vec<String>, Fault> {
+    if filters.len() > FILTERS_MAX {
+        return Err(Fault::invalid(format!(
+            "{} key filters; at most {FILTERS_MAX} are allowed",
+            filters.len()
+        )));
+    }
+    match filters.iter().find(|filter| filter.len() > FILTER_LEN_MAX) {
+        Some(filter) => Err(Fault::invalid(format!(
+            "a key filter has {} bytes; at most {FILTER_LEN_MAX} are allowed",
+            filter.len()
+        ))),
+        None => Ok(filters),
+    }
+}
+
+impl Topics {
+    /// Attaches a consumer, creating the topic if a template matches its name. A new subscription
+    /// starts at `start`, or else at the topic's default start position.
+    ///
+    /// # Errors
+    /// `NotFound` if the topic does not exist, `Precondition` if another consumer conflicts with
+    /// this one, or the catalog's error.
+    pub async fn attach(
+        &self,
+        topic: &TopicName,
+        request: Subscribe,
+        start: Option<Offset>,
+    ) -> Result<(TopicHandle, ConsumerId), Fault> {
+        let handle = self.get_or_create_from_template(topic).await?;
+        if let Some(record) = ephemeral(handle.identity(), &request) {
+            let consumer = handle.attach(request, record).await?;
+            return Ok((handle, consumer));
+        }
+        let end = handle.admit(request.clone()).await?;
+        let view = self.deps.catalog.view();
+        // A Shared consumer that reconnects by name need not be stored, so it can join 10,000
+        // queues without a catalog change.
+        let is_kept = request.reconnects_by_id || request.kind != SubscriptionType::Shared;
+        let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
+        let is_recorded = view.topic(topic).is_some_and(|topic| match is_kept {
+            true => topic.knows_consumer(subscription, *kind, consumer, key_filters),
+            false => {
+                topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
+            }
+        });
+        if !is_recorded {
+            let change = Change::AttachConsumer(AttachConsumer {
+                topic: handle.identity().id,
+                subscription: request.subscription.clone(),
+                kind: request.kind,
+                start: start.or_else(|| self.start(topic)).unwrap_or(end),
+                consumer: request.consumer.clone(),
+                key_filters: request.key_filters.clone(),
+            });
+            self.deps.catalog.commit(change).await?;
+        }
+        let view = self.deps.catalog.view();
+        let record = view
+            .topic(topic)
+            .and_then(|topic| topic.subscriptions.get(&request.subscription))
+            .cloned()
+            .ok_or_else(|| {
+                Fault::retry(format!(
+                    "subscription `{}` of `{topic}` was removed meanwhile; subscribe again",
+                    request.subscription
+                ))
+            })?;
+        let consumer = handle.attach(request, record).await?;
+        self.not_closing(consumer);
+        Ok((handle, consumer))
+    }
+}

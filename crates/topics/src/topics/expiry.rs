@@ -1,0 +1,174 @@
+//! Deletes topics that a template created, once they have been idle for the template's expiry time
+//! and have no pending messages.
+//!
+//! Idle time starts when the topic's actor ends. During the check the topic is held: requests wait,
+//! and then continue with the same topic or recreate it.
+//!
+//! Invariant: nothing can be published between the check and the deletion, and the catalog deletes
+//! a topic only in the state that was checked.
+
+use super::Topics;
+use danube_broker_telemetry::Clock;
+use danube_catalog as catalog;
+use danube_catalog::Catalog;
+use danube_catalog::change::{DeleteTopic, EXPIRE_TOPICS_MAX, ExpireTopics, Outcome, UnusedTopic};
+use danube_core::ownership::DrainReason;
+use danube_core::{Fault, Tick, TopicName};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between expiry checks, and so the longest that a topic outlives its expiry time.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+impl Topics {
+    /// Starts the task that deletes expired topics. It ends when `self` is dropped.
+    pub fn start_expiring(self: &Arc<Topics>) {
+        let topics = Arc::downgrade(self);
+        tokio::spawn(async move {
+            while let Some(topics) = topics.upgrade() {
+                topics.expire(topics.deps.clock.now()).await;
+                drop(topics);
+                tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+            }
+        });
+    }
+
+    /// Deletes the idle topics whose expiry time has passed at `now`.
+    pub async fn expire(&self, now: Tick) {
+        self.follow_templates(now);
+        loop {
+            // Take half the limit, because each topic's dead-letter topic is deleted with it.
+            let due = self.unused.lock().take_due(now, EXPIRE_TOPICS_MAX / 2);
+            if due.is_empty() {
+                return;
+            }
+            self.remove_unused(now, &due).await;
+        }
+    }
+
+    /// Starts the idle timer for existing topics whose template has just gained an expiry time.
+    fn follow_templates(&self, now: Tick) {
+        let mut unused = self.unused.lock();
+        let view = self.deps.catalog.view();
+        let timed = view.templates().filter_map(|(pattern, template)| {
+            Some((pattern.clone(), template.expires_after_idle_ms?))
+        });
+        let new = unused.set_timeouts(timed.collect());
+        if new.is_empty() {
+            return;
+        }
+        for (name, topic) in view.topics() {
+            if let Some(template) = topic.template.as_ref().filter(|made| new.contains(made)) {
+                unused.mark_idle(now, template, name);
+            }
+        }
+    }
+
+    /// Deletes those topics in `due` that are unused and have no pending messages.
+    async fn remove_unused(&self, now: Tick, due: &[TopicName]) {
+        let view = self.deps.catalog.view();
+        let mut held = HeldTopics { topics: self, unused: Vec::new() };
+        let due = due.iter().filter(|name| view.expires_after_idle_ms(name).is_some());
+        let with_dead_letter_topics =
+            due.flat_map(|name| [Some(name.clone()), name.dead_letter().ok()]);
+        for name in with_dead_letter_topics.flatten() {
+            held.add(UnusedTopic::of(&view, &name));
+        }
+        let is_finished = |topic: &&UnusedTopic| self.is_finished(&view, &topic.name);
+        let finished: Vec<_> = held.unused.iter().filter(is_finished).cloned().collect();
+        if !finished.is_empty() {
+            match self.deps.catalog.commit(ExpireTopics { topics: finished }).await {
+                Ok(Outcome::TopicDeleted { deleted }) => {
+                    for topic in deleted {
+                        tracing::info!(topic = %topic.name, "expired: unused for its time, and finished");
+                    }
+                }
+                Ok(_) => {}
+                Err(fault) => tracing::warn!(%fault, "cannot delete expired topics yet"),
+            }
+        }
+        // Restart the idle timer of the topics that were not deleted.
+        let view = self.deps.catalog.view();
+        let mut unused = self.unused.lock();
+        for topic in &held.unused {
+            if let Some(template) = view.source_template(&topic.name) {
+                unused.mark_idle(now, template, &topic.name);
+            }
+        }
+    }
+
+    /// Deletes a topic on behalf of the principal `by` if it has no messages, subscriptions or
+    /// clients. Returns whether it was deleted.
+    ///
+    /// # Errors
+    /// The catalog's error if the deletion is rejected.
+    pub async fn remove_if_empty(&self, name: &TopicName, by: String) -> Result<bool, Fault> {
+        let view = self.deps.catalog.view();
+        let Some(topic) = view.topic(name).filter(|topic| topic.subscriptions.is_empty()) else {
+            return Ok(false);
+        };
+        if !self.is_finished(&view, name) {
+            return Ok(false);
+        }
+        self.drain(topic.id, DrainReason::Unload).await;
+        let mut held = HeldTopics { topics: self, unused: Vec::new() };
+        held.add(UnusedTopic::of(&view, name));
+        // Check again, now that publishes are blocked.
+        let is_empty = !held.unused.is_empty() && self.is_finished(&view, name);
+        if is_empty {
+            let change = DeleteTopic { name: name.clone() };
+            self.deps.catalog.meta().propose_by(change, Clock::wall(), by).await?;
+        }
+        Ok(is_empty)
+    }
+
+    /// Returns whether the topic has no pending messages and no dormant consumer that named it.
+    /// Returns `false` if another broker owns any partition.
+    fn is_finished(&self, view: &Catalog, name: &TopicName) -> bool {
+        let partitions = view.partitions(name);
+        let mut partitions = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
+        partitions.all(|(name, topic)| {
+            topic.owner == self.deps.catalog.node()
+                && !view.awaits_recovery(topic.id)
+                && !self.has_named_dormant_consumer(topic.id)
+                && !self.has_backlog(name, topic)
+                && !self.has_messages_without_subscription(topic)
+        })
+    }
+
+    /// Returns whether the topic has messages but no subscription.
+    fn has_messages_without_subscription(&self, topic: &catalog::Topic) -> bool {
+        let bounds = self.deps.store.topic(topic.id, topic.epoch).bounds();
+        topic.subscriptions.is_empty() && bounds.next > bounds.start
+    }
+}
+
+/// Guard that keeps unused topics from being loaded until it is dropped.
+struct HeldTopics<'a> {
+    topics: &'a Topics,
+    unused: Vec<UnusedTopic>,
+}
+
+impl HeldTopics<'_> {
+    /// Holds a topic if it exists and is not in use. A topic in use becomes an expiry candidate
+    /// again when its actor ends.
+    fn add(&mut self, topic: UnusedTopic) {
+        let mut partitions = topic.partitions.iter();
+        let is_unused = partitions.all(|partition| self.topics.table.hold(partition.topic));
+        if is_unused && !topic.partitions.is_empty() {
+            self.unused.push(topic);
+        } else {
+            self.release(&topic);
+        }
+    }
+
+    fn release(&self, topic: &UnusedTopic) {
+        topic.partitions.iter().for_each(|partition| self.topics.table.release(partition.topic));
+    }
+}
+
+impl Drop for HeldTopics<'_> {
+    fn drop(&mut self) {
+        self.unused.iter().for_each(|topic| self.release(topic));
+    }
+}
