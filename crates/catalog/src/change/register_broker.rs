@@ -23,7 +23,7 @@ pub(super) const OUTCOMES: &[&str] =
 /// let register = RegisterBroker { at, level: LEVEL, drained: false };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(register.into(), WallMs(5)).from_node(NodeId(7)))?;
-/// assert!(catalog.broker(NodeId(7)).is_some_and(|broker| broker.takes_topics()));
+/// assert!(catalog.broker(NodeId(7)).is_some_and(|broker| broker.accepts_topics()));
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
