@@ -1,0 +1,221 @@
+//! Routes a unary call to the broker that owns its topic, and retries it while the owner changes.
+
+use super::{
+    Gateway, OWNER_WAIT_TIMEOUT, ResponseFuture, SavedRequest, TopicRoute, is_retryable,
+    owner_changed, wait_for_retry,
+};
+use bytes::Bytes;
+use danube_broker_access::guard::{self, Names};
+use danube_catalog::Catalog;
+use danube_catalog::access::{Access, Resource};
+use danube_core::{NodeId, TopicName};
+use danube_wire::peer::{not_here, was_handed_on};
+use danube_wire::unary::{Message, Outgoing, decode};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::marker::PhantomData;
+use tokio::time::Instant;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
+
+/// Methods that only need the catalog, so any broker handles them without forwarding.
+const CATALOG_METHODS: [&str; 4] = [
+    "/danube.Discovery/TopicPartitions",
+    "/danube_admin.TopicAdmin/CreateTopic",
+    "/danube_admin.TopicAdmin/CreatePartitionedTopic",
+    "/danube.control.v1.Control/CreateTopic",
+];
+/// The call that moves its topic to another broker.
+const UNLOAD_TOPIC: &str = "/danube_admin.TopicAdmin/UnloadTopic";
+
+/// A type-erased client call that can be retried, locally or on another broker.
+trait RoutableCall: Send + Sync {
+    /// Returns the topic whose owner must handle the call.
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName>;
+    /// Returns the topic against which the call is authorized.
+    fn authorization_topic(&self, view: &Catalog) -> Option<TopicName>;
+    /// Returns the request's headers and extensions.
+    fn request_parts(&self) -> (&MetadataMap, &Extensions);
+    /// Builds a copy of the request to send to another broker.
+    fn forwarded(&self) -> Request<Box<dyn Outgoing>>;
+    /// Runs the local handler and stores its response.
+    fn handle_locally(&self) -> BoxFuture<'_, Result<(), Status>>;
+}
+
+/// A saved request, its local handler, and a slot for the handler's response.
+struct LocalCall<'a, R, H, T> {
+    saved: SavedRequest<R>,
+    handler: H,
+    /// Ties the lifetime of the handler's future to the gateway.
+    gateway: PhantomData<&'a Gateway>,
+    response: Mutex<Option<Response<T>>>,
+}
+
+impl<'a, R, H, T> RoutableCall for LocalCall<'a, R, H, T>
+where
+    R: Names + Outgoing + Clone + 'static,
+    H: Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync,
+    T: Send,
+{
+    fn routing_topic(&self, view: &Catalog) -> Option<TopicName> {
+        guard::topic_of(&self.saved.message, view)
+    }
+
+    fn authorization_topic(&self, view: &Catalog) -> Option<TopicName> {
+        guard::topic_named(&self.saved.message, view)
+    }
+
+    fn request_parts(&self) -> (&MetadataMap, &Extensions) {
+        (&self.saved.metadata, &self.saved.extensions)
+    }
+
+    fn forwarded(&self) -> Request<Box<dyn Outgoing>> {
+        self.saved.forwarded()
+    }
+
+    fn handle_locally(&self) -> BoxFuture<'_, Result<(), Status>> {
+        let response = (self.handler)(self.saved.to_request());
+        Box::pin(async move {
+            *self.response.lock() = Some(response.await?);
+            Ok(())
+        })
+    }
+}
+
+/// Handles a call on the broker that owns its topic: runs `handler` if that is this broker, and
+/// forwards the call otherwise.
+///
+/// # Errors
+/// The call's own error, or `Unavailable` if the topic has no reachable owner in time.
+pub fn serve<'a, R, T>(
+    gateway: &'a Gateway,
+    access: &'static Access,
+    request: Request<R>,
+    handler: impl Fn(Request<R>) -> ResponseFuture<'a, T> + Send + Sync + 'a,
+) -> ResponseFuture<'a, T>
+where
+    R: Names + Outgoing + Clone + 'static,
+    T: Message + Default + 'static,
+{
+    if !gateway.catalog.in_cluster() {
+        return handler(request);
+    }
+    if access.resource != Resource::Topic || CATALOG_METHODS.contains(&access.call) {
+        return handler(request);
+    }
+    let (metadata, extensions, message) = request.into_parts();
+    let saved = SavedRequest { metadata, extensions, message };
+    let call = LocalCall { saved, handler, gateway: PhantomData, response: Mutex::default() };
+    Box::pin(async move {
+        if let Some(response) = route(gateway, access, &call).await? {
+            let (metadata, bytes, extensions) = response.into_parts();
+            return Ok(Response::from_parts(metadata, decode(bytes)?, extensions));
+        }
+        call.response
+            .into_inner()
+            .ok_or_else(|| Status::internal("a forwarded call returned no response"))
+    })
+}
+
+/// Runs the routing and retry loop of [`serve`]. Returns the remote broker's response, or `None` if
+/// the call was handled locally.
+fn route<'a>(
+    gateway: &'a Gateway,
+    access: &'static Access,
+    call: &'a dyn RoutableCall,
+) -> BoxFuture<'a, Result<Option<Response<Bytes>>, Status>> {
+    Box::pin(async move {
+        let is_forwarded = was_handed_on(call.request_parts().0);
+        let (deadline, mut len) = (Instant::now() + OWNER_WAIT_TIMEOUT, None);
+        let (view, (metadata, extensions)) = (gateway.catalog.view(), call.request_parts());
+        if let Some(name) = call.routing_topic(&view).filter(|name| view.topic(name).is_none())
+            && guard::is_authenticated(&gateway.access, metadata, extensions)
+        {
+            gateway.catalog.catch_up_if_missing(&name).await;
+        }
+        drop(view);
+        loop {
+            let view = gateway.catalog.view();
+            let topic = call.routing_topic(&view);
+            let topic_route = match &topic {
+                Some(name) => TopicRoute::resolve(gateway, &view, name, access.call),
+                None => TopicRoute::Local,
+            };
+            // An unauthorized call goes to the local handler, which rejects it as if the topic did
+            // not exist. It never waits for an owner.
+            let is_authorized = |name: &TopicName| {
+                guard::may_forward(
+                    &gateway.access,
+                    &view,
+                    call.request_parts(),
+                    access.permission,
+                    name,
+                )
+            };
+            let topic = topic.filter(|_| {
+                topic_route == TopicRoute::Local
+                    || call.authorization_topic(&view).is_some_and(|name| is_authorized(&name))
+            });
+            drop(view);
+            let why = match (topic_route, topic) {
+                (TopicRoute::Local, topic) | (_, topic @ None) => {
+                    let mut status = match call.handle_locally().await {
+                        Ok(()) => return Ok(None),
+                        Err(status) if status.code() != Code::Unavailable => return Err(status),
+                        Err(status) => status,
+                    };
+                    let Some(name) = topic else { return Err(status) };
+                    let view = gateway.catalog.view();
+                    let is_local = TopicRoute::resolve(gateway, &view, &name, access.call)
+                        == TopicRoute::Local;
+                    let is_moving =
+                        view.topic(&name).is_some_and(|entry| entry.moving_to.is_some());
+                    // Mark the error as retryable, so that the forwarding broker waits for the
+                    // topic's next owner.
+                    let should_retry = !is_local || is_moving || gateway.stopping.is_cancelled();
+                    if is_forwarded && should_retry {
+                        not_here(status.metadata_mut());
+                    }
+                    if is_forwarded || (is_local && !is_moving) {
+                        return Err(status);
+                    }
+                    status.message().to_owned()
+                }
+                (_, Some(name)) if is_forwarded => {
+                    let mut status =
+                        Status::unavailable(format!("this broker does not serve `{name}`"));
+                    not_here(status.metadata_mut());
+                    return Err(status);
+                }
+                (TopicRoute::Remote(owner, url), Some(name)) => {
+                    let response = gateway.peers.forward(&url, access.call, call.forwarded());
+                    let response = tokio::select! {
+                        response = response => response,
+                        () = superseded(gateway, access, &name, owner) => continue,
+                    };
+                    match response {
+                        Ok(response) => return Ok(Some(response)),
+                        Err(status) if is_retryable(&status) => status.message().to_owned(),
+                        Err(status) => return Err(status),
+                    }
+                }
+                (TopicRoute::Unavailable(why), _) => why,
+            };
+            let len = *len.get_or_insert_with(|| call.forwarded().get_ref().encoded().len());
+            wait_for_retry(gateway, (deadline, len), &why).await?;
+        }
+    })
+}
+
+/// Waits until a call that was forwarded to `owner` is to be sent to another broker.
+async fn superseded(gateway: &Gateway, access: &Access, name: &TopicName, owner: NodeId) {
+    if access.call != UNLOAD_TOPIC {
+        return owner_changed(gateway, name, owner).await;
+    }
+    // `UnloadTopic` moves the topic itself. Resending it to each new owner would move the topic
+    // forever.
+    gateway
+        .catalog
+        .until(|view| view.broker(owner).is_none_or(|broker| broker.unreachable_since.is_some()))
+        .await;
+}
