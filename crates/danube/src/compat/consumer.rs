@@ -77,19 +77,19 @@ pub struct Consumer {
 impl Consumer {
     /// Subscribes to all current partitions of the topic. Fails if the topic does not exist.
     pub async fn subscribe(cluster: &Cluster, spec: ConsumerSpec) -> Result<Consumer, Failure> {
-        let doing =
+        let context =
             format!("cannot subscribe to topic `{}` as `{}`", spec.topic, spec.subscription);
         let topics = with_retries(|| cluster.partitions(&spec.topic)).await;
-        let topics = topics.map_err(|status| channel::failure(&doing, &status))?;
+        let topics = topics.map_err(|status| channel::failure(&context, &status))?;
         if topics.is_empty() {
             return Err(Failure::refused(format!("topic `{}` does not exist", spec.topic))
-                .help(format!("make it: danube ctl topics create {}", spec.topic)));
+                .help(format!("create it: danube ctl topics create {}", spec.topic)));
         }
         let (outgoing, incoming) = mpsc::channel(RECEIVE_BUFFER_MAX);
         let mut partitions = Vec::with_capacity(topics.len());
         for topic in topics {
             let attached = with_retries(|| Partition::attach(cluster, &topic, &spec)).await;
-            let attachment = attached.map_err(|status| channel::failure(&doing, &status))?;
+            let attachment = attached.map_err(|status| channel::failure(&context, &status))?;
             partitions.push(Arc::new(Partition {
                 cluster: cluster.clone(),
                 topic,
@@ -175,8 +175,8 @@ impl Partition {
             key_filters: spec.key_filters.clone(),
         };
         let mut client = ConsumerServiceClient::new(route.channel.clone());
-        let answer = call(client.subscribe(route.request(request))).await?;
-        Ok(Attachment { route, consumer_id: answer.consumer_id })
+        let response = call(client.subscribe(route.request(request))).await?;
+        Ok(Attachment { route, consumer_id: response.consumer_id })
     }
 
     fn attachment(&self) -> Attachment {
@@ -199,9 +199,9 @@ impl Partition {
             };
             failures += 1;
             if let Err(status) = self.reattach(status, failures).await {
-                let doing = format!("no more messages of topic `{}`", self.topic);
+                let context = format!("failed to receive from topic `{}`", self.topic);
                 // The send fails only if the consumer was dropped.
-                let _ = outgoing.send(Err(channel::failure(&doing, &status))).await;
+                let _ = outgoing.send(Err(channel::failure(&context, &status))).await;
                 return;
             }
         }

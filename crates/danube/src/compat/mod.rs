@@ -1,6 +1,9 @@
-//! A minimal client of the compatible API for this binary's commands.
+//! A minimal client of the compatible API, for `--wire compatible` and the demo.
 //!
-//! Like the upstream clients, it looks a topic up and attaches one producer or consumer per
+//! `danube-sdk` cannot replace it: the SDK speaks only the native protocol, which upstream brokers
+//! do not serve. New commands use the SDK.
+//!
+//! Like the upstream clients, this one looks a topic up and attaches one producer or consumer per
 //! partition. After `UNAVAILABLE` or a broken connection it reattaches with backoff, up to
 //! [`RETRIES_MAX`] times.
 

@@ -1,14 +1,11 @@
 //! A compatible API producer that routes messages to partitions by key or round-robin.
-//!
-//! Invariant: a key maps to the same partition as in the upstream clients: FNV-1a of the key modulo
-//! the partition count.
 
 use super::route::{Cluster, Route};
 use super::{RETRIES_MAX, backoff, with_retries};
 use crate::channel::{self, call};
 use crate::failure::Failure;
 use bytes::Bytes;
-use danube_core::ids::{FNV_OFFSET_BASIS, fnv1a_64};
+use danube_core::ids::partition_of;
 use danube_wire::proto::danube as proto;
 use proto::producer_service_client::ProducerServiceClient;
 use proto::schema_reference::VersionRef;
@@ -68,13 +65,13 @@ pub struct Producer {
 impl Producer {
     /// Attaches a producer to each partition in turn, creating missing ones.
     pub async fn create(cluster: &Cluster, spec: ProducerSpec) -> Result<Producer, Failure> {
-        let doing = format!("no producer on topic `{}`", spec.topic);
-        let targets = targets(cluster, &spec).await.map_err(|s| channel::failure(&doing, &s))?;
+        let context = format!("no producer on topic `{}`", spec.topic);
+        let targets = targets(cluster, &spec).await.map_err(|s| channel::failure(&context, &s))?;
         let mut partitions = Vec::with_capacity(targets.len());
         for (topic, name) in targets {
             let attach = || PartitionProducer::attach(cluster, &topic, &name, &spec);
             let attached = with_retries(attach).await;
-            partitions.push(attached.map_err(|status| channel::failure(&doing, &status))?);
+            partitions.push(attached.map_err(|status| channel::failure(&context, &status))?);
         }
         Ok(Producer { partitions, next_partition: 0 })
     }
@@ -98,13 +95,6 @@ impl Producer {
             channel::failure(&format!("message refused by topic `{}`", partition.topic), &status)
         })
     }
-}
-
-/// Returns the index of the partition for `key` among `count` partitions.
-fn partition_of(key: &str, count: usize) -> usize {
-    let count = u64::try_from(count).expect("a partition count fits");
-    let index = fnv1a_64(FNV_OFFSET_BASIS, key.as_bytes()) % count;
-    usize::try_from(index).expect("less than the count")
 }
 
 /// Returns the topic name and producer name for each partition.
@@ -159,14 +149,14 @@ impl PartitionProducer {
             dispatch_strategy: strategy.into(),
         };
         let mut client = ProducerServiceClient::new(route.channel.clone());
-        let answer = call(client.create_producer(route.request(request))).await?;
+        let response = call(client.create_producer(route.request(request))).await?;
         Ok(PartitionProducer {
             cluster: cluster.clone(),
             topic: topic.to_owned(),
             name: name.to_owned(),
             spec: spec.clone(),
             route,
-            producer_id: answer.producer_id,
+            producer_id: response.producer_id,
             requests: 0,
         })
     }
@@ -218,8 +208,8 @@ impl PartitionProducer {
             ..proto::StreamMessage::default()
         };
         let mut client = ProducerServiceClient::new(self.route.channel.clone());
-        let answer = call(client.send_message(self.route.request(request))).await?;
-        Ok(answer.request_id)
+        let response = call(client.send_message(self.route.request(request))).await?;
+        Ok(response.request_id)
     }
 }
 
@@ -227,18 +217,4 @@ impl PartitionProducer {
 pub fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The expected values follow from the FNV-1a test vectors `af63dc4c8601ec8c` and
-    /// `85944171f73967e8`.
-    #[test]
-    fn key_routing_matches_upstream_clients() {
-        assert_eq!(partition_of("a", 3), 1);
-        assert_eq!(partition_of("foobar", 7), 6);
-        assert_eq!(partition_of("anything", 1), 0);
-    }
 }

@@ -89,7 +89,10 @@ impl Cluster {
                     credentials: self.credentials.clone(),
                 };
                 broker.connect().await.map_err(|failure| {
-                    Status::unavailable(format!("{}, where the lookup sent us", failure.message))
+                    Status::unavailable(format!(
+                        "{} (the topic lookup returned this address)",
+                        failure.message
+                    ))
                 })?
             }
         };
