@@ -74,6 +74,8 @@ pub(crate) struct Parts {
     pub(crate) stopping: CancellationToken,
     rpc_deps: Arc<RpcDeps>,
     admin_deps: Arc<AdminDeps>,
+    inspector: Arc<Inspector>,
+    storage_checks: Arc<StorageChecks>,
     membership: Option<Membership>,
     tuner: Arc<LogTuner>,
 }
@@ -205,6 +207,17 @@ impl Parts {
             stopping: stopping.clone(),
             publish_memory,
         });
+        let inspector = Arc::new(Inspector {
+            catalog: catalog.clone(),
+            topics: topics.clone(),
+            peers: peers.clone(),
+        });
+        let storage_checks = Arc::new(StorageChecks::new(
+            catalog.clone(),
+            peers,
+            storage.clone(),
+            options.log_dir(),
+        ));
         let admin_deps = Arc::new(AdminDeps {
             catalog: catalog.clone(),
             topics: topics.clone(),
@@ -213,18 +226,9 @@ impl Parts {
             store: store.clone(),
             storage: storage.clone(),
             connections: connections.clone(),
-            inspector: Arc::new(Inspector {
-                catalog: catalog.clone(),
-                topics: topics.clone(),
-                peers: peers.clone(),
-            }),
+            inspector: inspector.clone(),
             load: load.clone(),
-            storage_checks: Arc::new(StorageChecks::new(
-                catalog.clone(),
-                peers,
-                storage.clone(),
-                options.log_dir(),
-            )),
+            storage_checks: storage_checks.clone(),
             status: status.clone(),
             logs: options.logs.clone(),
             clock,
@@ -266,6 +270,8 @@ impl Parts {
             stopping,
             rpc_deps,
             admin_deps,
+            inspector,
+            storage_checks,
             membership,
             tuner,
         };
@@ -340,8 +346,8 @@ impl Parts {
             topics: self.topics.clone(),
             transfers: self.transfers.clone(),
             load: self.load.clone(),
-            inspector: self.admin_deps.inspector.clone(),
-            storage_checks: self.admin_deps.storage_checks.clone(),
+            inspector: self.inspector.clone(),
+            storage_checks: self.storage_checks.clone(),
             clients: self.rpc(),
             stopping: self.stopping.clone(),
         };
