@@ -1,8 +1,8 @@
-//! Plays histories of the subscription engine until one breaks an invariant.
+//! Runs random histories against the delivery engine until one violates an invariant.
 //!
 //! `cargo run --release -p danube-sim --example subscriptions -- [SEED [HISTORIES [OPERATIONS]]]`;
-//! without HISTORIES it goes on until it is stopped. A failure prints its seed; the same seed with
-//! HISTORIES 1 and the same OPERATIONS plays it again.
+//! without HISTORIES it runs until it is stopped. A failure prints its seed. To reproduce it, pass
+//! that seed, 1 for HISTORIES and the same OPERATIONS.
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -13,15 +13,15 @@ fn main() -> ExitCode {
     let first = numbers.first().copied().unwrap_or(1);
     let histories = numbers.get(1).copied().unwrap_or(u64::MAX);
     let operations = numbers.get(2).map_or(2_000, |n| *n as u32);
-    let began = Instant::now();
-    let (mut steps, mut deliveries, mut restarts, mut read_again) = (0, 0, 0, 0);
+    let started = Instant::now();
+    let (mut steps, mut deliveries, mut restarts, mut refetched) = (0, 0, 0, 0);
     for seed in first..first.saturating_add(histories) {
         match danube_sim::run(seed, operations, None) {
             Ok(report) => {
                 steps += report.steps;
                 deliveries += report.deliveries;
                 restarts += report.restarts;
-                read_again += report.read_again;
+                refetched += report.refetched;
             }
             Err(failure) => {
                 eprintln!("{failure}");
@@ -29,10 +29,10 @@ fn main() -> ExitCode {
             }
         }
         if (seed - first + 1).is_multiple_of(1_000) || seed - first + 1 == histories {
-            let minutes = began.elapsed().as_secs_f64() / 60.0;
+            let minutes = started.elapsed().as_secs_f64() / 60.0;
             println!(
                 "{} histories, {steps} steps ({:.1} million a minute), {deliveries} deliveries, \
-                 {restarts} restarts, {read_again} read again",
+                 {restarts} restarts, {refetched} refetched",
                 seed - first + 1,
                 steps as f64 / minutes / 1e6
             );

@@ -1,54 +1,52 @@
-//! Development only: the subscription engine in a world of many consumers, crashes, clock jumps
-//! and changes of policy, all of it drawn from one seed.
+//! Deterministic simulation of the delivery engine, for development only. Consumer activity,
+//! crashes, clock jumps and policy changes are all generated from one seed.
 //!
-//! [`run`] takes a seed and a number of steps; what it finds it reports as a [`Failure`] that names
-//! the seed, the step and the invariant. The [`invariants`] are one per file. A [`Mutant`] plants
-//! a fault between engine and world, to show that the harness sees it.
+//! [`run`] executes one history and checks the [`invariants`] at every step. A [`Failure`] names
+//! the seed, the step and the violated invariant. A [`Mutant`] injects a bug to show that the
+//! checks detect it. The real log and the network are not involved.
 //!
-//! What this crate leaves to others: the log, the network, everything that ships.
-//!
-//! Law: the same seed gives the same history, step for step.
+//! Invariant: the same seed produces the same history, step for step.
 
-mod ahead;
-mod chance;
 pub mod invariants;
-mod ledger;
+mod model;
 mod mutant;
+mod prefetch;
+mod rng;
 mod workload;
 mod world;
 
-pub use ahead::Ahead;
-pub use ledger::{Holding, Ledger, Sight};
+pub use model::{InFlightDelivery, Model, Observation};
 pub use mutant::Mutant;
+pub use prefetch::PrefetchModel;
 
 use std::fmt;
 use workload::Workload;
 
-/// What a history came to.
+/// Statistics of a history that violated no invariant.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Report {
-    /// Steps of the engine.
+    /// Number of events that the engine processed.
     pub steps: u64,
-    /// Deliveries.
+    /// Number of deliveries, including redeliveries.
     pub deliveries: u64,
-    /// Restarts.
+    /// Number of simulated broker crashes.
     pub restarts: u64,
-    /// Messages read a second time.
-    pub read_again: u64,
+    /// Number of messages that the engine asked to read from the log again.
+    pub refetched: u64,
 }
 
-/// A broken invariant.
+/// An invariant violation, with the details needed to reproduce it.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// What to run again.
+    /// The seed that reproduces the violation.
     pub seed: u64,
-    /// After how many steps of the engine.
+    /// Number of engine steps up to the violation.
     pub step: u64,
-    /// Which invariant.
+    /// Name of the violated invariant.
     pub invariant: &'static str,
-    /// What was seen.
-    pub what: String,
-    /// The last events before it, oldest first.
+    /// Description of the violation.
+    pub detail: String,
+    /// The most recent events before the violation, oldest first.
     pub trace: Vec<String>,
 }
 
@@ -59,17 +57,17 @@ impl fmt::Display for Failure {
         }
         write!(
             f,
-            "seed {} breaks `{}` at step {}: {}",
-            self.seed, self.invariant, self.step, self.what
+            "seed {} violates `{}` at step {}: {}",
+            self.seed, self.invariant, self.step, self.detail
         )
     }
 }
 
-/// Plays the history of `seed`: about `operations` things that happen, then all faults end and
-/// everything must be finished.
+/// Runs `operations` random operations generated from `seed`, then stops injecting faults and
+/// checks that every message gets finished.
 ///
 /// # Errors
-/// [`Failure`] at the first broken invariant.
+/// Returns a [`Failure`] for the first invariant violation.
 pub fn run(seed: u64, operations: u32, mutant: Option<Mutant>) -> Result<Report, Failure> {
     Workload::new(seed, mutant).play(operations)
 }

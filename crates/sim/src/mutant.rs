@@ -1,45 +1,44 @@
-//! Planted faults: each changes what passes between the world and the engine, as a defect of the
-//! engine would. They prove that the harness sees such defects.
+//! Injected bugs, which prove that the invariants detect defects in the engine.
 //!
-//! Law: a mutant never tells the ledger; it lies to the engine, or in the engine's name.
+//! A mutant alters the engine's inputs or outputs. It never modifies the reference model directly.
 
-use crate::chance::Chance;
+use crate::rng::Rng;
 use danube_core::Offset;
 use danube_core::delivery::{EngineEffect, EngineEvent, ProgressStep};
 
-/// A fault.
+/// A simulated bug in the delivery engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// Some acks are answered and never taken.
+    /// Some acks are reported as applied but never reach the engine.
     LosesAcks,
     /// Some deliveries are made twice.
     RepeatsDeliveries,
-    /// Two deliveries of one step change places.
+    /// Two deliveries of one step are emitted in the wrong order.
     SwapsDeliveries,
-    /// Some finishes take in the message behind.
+    /// Some `Finished` records also cover the following offset.
     FinishesMore,
-    /// Some records are not made.
+    /// Some journal records are not written.
     LosesRecords,
-    /// Some attempts are one too high.
+    /// Some attempt numbers are one too high.
     CountsTwice,
-    /// A smaller window is not heard of.
+    /// Changes of the window size are ignored.
     IgnoresWindow,
-    /// Whoever speaks is heard.
-    HearsTheLost,
+    /// Acks are accepted even if they name a stale delivery attempt.
+    AcceptsStaleAcks,
     /// Some fetches are never made.
     ForgetsFetches,
-    /// Some timers do not ring.
+    /// Timer events never reach the engine.
     ForgetsTimers,
-    /// Bodies stay.
+    /// Cached message bodies are never released.
     KeepsBodies,
-    /// What a client has taken counts as seen.
-    BlamesTheUnseen,
-    /// Delayed messages take places of the window, as they once did.
+    /// Prefetched messages are treated as if the application had seen them.
+    IgnoresPrefetch,
+    /// Delayed messages count towards the window.
     DelaysFillTheWindow,
 }
 
 impl Mutant {
-    /// All of them.
+    /// Every mutant.
     pub const ALL: [Mutant; 13] = [
         Mutant::LosesAcks,
         Mutant::RepeatsDeliveries,
@@ -48,35 +47,35 @@ impl Mutant {
         Mutant::LosesRecords,
         Mutant::CountsTwice,
         Mutant::IgnoresWindow,
-        Mutant::HearsTheLost,
+        Mutant::AcceptsStaleAcks,
         Mutant::ForgetsFetches,
         Mutant::ForgetsTimers,
         Mutant::KeepsBodies,
-        Mutant::BlamesTheUnseen,
+        Mutant::IgnoresPrefetch,
         Mutant::DelaysFillTheWindow,
     ];
 
-    /// What the engine is told instead; `None` for nothing.
-    pub(crate) fn event(self, event: EngineEvent, chance: &mut Chance) -> Option<EngineEvent> {
+    /// Returns the event to pass to the engine instead of `event`, or `None` to drop it.
+    pub(crate) fn event(self, event: EngineEvent, rng: &mut Rng) -> Option<EngineEvent> {
         match (self, event) {
-            (Mutant::LosesAcks, EngineEvent::Acked { .. }) if chance.one_in(4) => None,
+            (Mutant::LosesAcks, EngineEvent::Acked { .. }) if rng.one_in(4) => None,
             (Mutant::IgnoresWindow, EngineEvent::WindowChanged(_)) => None,
-            (Mutant::BlamesTheUnseen, EngineEvent::ReadsAhead { .. }) => None,
+            (Mutant::IgnoresPrefetch, EngineEvent::ReadsAhead { .. }) => None,
             (Mutant::ForgetsTimers, EngineEvent::Deadline) => None,
-            (Mutant::HearsTheLost, EngineEvent::Acked { offset, .. }) => {
+            (Mutant::AcceptsStaleAcks, EngineEvent::Acked { offset, .. }) => {
                 Some(EngineEvent::Acked { offset, attempt: None })
             }
             (_, event) => Some(event),
         }
     }
 
-    /// What the engine seems to want instead.
-    pub(crate) fn effects(self, effects: &mut Vec<EngineEffect>, chance: &mut Chance) {
+    /// Alters the effects that the engine emitted in one step.
+    pub(crate) fn effects(self, effects: &mut Vec<EngineEffect>, rng: &mut Rng) {
         match self {
             Mutant::RepeatsDeliveries => {
                 let again =
                     effects.iter().rfind(|e| matches!(e, EngineEffect::Deliver { .. })).cloned();
-                if chance.one_in(8) {
+                if rng.one_in(8) {
                     effects.extend(again);
                 }
             }
@@ -84,42 +83,42 @@ impl Mutant {
             Mutant::FinishesMore => {
                 for effect in effects {
                     if let EngineEffect::Record(ProgressStep::Finished { end, .. }) = effect
-                        && chance.one_in(8)
+                        && rng.one_in(8)
                     {
                         *end = Offset(end.0 + 1);
                     }
                 }
             }
             Mutant::LosesRecords => {
-                effects.retain(|e| !matches!(e, EngineEffect::Record(_)) || !chance.one_in(8));
+                effects.retain(|e| !matches!(e, EngineEffect::Record(_)) || !rng.one_in(8));
             }
             Mutant::CountsTwice => {
                 for effect in effects {
                     if let EngineEffect::Deliver { attempt, .. } = effect
-                        && chance.one_in(8)
+                        && rng.one_in(8)
                     {
                         *attempt += 1;
                     }
                 }
             }
             Mutant::ForgetsFetches => {
-                effects.retain(|e| !matches!(e, EngineEffect::Fetch { .. }) || !chance.one_in(4));
+                effects.retain(|e| !matches!(e, EngineEffect::Fetch { .. }) || !rng.one_in(4));
             }
             Mutant::KeepsBodies => effects.retain(|e| !matches!(e, EngineEffect::Release { .. })),
             Mutant::LosesAcks
             | Mutant::IgnoresWindow
-            | Mutant::HearsTheLost
+            | Mutant::AcceptsStaleAcks
             | Mutant::ForgetsTimers
-            | Mutant::BlamesTheUnseen
+            | Mutant::IgnoresPrefetch
             | Mutant::DelaysFillTheWindow => {}
         }
     }
 }
 
 fn swap(effects: &mut [EngineEffect]) {
-    let mut places =
+    let mut indexes =
         (0..effects.len()).filter(|n| matches!(effects[*n], EngineEffect::Deliver { .. }));
-    if let (Some(first), Some(second)) = (places.next(), places.next()) {
+    if let (Some(first), Some(second)) = (indexes.next(), indexes.next()) {
         effects.swap(first, second);
     }
 }

@@ -1,11 +1,11 @@
-//! The driver's part: a log, streams, bodies, reads and copies under way, and the journal. It does
-//! what the engine says and shows everything to the invariants.
+//! The simulated driver of the engine: the log, the streams, the body cache, and pending reads and
+//! dead-letter writes. It performs the engine's effects and checks the invariants at every step.
 //!
-//! Law: it decides nothing; what happens next is the workload's choice.
+//! The workload chooses what happens next; this module only carries it out.
 
-use crate::chance::Chance;
 use crate::invariants;
-use crate::{Failure, Ledger, Mutant, Report, Sight};
+use crate::rng::Rng;
+use crate::{Failure, Model, Mutant, Observation, Report};
 use danube_core::delivery::{
     AttemptId, DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, EventOutcome,
     FetchedMessage, Progress,
@@ -14,13 +14,13 @@ use danube_core::{ConsumerId, Offset, Tick};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Events kept to tell how it came to a failure.
+/// Number of recent events kept for a failure report.
 const TRACE_LEN_MAX: usize = 30;
-/// Old deliveries that clients still speak of.
-const HANDS_LEN_MAX: usize = 64;
-/// How soon a read that failed is tried again.
+/// Number of recent deliveries that clients may still ack, nack or extend.
+const RECEIVED_LEN_MAX: usize = 64;
+/// Delay before the engine retries a failed log read.
 const READ_RETRY_MS: u64 = 1_000;
-/// Bytes of each body.
+/// Size of every message body, in bytes.
 const BODY_LEN: u32 = 100;
 
 /// An open stream.
@@ -30,129 +30,127 @@ pub(crate) struct Connection {
     pub queue: VecDeque<Entry>,
 }
 
-/// What lies in a stream's queue.
+/// A delivery in a stream's send queue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Entry {
     ticket: u64,
     offset: Offset,
     attempt: u32,
-    is_void: bool,
+    is_cancelled: bool,
 }
 
-/// Engine, driver and ledger.
+/// The engine under test, its simulated environment and the reference model.
 pub(crate) struct World {
     pub engine: DeliveryEngine,
-    pub ledger: Ledger,
+    pub model: Model,
     pub now: Tick,
     pub connections: BTreeMap<ConsumerId, Connection>,
-    /// What connections took: offset, and the claim that its client may make. A client that reads
-    /// ahead has a wire on which it cannot make any.
-    pub hands: VecDeque<(Offset, Option<AttemptId>)>,
-    /// Consumers whose clients read ahead of their applications.
-    pub ahead: BTreeSet<ConsumerId>,
+    /// Recent deliveries that reached a client: the offset, and the attempt ID that the client may
+    /// send back. The protocol of prefetching clients carries no attempt IDs.
+    pub received: VecDeque<(Offset, Option<AttemptId>)>,
+    /// Consumers whose client libraries prefetch messages.
+    pub prefetching: BTreeSet<ConsumerId>,
     pub bodies: BTreeSet<Offset>,
     pub fetch: Option<(Offset, u32)>,
     pub reads: Vec<(Offset, u32)>,
-    pub copies: BTreeSet<Offset>,
-    /// Until when a read that failed is not tried again.
+    pub dead_letters: BTreeSet<Offset>,
+    /// The time before which a failed log read is not retried.
     pub unreadable_until: Tick,
     pub report: Report,
-    pub chance: Chance,
+    pub rng: Rng,
     seed: u64,
     mutant: Option<Mutant>,
     trace: VecDeque<String>,
 }
 
 impl World {
-    pub fn new(
-        seed: u64,
-        mut config: EngineConfig,
-        chance: Chance,
-        mutant: Option<Mutant>,
-    ) -> World {
-        let ledger = Ledger::new(&config);
+    pub fn new(seed: u64, mut config: EngineConfig, rng: Rng, mutant: Option<Mutant>) -> World {
+        let model = Model::new(&config);
         if mutant == Some(Mutant::DelaysFillTheWindow) {
             config.delayed_max = 0;
         }
         World {
-            ledger,
+            model,
             engine: DeliveryEngine::new(config, Progress::default(), Offset(0)),
             now: Tick(0),
             connections: BTreeMap::new(),
-            hands: VecDeque::new(),
-            ahead: BTreeSet::new(),
+            received: VecDeque::new(),
+            prefetching: BTreeSet::new(),
             bodies: BTreeSet::new(),
             fetch: None,
             reads: Vec::new(),
-            copies: BTreeSet::new(),
+            dead_letters: BTreeSet::new(),
             unreadable_until: Tick(0),
             report: Report::default(),
-            chance,
+            rng,
             seed,
             mutant,
             trace: VecDeque::new(),
         }
     }
 
-    /// Tells the engine, does what it says, and lets the invariants look.
-    pub fn tell(&mut self, event: EngineEvent) -> Result<EventOutcome, Failure> {
+    /// Passes `event` to the engine, performs the resulting effects and checks the invariants.
+    pub fn send(&mut self, event: EngineEvent) -> Result<EventOutcome, Failure> {
         if self.trace.len() == TRACE_LEN_MAX {
             self.trace.pop_front();
         }
-        self.trace.push_back(format!("{} {}", self.now, shown(&event)));
+        self.trace.push_back(format!("{} {}", self.now, describe(&event)));
         self.report.steps += 1;
-        self.ledger.begin(&event);
+        self.model.begin(&event);
         let mut effects = Vec::new();
-        let told = match self.mutant {
-            Some(mutant) => mutant.event(event.clone(), &mut self.chance),
+        let input = match self.mutant {
+            Some(mutant) => mutant.event(event.clone(), &mut self.rng),
             None => Some(event.clone()),
         };
-        let answer = match told {
-            Some(told) => self.engine.step(self.now, told, &mut effects),
+        let outcome = match input {
+            Some(input) => self.engine.step(self.now, input, &mut effects),
             None => EventOutcome::Applied,
         };
         if let Some(mutant) = self.mutant {
-            mutant.effects(&mut effects, &mut self.chance);
+            mutant.effects(&mut effects, &mut self.rng);
         }
         for effect in &effects {
-            self.look(&Sight::Effect(effect))?;
-            self.ledger.note(effect);
+            self.check_invariants(&Observation::Effect(effect))?;
+            self.model.apply_effect(effect);
             self.perform(effect)?;
         }
-        self.ledger.end(&event, answer);
-        self.look(&Sight::Stepped {
+        self.model.end(&event, outcome);
+        self.check_invariants(&Observation::Stepped {
             event: &event,
-            answer,
+            outcome,
             effects: &effects,
             engine: &self.engine,
             now: self.now,
-            is_free: self.is_free(),
+            can_deliver: self.can_deliver(),
         })?;
-        Ok(answer)
+        Ok(outcome)
     }
 
-    fn is_free(&self) -> bool {
+    fn can_deliver(&self) -> bool {
         let mut open = self.connections.values();
-        let has_room = |open: &Connection| open.queue.len() < open.size;
+        let has_capacity = |open: &Connection| open.queue.len() < open.size;
         let is_reading = self.fetch.is_some() || !self.reads.is_empty();
-        open.len() > 0 && open.all(has_room) && !is_reading && self.unreadable_until <= self.now
+        open.len() > 0 && open.all(has_capacity) && !is_reading && self.unreadable_until <= self.now
     }
 
-    /// Lets the invariants look at the end of a history.
-    pub fn look_at_end(&self) -> Result<(), Failure> {
-        self.look(&Sight::Healed { engine: &self.engine, bodies: self.bodies.len() })
+    /// Checks the invariants at the end of a history.
+    pub fn check_final_state(&self) -> Result<(), Failure> {
+        self.check_invariants(&Observation::Recovered {
+            engine: &self.engine,
+            bodies: self.bodies.len(),
+        })
     }
 
-    fn look(&self, sight: &Sight<'_>) -> Result<(), Failure> {
+    fn check_invariants(&self, observation: &Observation<'_>) -> Result<(), Failure> {
         for (invariant, check) in invariants::ALL {
-            check(&self.ledger, sight).map_err(|what| self.failure(invariant, what))?;
+            check(&self.model, observation).map_err(|detail| self.failure(invariant, detail))?;
         }
         Ok(())
     }
 
-    fn failure(&self, invariant: &'static str, what: String) -> Failure {
+    fn failure(&self, invariant: &'static str, detail: String) -> Failure {
         let trace = self.trace.iter().cloned().collect();
-        Failure { seed: self.seed, step: self.report.steps, invariant, what, trace }
+        Failure { seed: self.seed, step: self.report.steps, invariant, detail, trace }
     }
 
     fn perform(&mut self, effect: &EngineEffect) -> Result<(), Failure> {
@@ -163,7 +161,7 @@ impl World {
                 }
             }
             EngineEffect::Refetch { from, max } => {
-                self.report.read_again += u64::from(*max);
+                self.report.refetched += u64::from(*max);
                 self.reads.push((*from, *max));
             }
             EngineEffect::Deliver { consumer, offset, attempt, ticket } => {
@@ -171,16 +169,18 @@ impl World {
                 self.report.deliveries += 1;
                 let connection = self.connections.get_mut(consumer);
                 let Some(open) = connection.filter(|open| open.queue.len() < open.size) else {
-                    return Err(self.failure("deliveries go where is room", format!("{effect:?}")));
+                    return Err(
+                        self.failure("deliveries fit the send queue", format!("{effect:?}"))
+                    );
                 };
                 let (ticket, offset, attempt) = (*ticket, *offset, *attempt);
-                open.queue.push_back(Entry { ticket, offset, attempt, is_void: false });
+                open.queue.push_back(Entry { ticket, offset, attempt, is_cancelled: false });
             }
             EngineEffect::CancelQueued { consumer, ticket } => {
                 let queue = self.connections.get_mut(consumer).map(|open| &mut open.queue);
                 let mut entries = queue.into_iter().flatten();
                 if let Some(entry) = entries.find(|entry| entry.ticket == *ticket) {
-                    entry.is_void = true;
+                    entry.is_cancelled = true;
                 }
             }
             EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
@@ -188,7 +188,7 @@ impl World {
             }
             EngineEffect::DeadLetter { offset, .. } => {
                 self.need_body(*offset)?;
-                self.copies.insert(*offset);
+                self.dead_letters.insert(*offset);
             }
             EngineEffect::Record(_) | EngineEffect::Note(_) | EngineEffect::Revoke { .. } => {}
         }
@@ -198,79 +198,84 @@ impl World {
     fn need_body(&self, offset: Offset) -> Result<(), Failure> {
         match self.bodies.contains(&offset) {
             true => Ok(()),
-            false => Err(self.failure("what is delivered has a body", format!("{offset}"))),
+            false => Err(self.failure("bodies are cached while needed", format!("{offset}"))),
         }
     }
 
     pub fn publish(&mut self, key: Option<u8>) -> Result<(), Failure> {
-        self.ledger.publish(key);
-        self.tell(EngineEvent::Tail { next: self.ledger.tail() })?;
+        self.model.publish(key);
+        self.send(EngineEvent::Tail { next: self.model.tail() })?;
         Ok(())
     }
 
     pub fn open(&mut self, consumer: ConsumerId, size: u32) -> Result<(), Failure> {
         let connection = Connection { size: size as usize, queue: VecDeque::new() };
         self.connections.insert(consumer, connection);
-        self.tell(EngineEvent::Opened { consumer, capacity: size })?;
-        if self.ahead.contains(&consumer) {
-            self.tell(EngineEvent::ReadsAhead { consumer })?;
+        self.send(EngineEvent::Opened { consumer, capacity: size })?;
+        if self.prefetching.contains(&consumer) {
+            self.send(EngineEvent::ReadsAhead { consumer })?;
         }
         Ok(())
     }
 
     pub fn close(&mut self, consumer: ConsumerId, clean: bool) -> Result<(), Failure> {
         self.connections.remove(&consumer);
-        self.tell(EngineEvent::Closed { consumer, clean })?;
+        self.send(EngineEvent::Closed { consumer, clean })?;
         Ok(())
     }
 
-    /// The connection takes messages; what is void it skips.
+    /// Sends up to `count` queued deliveries to the client, skipping cancelled ones.
     pub fn drain(&mut self, consumer: ConsumerId, count: usize) -> Result<(), Failure> {
         let Some(open) = self.connections.get_mut(&consumer) else { return Ok(()) };
         let count = count.min(open.queue.len());
-        let can_claim = !self.ahead.contains(&consumer);
-        for entry in open.queue.drain(..count).filter(|entry| !entry.is_void) {
-            let epoch = self.ledger.epoch;
-            let claim = AttemptId { number: entry.attempt, consumer, epoch };
-            self.hands.push_back((entry.offset, can_claim.then_some(claim)));
+        let sends_attempt_id = !self.prefetching.contains(&consumer);
+        for entry in open.queue.drain(..count).filter(|entry| !entry.is_cancelled) {
+            let epoch = self.model.epoch;
+            let attempt_id = AttemptId { number: entry.attempt, consumer, epoch };
+            self.received.push_back((entry.offset, sends_attempt_id.then_some(attempt_id)));
         }
-        while self.hands.len() > HANDS_LEN_MAX {
-            self.hands.pop_front();
+        while self.received.len() > RECEIVED_LEN_MAX {
+            self.received.pop_front();
         }
-        self.tell(EngineEvent::Drained { consumer, count: count as u32 })?;
+        self.send(EngineEvent::Drained { consumer, count: count as u32 })?;
         Ok(())
     }
 
-    pub fn answer_fetch(&mut self, fewer: u64, works: bool) -> Result<(), Failure> {
+    pub fn complete_fetch(&mut self, fewer: u64, succeeds: bool) -> Result<(), Failure> {
         let Some((from, max)) = self.fetch.take() else { return Ok(()) };
-        if !works {
+        if !succeeds {
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
-            self.tell(EngineEvent::FetchFailed)?;
+            self.send(EngineEvent::FetchFailed)?;
             return Ok(());
         }
         let (items, next) = self.read(from, max, fewer);
-        self.tell(EngineEvent::Fetched { items, next })?;
+        self.send(EngineEvent::Fetched { items, next })?;
         Ok(())
     }
 
-    pub fn answer_read(&mut self, place: usize, fewer: u64, works: bool) -> Result<(), Failure> {
-        if place >= self.reads.len() {
+    pub fn complete_refetch(
+        &mut self,
+        index: usize,
+        fewer: u64,
+        succeeds: bool,
+    ) -> Result<(), Failure> {
+        if index >= self.reads.len() {
             return Ok(());
         }
-        let (from, max) = self.reads.swap_remove(place);
-        if !works {
+        let (from, max) = self.reads.swap_remove(index);
+        if !succeeds {
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
-            self.tell(EngineEvent::RefetchFailed { from })?;
+            self.send(EngineEvent::RefetchFailed { from })?;
             return Ok(());
         }
         let (items, next) = self.read(from, max, fewer);
-        self.tell(EngineEvent::Refetched { from, items, next })?;
+        self.send(EngineEvent::Refetched { from, items, next })?;
         Ok(())
     }
 
-    pub fn answer_copy(&mut self, offset: Offset, works: bool) -> Result<(), Failure> {
-        if self.copies.remove(&offset) {
-            self.tell(match works {
+    pub fn complete_dead_letter(&mut self, offset: Offset, succeeds: bool) -> Result<(), Failure> {
+        if self.dead_letters.remove(&offset) {
+            self.send(match succeeds {
                 true => EngineEvent::DeadLettered { offset },
                 false => EngineEvent::DeadLetterFailed { offset, reason: "disk full".to_owned() },
             })?;
@@ -279,37 +284,37 @@ impl World {
     }
 
     pub fn seek(&mut self, to: Offset) -> Result<(), Failure> {
-        self.copies.clear();
-        self.tell(EngineEvent::Seek { to })?;
+        self.dead_letters.clear();
+        self.send(EngineEvent::Seek { to })?;
         Ok(())
     }
 
-    /// The broker dies; the last `lost` records did not reach the disk.
+    /// Simulates a broker crash and restart that loses the last `lost` journal records.
     pub fn restart(&mut self, lost: usize) {
         self.trace.push_back(format!("{} restart, {lost} records are lost", self.now));
         self.report.restarts += 1;
-        self.ledger.restart(self.ledger.journal.len().saturating_sub(lost));
+        self.model.restart(self.model.journal.len().saturating_sub(lost));
         self.connections.clear();
         self.bodies.clear();
         self.reads.clear();
-        self.copies.clear();
+        self.dead_letters.clear();
         self.fetch = None;
         let config = self.engine.config().clone();
-        let progress = self.ledger.progress.clone();
-        self.engine = DeliveryEngine::new(config, progress, self.ledger.tail());
+        let progress = self.model.progress.clone();
+        self.engine = DeliveryEngine::new(config, progress, self.model.tail());
     }
 
-    /// Moves the clock; timers ring where they are due, or late.
+    /// Advances the clock by `ms` and fires due timers: on time, or at the end if `is_late` is set.
     pub fn wait(&mut self, ms: u64, is_late: bool) -> Result<(), Failure> {
         let end = self.now.after_ms(ms);
         while let Some(at) = self.engine.next_deadline().filter(|at| *at <= end) {
             self.now = if is_late { end } else { self.now.max(at) };
-            self.tell(EngineEvent::Deadline)?;
+            self.send(EngineEvent::Deadline)?;
             if self.mutant == Some(Mutant::ForgetsTimers) {
                 break;
             }
             if self.engine.next_deadline().is_some_and(|next| next <= self.now) {
-                return Err(self.failure("liveness", "a timer that is due stays".to_owned()));
+                return Err(self.failure("liveness", "an expired timer remains".to_owned()));
             }
         }
         self.now = end;
@@ -317,15 +322,15 @@ impl World {
     }
 
     fn read(&mut self, from: Offset, max: u32, fewer: u64) -> (Vec<FetchedMessage>, Offset) {
-        let end = (from.0 + u64::from(max)).min(self.ledger.tail().0);
+        let end = (from.0 + u64::from(max)).min(self.model.tail().0);
         let end = end.saturating_sub(fewer).max(from.0);
         if end == from.0 {
-            // An answer that leads nowhere is a failed read.
+            // The engine treats a read that makes no progress as failed.
             self.unreadable_until = self.now.after_ms(READ_RETRY_MS);
         }
         let items: Vec<FetchedMessage> = (from.0..end)
             .filter_map(|offset| {
-                let key = self.ledger.log[offset as usize]?;
+                let key = self.model.log[offset as usize]?;
                 let key = Arc::from(format!("{}{}", char::from(b'a' + key % 3), key / 3));
                 Some(FetchedMessage { offset: Offset(offset), key, len: BODY_LEN, task: None })
             })
@@ -335,7 +340,7 @@ impl World {
     }
 }
 
-fn shown(event: &EngineEvent) -> String {
+fn describe(event: &EngineEvent) -> String {
     match event {
         EngineEvent::Fetched { items, next } => format!("Fetched {} up to {next}", items.len()),
         EngineEvent::Refetched { from, items, next } => {

@@ -1,23 +1,23 @@
-//! The cursor is where the records say, at the first unfinished message; and what the engine says
-//! of its progress is what a restart would find.
+//! The cursor never passes an unfinished message, and the engine's in-memory progress equals the
+//! progress that a restart would rebuild from the journal.
 
-use crate::{Ledger, Sight};
+use crate::{Model, Observation};
 use danube_core::Offset;
 
-/// See the module.
-pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Stepped { engine, .. } = sight else { return Ok(()) };
+/// Fails if, after a step, the cursor is too far ahead or the progress differs from the journal.
+pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String> {
+    let Observation::Stepped { engine, .. } = observation else { return Ok(()) };
     let cursor = engine.progress().cursor();
-    if let Some(first) = ledger.unfinished.first()
+    if let Some(first) = model.unfinished.first()
         && cursor > Offset(*first)
     {
         return Err(format!("the cursor is at {cursor}, and {first} is not finished"));
     }
-    if engine.progress() != &ledger.progress {
+    if engine.progress() != &model.progress {
         return Err(format!(
-            "the engine says {:?}, its records {:?}",
+            "the engine's progress is {:?}, but the journal gives {:?}",
             engine.progress(),
-            ledger.progress
+            model.progress
         ));
     }
     Ok(())

@@ -1,23 +1,23 @@
-//! It never stands still without a reason that somebody else has to remove, and once all faults
-//! have ended, everything gets finished.
+//! The engine waits only for external causes, and every message is finished once fault injection
+//! has stopped.
 
-use crate::{Ledger, Sight};
+use crate::{Model, Observation};
 use danube_core::delivery::WaitReason;
 
-/// See the module.
-pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    match sight {
-        Sight::Stepped { engine, now, .. } => {
+/// Fails if the engine stalls, or if messages are unfinished at the end of a history.
+pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String> {
+    match observation {
+        Observation::Stepped { engine, now, .. } => {
             match (engine.stall(*now), engine.wait_reason(*now)) {
                 (Some(WaitReason::Stalled), why) | (_, why @ WaitReason::Stalled) => {
-                    Err(format!("stalls: {why:?}"))
+                    Err(format!("the engine stalled: {why:?}"))
                 }
                 _ => Ok(()),
             }
         }
-        Sight::Healed { engine, .. } if !ledger.unfinished.is_empty() => {
+        Observation::Recovered { engine, .. } if !model.unfinished.is_empty() => {
             let why = engine.wait_reason(danube_core::Tick(u64::MAX));
-            Err(format!("{:?} are not finished: {why}", ledger.unfinished))
+            Err(format!("{:?} are not finished: {why}", model.unfinished))
         }
         _ => Ok(()),
     }

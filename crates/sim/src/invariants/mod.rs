@@ -1,39 +1,38 @@
-//! What must hold, whatever happens: one law per file, under one closed list.
+//! The invariants that the simulation checks, one per file.
 //!
-//! Each looks at a [`Sight`] with the [`Ledger`] as it was before, and says what is wrong.
-//!
-//! Law: an invariant that no planted fault breaks is decoration; see the harness's own tests.
+//! Each compares an [`Observation`] with the [`Model`] and describes any violation. Every invariant
+//! must detect at least one injected bug; `tests/it/mutants.rs` verifies that.
 
-mod acked_is_over;
-mod attempts_rise_by_one;
-mod bodies_are_there;
+mod attempt_numbers;
+mod bodies_released;
 mod cursor_never_skips;
-mod delays_hold_up_nobody;
+mod delays_do_not_block;
 mod key_order;
 mod liveness;
-mod lost_is_lost;
-mod nothing_forgotten;
+mod no_message_loss;
+mod no_redelivery_after_ack;
 mod one_holder;
-mod unseen_is_blameless;
+mod prefetch_is_not_an_attempt;
+mod stale_requests;
 mod window;
 
-use crate::{Ledger, Sight};
+use crate::{Model, Observation};
 
-/// An invariant: its name, and what judges a sight.
-pub type Invariant = (&'static str, fn(&Ledger, &Sight<'_>) -> Result<(), String>);
+/// An invariant's name and the function that checks it.
+pub type Invariant = (&'static str, fn(&Model, &Observation<'_>) -> Result<(), String>);
 
-/// All of them.
+/// Every invariant that the simulation checks.
 pub const ALL: &[Invariant] = &[
-    ("nothing acknowledged is delivered again", acked_is_over::check),
-    ("nothing unfinished is forgotten", nothing_forgotten::check),
+    ("no redelivery after an ack", no_redelivery_after_ack::check),
+    ("no message is lost", no_message_loss::check),
     ("per-key order", key_order::check),
     ("one holder per message", one_holder::check),
     ("the cursor never skips", cursor_never_skips::check),
-    ("attempts rise by one", attempts_rise_by_one::check),
+    ("attempts rise by one", attempt_numbers::check),
     ("the window is never exceeded", window::check),
-    ("what was lost stays lost", lost_is_lost::check),
-    ("nobody is blamed for what nobody saw", unseen_is_blameless::check),
-    ("what is delivered has a body", bodies_are_there::check),
-    ("delayed messages hold up nobody", delays_hold_up_nobody::check),
+    ("stale requests are rejected", stale_requests::check),
+    ("prefetching is not an attempt", prefetch_is_not_an_attempt::check),
+    ("bodies are cached while needed", bodies_released::check),
+    ("delayed messages do not block others", delays_do_not_block::check),
     ("liveness", liveness::check),
 ];

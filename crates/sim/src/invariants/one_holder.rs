@@ -1,19 +1,20 @@
-//! One holder per message; and in Exclusive and Failover, one consumer for all of them.
+//! A message is in flight to at most one consumer. In Exclusive and Failover subscriptions, all
+//! in-flight messages belong to the same consumer.
 
-use crate::{Ledger, Sight};
+use crate::{Model, Observation};
 use danube_core::SubscriptionType;
 use danube_core::delivery::EngineEffect;
 
-/// See the module.
-pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Effect(EngineEffect::Deliver { consumer, offset, .. }) = sight else {
+/// Fails if a message is delivered while in flight, or to a second active consumer.
+pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String> {
+    let Observation::Effect(EngineEffect::Deliver { consumer, offset, .. }) = observation else {
         return Ok(());
     };
-    if let Some(holding) = ledger.out.get(&offset.0) {
-        return Err(format!("offset {offset} is out already: {holding:?}"));
+    if let Some(held) = model.in_flight.get(&offset.0) {
+        return Err(format!("offset {offset} is already in flight: {holding:?}"));
     }
-    let is_single = matches!(ledger.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
-    match ledger.out.values().find(|holding| holding.consumer != *consumer) {
+    let is_single = matches!(model.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
+    match model.in_flight.values().find(|held| held.consumer != *consumer) {
         Some(other) if is_single => Err(format!("{consumer} and {} are active", other.consumer)),
         _ => Ok(()),
     }

@@ -1,14 +1,14 @@
-//! No more is out than the window allows, at the moment something goes out.
+//! A delivery never raises the number of in-flight messages above the window size.
 
-use crate::{Ledger, Sight};
+use crate::{Model, Observation};
 use danube_core::delivery::EngineEffect;
 
-/// See the module.
-pub fn check(ledger: &Ledger, sight: &Sight<'_>) -> Result<(), String> {
-    let Sight::Effect(EngineEffect::Deliver { .. }) = sight else { return Ok(()) };
-    let window_max = ledger.window_max.max(1) as usize;
-    match ledger.out.len() >= window_max {
-        true => Err(format!("{} are out, and {window_max} are allowed", ledger.out.len())),
+/// Fails if a message is delivered while the window is full.
+pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String> {
+    let Observation::Effect(EngineEffect::Deliver { .. }) = observation else { return Ok(()) };
+    let window_max = model.window_max.max(1) as usize;
+    match model.in_flight.len() >= window_max {
+        true => Err(format!("{} in flight, but the window is {window_max}", model.in_flight.len())),
         false => Ok(()),
     }
 }

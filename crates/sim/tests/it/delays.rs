@@ -1,5 +1,5 @@
-//! A work queue in which ten thousand jobs wait for another try in an hour goes on with new ones, and
-//! their bodies do not fill the memory, whatever becomes of them.
+//! Ten thousand messages that wait an hour for a retry neither block new messages nor fill memory
+//! with their bodies, whether they are later redelivered or dead-lettered.
 
 use danube_core::delivery::{
     DeliveryEngine, EngineConfig, EngineEffect, EngineEvent, FetchedMessage, Progress, WaitReason,
@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 const DELAYED: u64 = 10_000;
 const NEW: u64 = 1_000;
-/// For how many bodies there is room.
+/// Number of message bodies that fit in the engine's memory budget.
 const BODIES: u64 = 500;
-/// Most messages that the engine has read again at a time: 16 reads of 64.
-const READ_AGAIN: usize = 1_024;
+/// Maximum number of messages that the engine refetches at once: 16 reads of 64.
+const REFETCH_MAX: usize = 1_024;
 const HOUR_MS: u64 = 3_600_000;
 const CONSUMER: ConsumerId = ConsumerId(1);
 
@@ -28,37 +28,38 @@ fn policy(max_redelivery_count: u32) -> FailurePolicy {
     }
 }
 
-/// A log, bodies, and a consumer that nacks the first [`DELAYED`] messages once and acks the rest.
-struct Desk {
+/// An engine driver whose consumer nacks the first [`DELAYED`] messages once and acks the rest.
+struct Driver {
     engine: DeliveryEngine,
     now: Tick,
     tail: u64,
     bodies: BTreeSet<Offset>,
     bodies_max: usize,
-    /// Dead-letter copies under way.
-    copies: Vec<Offset>,
+    /// Offsets with a pending write to the dead-letter topic.
+    dead_letters: Vec<Offset>,
     acked: u64,
 }
 
-impl Desk {
-    fn new(kind: SubscriptionType) -> Desk {
+impl Driver {
+    fn new(kind: SubscriptionType) -> Driver {
         let config = EngineConfig {
             body_bytes_max: BODIES * 1_000,
             ..EngineConfig::new(kind, policy(5), 64)
         };
         let engine = DeliveryEngine::new(config, Progress::default(), Offset(0));
-        let (now, bodies, copies) = (Tick(0), BTreeSet::new(), Vec::new());
-        let mut desk = Desk { engine, now, tail: 0, bodies, bodies_max: 0, copies, acked: 0 };
-        desk.tell(EngineEvent::Opened { consumer: CONSUMER, capacity: 32 });
-        desk
+        let (now, bodies, dead_letters) = (Tick(0), BTreeSet::new(), Vec::new());
+        let mut driver =
+            Driver { engine, now, tail: 0, bodies, bodies_max: 0, dead_letters, acked: 0 };
+        driver.send(EngineEvent::Opened { consumer: CONSUMER, capacity: 32 });
+        driver
     }
 
     fn publish(&mut self, count: u64) {
         self.tail += count;
-        self.tell(EngineEvent::Tail { next: Offset(self.tail) });
+        self.send(EngineEvent::Tail { next: Offset(self.tail) });
     }
 
-    fn tell(&mut self, event: EngineEvent) {
+    fn send(&mut self, event: EngineEvent) {
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             let mut effects = Vec::new();
@@ -83,7 +84,7 @@ impl Desk {
                         });
                         events.push(EngineEvent::Drained { consumer, count: 1 });
                     }
-                    EngineEffect::DeadLetter { offset, .. } => self.copies.push(offset),
+                    EngineEffect::DeadLetter { offset, .. } => self.dead_letters.push(offset),
                     EngineEffect::Release { offset } | EngineEffect::Evict { offset } => {
                         assert!(self.bodies.remove(&offset));
                     }
@@ -110,46 +111,49 @@ impl Desk {
 }
 
 #[test]
-fn ten_thousand_delayed_messages_hold_up_nobody() {
+fn ten_thousand_delayed_messages_do_not_block_new_ones() {
     for kind in [
         SubscriptionType::Exclusive,
         SubscriptionType::Failover,
         SubscriptionType::Shared,
         SubscriptionType::KeyShared,
     ] {
-        let mut desk = Desk::new(kind);
-        desk.publish(DELAYED);
-        assert_eq!(desk.engine.stats(desk.now).waiting_redelivery, DELAYED, "{kind:?}");
-        assert!(desk.bodies.len() <= 64, "{kind:?}: {} bodies wait as well", desk.bodies.len());
-        desk.publish(NEW);
-        assert_eq!(desk.acked, NEW, "{kind:?}: new ones are held up");
+        let mut driver = Driver::new(kind);
+        driver.publish(DELAYED);
+        assert_eq!(driver.engine.stats(driver.now).waiting_redelivery, DELAYED, "{kind:?}");
+        assert!(driver.bodies.len() <= 64, "{kind:?}: {} bodies are cached", driver.bodies.len());
+        driver.publish(NEW);
+        assert_eq!(driver.acked, NEW, "{kind:?}: new messages are blocked");
         assert!(
-            matches!(desk.engine.wait_reason(desk.now), WaitReason::AwaitingRetry { .. }),
+            matches!(driver.engine.wait_reason(driver.now), WaitReason::AwaitingRetry { .. }),
             "{kind:?}"
         );
 
-        // All are due at the same moment, and read again as they can go.
-        desk.bodies_max = 0;
-        desk.now = desk.now.after_ms(HOUR_MS);
-        desk.tell(EngineEvent::Deadline);
+        // All retries become due at once, but bodies are refetched only as they can be delivered.
+        driver.bodies_max = 0;
+        driver.now = driver.now.after_ms(HOUR_MS);
+        driver.send(EngineEvent::Deadline);
         assert_eq!(
-            (desk.acked, desk.engine.wait_reason(desk.now)),
+            (driver.acked, driver.engine.wait_reason(driver.now)),
             (DELAYED + NEW, WaitReason::Drained)
         );
-        assert!(desk.bodies_max <= 64 + 2 * 64, "{kind:?}: {} bodies at once", desk.bodies_max);
+        assert!(driver.bodies_max <= 64 + 2 * 64, "{kind:?}: {} bodies at once", driver.bodies_max);
     }
 }
 
 #[test]
-fn ten_thousand_messages_condemned_at_once_are_copied_within_the_budget() {
-    let mut desk = Desk::new(SubscriptionType::Shared);
-    desk.publish(DELAYED);
-    desk.bodies_max = 0;
-    desk.tell(EngineEvent::PolicyChanged(policy(0)));
-    while let Some(offset) = desk.copies.pop() {
-        desk.tell(EngineEvent::DeadLettered { offset });
+fn dead_lettering_ten_thousand_messages_at_once_stays_within_the_memory_budget() {
+    let mut driver = Driver::new(SubscriptionType::Shared);
+    driver.publish(DELAYED);
+    driver.bodies_max = 0;
+    driver.send(EngineEvent::PolicyChanged(policy(0)));
+    while let Some(offset) = driver.dead_letters.pop() {
+        driver.send(EngineEvent::DeadLettered { offset });
     }
-    assert_eq!((desk.acked, desk.engine.wait_reason(desk.now)), (DELAYED, WaitReason::Drained));
-    let bodies_max = BODIES as usize + READ_AGAIN;
-    assert!(desk.bodies_max <= bodies_max, "{} bodies at once", desk.bodies_max);
+    assert_eq!(
+        (driver.acked, driver.engine.wait_reason(driver.now)),
+        (DELAYED, WaitReason::Drained)
+    );
+    let bodies_max = BODIES as usize + REFETCH_MAX;
+    assert!(driver.bodies_max <= bodies_max, "{} bodies at once", driver.bodies_max);
 }

@@ -1,12 +1,12 @@
-//! The subscription engine under random histories, the harness under planted faults, and the
-//! engine's weight.
+//! Tests of the delivery engine under random histories, of the invariants against injected bugs,
+//! and of the engine's memory use.
 //!
-//! Law: a failing seed is printed and plays again; see `examples/subscriptions.rs`.
+//! A failure prints its seed, which `examples/subscriptions.rs` can replay.
 
 mod delays;
+mod memory;
 mod mutants;
 mod seeds;
-mod weight;
 
 #[global_allocator]
 static HEAP: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;

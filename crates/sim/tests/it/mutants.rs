@@ -1,30 +1,30 @@
-//! The harness sees what it is there to see: every planted fault is found, by the invariant that
-//! is meant for it, and every invariant finds something.
+//! Tests of the simulation itself: every injected bug is detected by the intended invariant, and
+//! every invariant detects at least one bug.
 
 use danube_sim::{Mutant, run};
 use std::collections::BTreeSet;
 
 #[test]
-fn every_planted_fault_is_found() {
+fn every_injected_bug_is_detected() {
     for mutant in Mutant::ALL {
         let found: BTreeSet<&str> = (0..40)
             .filter_map(|seed| run(seed, 400, Some(mutant)).err())
             .map(|failure| failure.invariant)
             .collect();
-        let wanted = match mutant {
-            Mutant::LosesAcks => "nothing acknowledged is delivered again",
+        let expected = match mutant {
+            Mutant::LosesAcks => "no redelivery after an ack",
             Mutant::RepeatsDeliveries => "one holder per message",
             Mutant::SwapsDeliveries => "per-key order",
-            Mutant::FinishesMore => "nothing unfinished is forgotten",
+            Mutant::FinishesMore => "no message is lost",
             Mutant::LosesRecords => "the cursor never skips",
             Mutant::CountsTwice => "attempts rise by one",
             Mutant::IgnoresWindow => "the window is never exceeded",
-            Mutant::HearsTheLost => "what was lost stays lost",
+            Mutant::AcceptsStaleAcks => "stale requests are rejected",
             Mutant::ForgetsFetches | Mutant::ForgetsTimers => "liveness",
-            Mutant::BlamesTheUnseen => "nobody is blamed for what nobody saw",
-            Mutant::DelaysFillTheWindow => "delayed messages hold up nobody",
-            Mutant::KeepsBodies => "what is delivered has a body",
+            Mutant::IgnoresPrefetch => "prefetching is not an attempt",
+            Mutant::DelaysFillTheWindow => "delayed messages do not block others",
+            Mutant::KeepsBodies => "bodies are cached while needed",
         };
-        assert!(found.contains(wanted), "{mutant:?} breaks {found:?}, and should `{wanted}`");
+        assert!(found.contains(expected), "{mutant:?} violates {found:?}, expected `{expected}`");
     }
 }

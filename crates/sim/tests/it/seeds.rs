@@ -1,4 +1,4 @@
-//! A few fixed histories, and some that proptest draws.
+//! Runs the simulation with fixed seeds and with random ones from proptest.
 
 use proptest::prelude::*;
 
@@ -12,7 +12,7 @@ fn fixed_seeds_keep_every_invariant() {
 }
 
 #[test]
-fn a_seed_plays_the_same_history_again() {
+fn the_same_seed_reproduces_the_same_history() {
     let report = || format!("{:?}", danube_sim::run(7, 600, None));
     assert_eq!(report(), report());
 }
@@ -22,7 +22,7 @@ proptest! {
 
     #[test]
     fn any_seed_keeps_every_invariant(seed in any::<u64>(), operations in 0_u32..600) {
-        let played = danube_sim::run(seed, operations, None);
-        prop_assert!(played.is_ok(), "{}", played.err().map(|f| f.to_string()).unwrap_or_default());
+        let result = danube_sim::run(seed, operations, None);
+        prop_assert!(result.is_ok(), "{}", result.err().map(|f| f.to_string()).unwrap_or_default());
     }
 }

@@ -1,4 +1,4 @@
-//! Each thing that a queue can do, by itself and at the size that is promised.
+//! Tests of each task queue feature in isolation, at its documented scale.
 
 use super::{Driver, Held, LEASE_MS};
 use danube_core::delivery::{
@@ -16,7 +16,7 @@ impl Driver {
         self.delivered.pop_front().expect("a delivery")
     }
 
-    /// Acknowledges up to so many deliveries; their offsets.
+    /// Acknowledges up to `max` deliveries and returns their offsets.
     fn work(&mut self, max: usize) -> Vec<u64> {
         let one = || {
             self.delivered
@@ -26,7 +26,7 @@ impl Driver {
         std::iter::from_fn(one).take(max).map(|(offset, _)| offset.0).collect()
     }
 
-    /// The same; their keys in a row.
+    /// Acknowledges up to `max` deliveries and returns their keys, concatenated.
     fn keys(&mut self, max: usize) -> String {
         self.work(max).into_iter().map(|offset| &*self.log[offset as usize].0).collect()
     }
@@ -37,7 +37,7 @@ impl Driver {
 }
 
 #[test]
-fn a_task_of_twenty_minutes_runs_once_through_three_owners_that_die() {
+fn a_twenty_minute_task_runs_once_across_three_broker_restarts() {
     let mut queue = queue("");
     queue.join(1, 1);
     queue.publish("k", "", 1);
@@ -56,7 +56,7 @@ fn a_task_of_twenty_minutes_runs_once_through_three_owners_that_die() {
 }
 
 #[test]
-fn a_restart_does_not_lift_the_cap_of_a_lease() {
+fn a_restart_does_not_reset_the_total_lease_limit() {
     let mut queue = queue("lease_total_max=60s");
     queue.join(1, 1);
     queue.publish("k", "", 1);
@@ -66,7 +66,7 @@ fn a_restart_does_not_lift_the_cap_of_a_lease() {
 }
 
 #[test]
-fn what_never_reached_a_worker_goes_again_at_once_and_uncounted() {
+fn a_delivery_lost_in_transit_is_repeated_at_once_with_the_same_attempt_number() {
     let mut queue = queue("");
     queue.join(1, 2);
     queue.publish("k", "", 2);
@@ -74,32 +74,32 @@ fn what_never_reached_a_worker_goes_again_at_once_and_uncounted() {
     queue.restart(0);
     queue.join(1, 2);
     queue.extend(held, LEASE_MS);
-    queue.tell([EngineEvent::LeasesReclaimed { consumer: ConsumerId(1) }]);
+    queue.send([EngineEvent::LeasesReclaimed { consumer: ConsumerId(1) }]);
     let again = queue.next();
     assert_eq!((again.0, again.1.number, queue.delivered.len()), (lost.0, 1, 0));
     assert_eq!(
-        [lost, again, held].map(|it| queue.ack(it)),
+        [lost, again, held].map(|lease| queue.ack(lease)),
         [EventOutcome::Stale, EventOutcome::Applied, EventOutcome::Applied]
     );
 }
 
 #[test]
-fn a_client_that_is_no_worker_keeps_what_it_has_extended() {
+fn a_plain_consumer_keeps_extended_leases_across_a_restart() {
     let mut queue = queue("");
     let open = || [EngineEvent::Opened { consumer: ConsumerId(1), capacity: 9 }];
-    queue.tell(open());
+    queue.send(open());
     queue.publish("k", "", 2);
     queue.publish("k", "", 1);
     for (offset, by_ms) in [(2, 5_000), (1, 300_000)] {
         let report = Box::new(TaskHeartbeat { by_ms, ..TaskHeartbeat::default() });
-        queue.tell([EngineEvent::Reported { offset: Offset(offset), attempt: None, report }]);
+        queue.send([EngineEvent::Reported { offset: Offset(offset), attempt: None, report }]);
     }
     queue.delivered.clear();
     queue.restart(99_999);
-    queue.tell(open());
+    queue.send(open());
     assert_eq!(queue.work(9), [0]);
     queue.wait(16_000);
-    assert_eq!(queue.work(9), [2], "its holder had 15 s to ask for more");
+    assert_eq!(queue.work(9), [2], "the holder had 15 s to renew the lease");
     queue.wait(184_999);
     assert!(queue.work(9).is_empty());
     queue.wait(1);
@@ -107,18 +107,18 @@ fn a_client_that_is_no_worker_keeps_what_it_has_extended() {
 }
 
 #[test]
-fn g7_a_million_bulk_messages_hide_no_urgent_one() {
+fn an_urgent_message_overtakes_a_million_bulk_messages() {
     let mut queue = queue("");
     queue.publish("b", "", 1_000_000);
     queue.publish("u", "priority=urgent", 1);
     queue.join(1, 1);
     assert_eq!(queue.keys(3), "ubb");
     queue.publish("u", "priority=urgent", 1);
-    assert_eq!(queue.keys(3), "bub", "the first was out already");
+    assert_eq!(queue.keys(3), "bub", "the first was already in flight");
 }
 
 #[test]
-fn weighted_priorities_starve_nobody() {
+fn weighted_priorities_starve_no_level() {
     let mut queue = queue("priorities=weighted");
     for priority in ["bulk", "normal", "high", "urgent"] {
         queue.publish(&priority[..1], &format!("priority={priority}"), 100);
@@ -136,14 +136,14 @@ fn none_of_ten_thousand_keys_waits_more_than_two_rounds() {
     (1..KEYS).for_each(|key| queue.publish(&key.to_string(), "", 4));
     queue.join(1, 1);
     let round: BTreeSet<_> =
-        queue.work(KEYS).into_iter().map(|it| queue.log[it as usize].0.clone()).collect();
+        queue.work(KEYS).into_iter().map(|offset| queue.log[offset as usize].0.clone()).collect();
     assert_eq!(round.len(), KEYS);
     queue.publish("late", "", 1);
     assert!(queue.keys(2 * KEYS + 1).contains("late"));
 }
 
 #[test]
-fn keys_that_come_and_go_do_not_starve_one_that_stays() {
+fn short_lived_keys_do_not_starve_a_long_lived_key() {
     let mut queue = queue("concurrency_per_key=8");
     queue.publish("s", "", 100);
     queue.join(1, 1);
@@ -155,7 +155,7 @@ fn keys_that_come_and_go_do_not_starve_one_that_stays() {
 }
 
 #[test]
-fn shares_follow_weight_and_cost_and_the_word_of_the_topic_counts_first() {
+fn shares_follow_weight_and_cost_and_topic_weights_take_precedence() {
     let mut queue = queue("weights=g=3");
     queue.publish("g", "fairness-weight=100", 200);
     queue.publish("w", "fairness-weight=2", 200);
@@ -167,7 +167,7 @@ fn shares_follow_weight_and_cost_and_the_word_of_the_topic_counts_first() {
 }
 
 #[test]
-fn a_rate_holds_its_key_and_no_other_also_between_its_tasks() {
+fn a_rate_limit_affects_only_its_key_and_persists_while_the_key_is_idle() {
     let mut queue = queue("rate_per_key=2/10s");
     queue.join(1, 9);
     queue.publish("a", "", 2);
@@ -180,11 +180,11 @@ fn a_rate_holds_its_key_and_no_other_also_between_its_tasks() {
         queue.wait(ms);
         assert_eq!(queue.keys(9), keys);
     }
-    assert_eq!(queue.engine.next_deadline(), None, "a full bucket is forgotten");
+    assert_eq!(queue.engine.next_deadline(), None, "a full bucket needs no timer");
 }
 
 #[test]
-fn what_is_overdue_after_a_restart_comes_at_a_pace_and_holds_up_nothing() {
+fn overdue_tasks_are_paced_after_a_restart_and_do_not_block_others() {
     let mut queue = queue("overdue_per_second=10");
     queue.publish("o", "in=1000", 100);
     queue.publish("t", "in=60500", 1);
@@ -209,7 +209,7 @@ fn a_delay_follows_a_clock_that_is_set_back() {
 }
 
 #[test]
-fn of_one_job_the_first_the_latest_or_one_more_runs_also_over_a_restart() {
+fn each_dedup_keep_mode_holds_across_a_restart() {
     for (keep, runs) in [("first", &[][..]), ("latest", &[3]), ("once_more", &[1])] {
         let (mut queue, job) = (queue(""), format!("dedup-key=j dedup-keep={keep}"));
         queue.join(1, 9);
@@ -227,7 +227,7 @@ fn of_one_job_the_first_the_latest_or_one_more_runs_also_over_a_restart() {
 }
 
 #[test]
-fn the_window_of_a_job_ends_and_a_cancelled_one_has_none() {
+fn the_dedup_window_expires_and_does_not_apply_to_cancelled_tasks() {
     let mut queue = queue("dedup_window=10s");
     queue.join(1, 9);
     for (ms, runs) in [(0, 1), (9_999, 0), (1, 1)] {
@@ -244,7 +244,7 @@ fn the_window_of_a_job_ends_and_a_cancelled_one_has_none() {
 }
 
 #[test]
-fn keys_of_jobs_are_bounded() {
+fn the_number_of_dedup_keys_is_bounded() {
     let mut queue = queue("");
     (0..DEDUP_KEYS_MAX + 9).for_each(|job| queue.publish("k", &format!("dedup-key={job}"), 1));
     queue.join(1, 1);
@@ -252,7 +252,7 @@ fn keys_of_jobs_are_bounded() {
 }
 
 #[test]
-fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_is_refused() {
+fn a_parked_task_resumes_with_the_default_on_timeout_and_rejects_a_late_answer() {
     let mut queue = queue("");
     queue.join(1, 1);
     queue.publish("k", "", 2);
@@ -262,11 +262,11 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
         default: (*b"no").into(),
         ..ParkOptions::default()
     });
-    queue.tell([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
+    queue.send([EngineEvent::Parked { offset, attempt: Some(attempt), park }]);
     assert_eq!((queue.work(9), &*queue.why()), (vec![1], "offset 0 is parked until it is resumed"));
     queue.restart(3_600_000);
     assert_eq!(
-        queue.tell([EngineEvent::Resumed { offset, answer: (*b"yes").into() }]),
+        queue.send([EngineEvent::Resumed { offset, answer: (*b"yes").into() }]),
         EventOutcome::Stale
     );
     queue.join(1, 1);
@@ -275,9 +275,9 @@ fn a_parked_task_goes_on_with_the_default_when_its_time_is_up_and_a_late_answer_
 }
 
 impl Driver {
-    fn join_officially(&mut self, consumer: u64) {
+    fn join_prefetching(&mut self, consumer: u64) {
         let consumer = ConsumerId(consumer);
-        self.tell([
+        self.send([
             EngineEvent::UsesLeases,
             EngineEvent::Opened { consumer, capacity: 32 },
             EngineEvent::ReadsAhead { consumer },
@@ -286,20 +286,20 @@ impl Driver {
 }
 
 #[test]
-fn what_an_official_client_has_read_ahead_is_its_own_after_a_restart() {
+fn a_prefetching_client_keeps_its_deliveries_across_a_restart() {
     let mut queue = queue("");
-    queue.join_officially(1);
+    queue.join_prefetching(1);
     queue.publish("k", "", 5);
     assert_eq!(queue.delivered.drain(..).count(), 5);
     for offset in (0..5).map(Offset) {
         if offset.0 < 2 {
             queue.restart(LEASE_MS);
-            queue.join_officially(2);
-            queue.join_officially(1);
+            queue.join_prefetching(2);
+            queue.join_prefetching(1);
         }
         queue.wait(LEASE_MS - 1);
         assert_eq!(
-            queue.tell([EngineEvent::Acked { offset, attempt: None }]),
+            queue.send([EngineEvent::Acked { offset, attempt: None }]),
             EventOutcome::Applied
         );
     }
@@ -307,13 +307,13 @@ fn what_an_official_client_has_read_ahead_is_its_own_after_a_restart() {
 }
 
 #[test]
-fn what_never_reached_an_official_client_comes_again_after_one_timeout() {
+fn deliveries_that_never_reached_a_prefetching_client_are_repeated_after_one_timeout() {
     let mut queue = queue("");
-    queue.join_officially(1);
+    queue.join_prefetching(1);
     queue.publish("k", "", 3);
     queue.delivered.clear();
     queue.restart(0);
-    queue.join_officially(1);
+    queue.join_prefetching(1);
     queue.wait(LEASE_MS + super::RETRY_MS);
     let again: Vec<_> = queue.delivered.iter().map(|(offset, by)| (offset.0, by.number)).collect();
     assert_eq!(again, [(1, 1), (2, 1), (0, 2)]);

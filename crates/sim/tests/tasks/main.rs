@@ -1,7 +1,7 @@
-//! Tasks: the engine against a naive list in histories that shrink to a script, and each feature by itself.
+//! Task queue tests: random histories checked against a naive model, and each feature in isolation.
 //!
-//! Here is the driver that they share: a log in memory, a journal, and a clock that is moved. They are a program of their
-//! own because the other one weighs its heap.
+//! This file has their shared driver, with an in-memory log, a journal and a simulated clock. They
+//! are a separate test binary because the tests in `tests/it` measure the heap of their process.
 
 mod features;
 mod histories;
@@ -22,13 +22,13 @@ const LEASE_MS: u64 = 30_000;
 const RETRY_MS: u64 = 1_000;
 const ATTEMPTS_MAX: u32 = 4;
 
-/// A delivery, as its worker knows it.
+/// A delivery as its worker identifies it: the offset and the attempt ID.
 type Held = (Offset, AttemptId);
 
 struct Driver {
     config: EngineConfig,
     engine: DeliveryEngine,
-    /// The time of day; ticks count from `started`, as in a new process.
+    /// Wall-clock time in milliseconds. Engine ticks count from `started`, the last restart.
     wall: u64,
     started: u64,
     log: Vec<(Arc<str>, TaskOptions)>,
@@ -36,7 +36,7 @@ struct Driver {
     cancelled: BTreeSet<Arc<str>>,
     reorders: bool,
     bodies: BTreeSet<Offset>,
-    /// The disk does not answer for now.
+    /// While set, log reads stay pending.
     is_slow: bool,
     reads: VecDeque<EngineEffect>,
     delivered: VecDeque<Held>,
@@ -44,7 +44,7 @@ struct Driver {
 }
 
 impl Driver {
-    /// `settings` are those of a queue, as `name=value …`.
+    /// Creates a driver whose queue policy is given by `settings`, a list of `name=value` pairs.
     fn new(kind: SubscriptionType, settings: &str) -> Driver {
         let mut queue = QueuePolicy::default();
         pairs(settings).for_each(|(name, value)| queue.set(name, value).expect("a setting"));
@@ -56,7 +56,7 @@ impl Driver {
             poison_policy: PoisonPolicy::Drop,
             ..FailurePolicy::default()
         };
-        // Room for a few bodies, so that most are read twice.
+        // The memory budget fits only a few bodies, so most messages have to be refetched.
         let config = EngineConfig {
             queue: queue.into(),
             records_end_reasons: true,
@@ -86,19 +86,20 @@ impl Driver {
         Tick(self.wall - self.started)
     }
 
-    /// The owner dies, and after a while another goes on from a copy of its state.
+    /// Simulates a broker crash and, `outage_ms` later, recovery from a checkpoint of the journal.
     fn restart(&mut self, outage_ms: u64) {
-        assert_eq!(&self.journal, self.engine.progress(), "the journal says what the engine says");
+        assert_eq!(&self.journal, self.engine.progress(), "the journal must match the engine");
         let mut copy = Progress::default();
         self.journal.snapshot_steps().iter().for_each(|step| copy.apply(step));
-        assert_eq!(copy, self.journal, "a checkpoint has it all");
+        assert_eq!(copy, self.journal, "a checkpoint must preserve all progress");
         self.wall += outage_ms + 1;
         (self.started, self.bodies, self.reads) = (self.wall, BTreeSet::new(), VecDeque::new());
         self.engine = DeliveryEngine::new(self.config.clone(), copy, Offset(self.log.len() as u64));
-        self.tell(self.reorders.then_some(EngineEvent::Reorders));
+        self.send(self.reorders.then_some(EngineEvent::Reorders));
     }
 
-    /// `attributes` are `name=value …` without their prefix; `in` is a delay.
+    /// Publishes `times` identical tasks. `attributes` lists `name=value` pairs without the
+    /// attribute prefix; `in=N` delays delivery by N milliseconds.
     fn publish(&mut self, key: &str, attributes: &str, times: usize) {
         let mut task = TaskOptions { published: WallMs(self.wall), ..TaskOptions::default() };
         for (name, value) in pairs(attributes) {
@@ -112,43 +113,43 @@ impl Driver {
             read.expect("an attribute");
         }
         if task.reorders && !std::mem::replace(&mut self.reorders, true) {
-            self.tell([EngineEvent::Reorders]);
+            self.send([EngineEvent::Reorders]);
         }
         self.log.extend(std::iter::repeat_n((key.into(), task), times));
-        self.tell([EngineEvent::Tail { next: Offset(self.log.len() as u64) }]);
+        self.send([EngineEvent::Tail { next: Offset(self.log.len() as u64) }]);
     }
 
     fn join(&mut self, worker: u64, concurrency: u32) {
         let consumer = ConsumerId(worker);
-        self.tell([
+        self.send([
             EngineEvent::Opened { consumer, capacity: 1_024 },
             EngineEvent::WorkerOpened { consumer, concurrency },
         ]);
     }
 
     fn ack(&mut self, (offset, attempt): Held) -> EventOutcome {
-        self.tell([EngineEvent::Acked { offset, attempt: Some(attempt) }])
+        self.send([EngineEvent::Acked { offset, attempt: Some(attempt) }])
     }
 
     fn extend(&mut self, (offset, attempt): Held, by_ms: u64) -> EventOutcome {
-        self.tell([EngineEvent::Extended { offset, attempt: Some(attempt), by_ms }])
+        self.send([EngineEvent::Extended { offset, attempt: Some(attempt), by_ms }])
     }
 
     fn cancel(&mut self, root: &str) {
         self.cancelled.insert(root.into());
-        self.tell([EngineEvent::Cancelled { root: root.into(), offset: None }]);
+        self.send([EngineEvent::Cancelled { root: root.into(), offset: None }]);
     }
 
-    /// Moves the clock to the next timer, or to `end`; whether it was a timer.
+    /// Advances the clock to the next timer or to `end`. Returns whether a timer fired.
     fn tick(&mut self, end: u64) -> bool {
         let next =
             self.engine.next_deadline().map(|at| at.0 + self.started).filter(|at| *at <= end);
         self.wall = next.unwrap_or(end).max(self.wall);
         if next.is_some() {
-            self.tell([EngineEvent::Deadline]);
+            self.send([EngineEvent::Deadline]);
             assert!(
                 self.engine.next_deadline().is_none_or(|at| self.now() < at),
-                "a timer that is due stays"
+                "an expired timer remains"
             );
         }
         next.is_some()
@@ -159,8 +160,8 @@ impl Driver {
         while self.tick(end) {}
     }
 
-    /// One step, and all that follow from it.
-    fn tell(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> EventOutcome {
+    /// Passes `events` to the engine, then completes pending log reads unless the disk is slow.
+    fn send(&mut self, events: impl IntoIterator<Item = EngineEvent>) -> EventOutcome {
         let answer = self.step(events.into_iter().collect());
         while let Some(read) = self.reads.pop_front_if(|_| !self.is_slow) {
             let (EngineEffect::Fetch { from, max } | EngineEffect::Refetch { from, max }) = read
@@ -188,12 +189,13 @@ impl Driver {
     fn step(&mut self, events: Vec<EngineEvent>) -> EventOutcome {
         let (mut answer, mut effects, mut taken) = (EventOutcome::Applied, Vec::new(), Vec::new());
         self.engine.set_clock(self.now(), WallMs(self.wall));
-        self.engine.step_all(self.now(), events, |it| answer = it, &mut effects);
+        self.engine.step_all(self.now(), events, |outcome| answer = outcome, &mut effects);
         for effect in effects {
             match effect {
                 EngineEffect::Deliver { consumer, offset, attempt: number, .. } => {
-                    assert!(self.bodies.contains(&offset), "what is delivered has a body");
-                    let epoch = self.journal.tasks().leases.get(&offset).map_or(0, |it| it.epoch);
+                    assert!(self.bodies.contains(&offset), "bodies are cached while needed");
+                    let epoch =
+                        self.journal.tasks().leases.get(&offset).map_or(0, |lease| lease.epoch);
                     self.delivered.push_back((offset, AttemptId { number, consumer, epoch }));
                     taken.push(EngineEvent::Drained { consumer, count: 1 });
                 }

@@ -1,6 +1,6 @@
-//! What a subscription weighs: bytes on the heap per message, counted by the allocator.
+//! Heap use of a subscription per message, as counted by the allocator.
 //!
-//! The counter is the whole process's; what the tests beside this one hold is nothing against a
+//! The counter covers the whole process, but concurrent tests allocate little compared with a
 //! million messages.
 
 use super::HEAP;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 const MILLION: u64 = 1_000_000;
 
-/// An engine that has taken in everything, with as much as its window out and drained.
+/// Builds an engine that has fetched all `total` messages and delivered as many as it can.
 fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) -> DeliveryEngine {
     let config = EngineConfig {
         lookahead_max: u32::MAX,
@@ -21,7 +21,7 @@ fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) 
         ..EngineConfig::new(kind, FailurePolicy::default(), window_max)
     };
     let mut engine = DeliveryEngine::new(config, Progress::default(), Offset(total));
-    // The first messages may have been out when the broker died; a seek lays that suspicion.
+    // A new engine assumes that the first messages were in flight in a crash. A seek resets that.
     let mut effects = Vec::new();
     engine.step(Tick(0), EngineEvent::Seek { to: Offset(0) }, &mut effects);
     let consumer = ConsumerId(1);
@@ -57,8 +57,8 @@ fn load(kind: SubscriptionType, window_max: u32, total: u64, keys: &[Arc<str>]) 
     engine
 }
 
-/// Bytes on the heap per message of what `build` makes.
-fn weigh<T>(messages: u64, build: impl FnOnce() -> T) -> (u64, T) {
+/// Calls `build` and returns the heap growth in bytes per message, along with the built value.
+fn measure_heap<T>(messages: u64, build: impl FnOnce() -> T) -> (u64, T) {
     let before = HEAP.current_usage();
     let built = build();
     let bytes = HEAP.current_usage().saturating_sub(before) as u64;
@@ -66,39 +66,39 @@ fn weigh<T>(messages: u64, build: impl FnOnce() -> T) -> (u64, T) {
 }
 
 #[test]
-fn a_message_that_is_not_settled_weighs_less_than_64_bytes() {
+fn an_unsettled_message_uses_less_than_64_bytes() {
     let keys: Vec<Arc<str>> = (0..10_000).map(|n| Arc::from(format!("key-{n}"))).collect();
     let window_max = MILLION as u32;
     let (bytes, mut engine) =
-        weigh(MILLION, || load(SubscriptionType::Shared, window_max, MILLION, &keys));
+        measure_heap(MILLION, || load(SubscriptionType::Shared, window_max, MILLION, &keys));
     println!("in flight, Shared: {bytes} bytes a message");
     assert_eq!(engine.stats(Tick(0)).in_flight, MILLION);
     assert!(bytes < 64, "{bytes} bytes for a message in flight");
 
-    // Every second one is acknowledged: half a million are out, as many are holes.
+    // Ack every second message, which leaves half a million separate acknowledged ranges.
     let mut effects = Vec::new();
     for offset in (1..MILLION).step_by(2) {
         let event = EngineEvent::Acked { offset: Offset(offset), attempt: None };
         engine.step(Tick(0), event, &mut effects);
         effects.clear();
     }
-    let (bytes, restarted) = weigh(MILLION / 2, || engine.progress().clone());
+    let (bytes, restarted) = measure_heap(MILLION / 2, || engine.progress().clone());
     println!("acknowledged out of order: {bytes} bytes a message");
     assert_eq!(restarted.finished_above_cursor().count() as u64, MILLION / 2);
-    assert!(bytes < 64, "{bytes} bytes for a hole");
+    assert!(bytes < 64, "{bytes} bytes for an out-of-order ack");
     drop((engine, restarted));
 
     let (bytes, engine) =
-        weigh(MILLION, || load(SubscriptionType::KeyShared, window_max, MILLION, &keys));
+        measure_heap(MILLION, || load(SubscriptionType::KeyShared, window_max, MILLION, &keys));
     println!("held behind 10,000 keys, KeyShared: {bytes} bytes a message");
     assert_eq!(engine.stats(Tick(0)).ready, MILLION - 10_000);
     assert!(bytes < 64, "{bytes} bytes for a message that waits for its key");
     drop(engine);
 
-    let (bytes, engine) = weigh(MILLION, a_million_delayed_and_one_that_is_not);
+    let (bytes, engine) = measure_heap(MILLION, a_million_delayed_and_one_that_is_not);
     println!("delayed: {bytes} bytes a message");
-    assert_eq!(engine.stats(Tick(0)).queued, 1, "they stop nobody");
-    assert!(bytes < 40, "{bytes} bytes for a message that waits for its time");
+    assert_eq!(engine.stats(Tick(0)).queued, 1, "delayed messages must not block others");
+    assert!(bytes < 40, "{bytes} bytes for a delayed message");
 }
 
 fn a_million_delayed_and_one_that_is_not() -> DeliveryEngine {
