@@ -1,4 +1,4 @@
-//! How fast: payload validation and a check against many versions. Figures for people, run by hand.
+//! Manual benchmark of payload validation and of a compatibility check against many versions.
 //!
 //! ```text
 //! cargo run --release -p danube-schema --example speed
@@ -10,17 +10,18 @@ use danube_schema::{
 use serde_json::{Map, Value, json};
 use std::time::Instant;
 
-#[expect(clippy::disallowed_methods, reason = "a tool for people, not part of the crate")]
+#[expect(clippy::disallowed_methods, reason = "this example is not part of the library")]
 fn per_second(what: &str, times: u32, mut work: impl FnMut()) {
     let start = Instant::now();
     (0..times).for_each(|_| work());
     println!("{what}: {:.0} per second", f64::from(times) / start.elapsed().as_secs_f64());
 }
 
-#[expect(clippy::disallowed_methods, reason = "a tool for people, not part of the crate")]
+#[expect(clippy::disallowed_methods, reason = "this example is not part of the library")]
 fn main() {
     let parse = |kind, value: &Value| {
-        Schema::parse(kind, value.to_string().as_bytes(), &NoReferences).expect("a good definition")
+        Schema::parse(kind, value.to_string().as_bytes(), &NoReferences)
+            .expect("a valid definition")
     };
     let fields: Vec<Value> = (0..20)
         .map(|at| json!({"name": format!("f{at}"), "type": if at % 2 == 0 { json!("string") } else { json!(["null", "long"]) }}))
@@ -70,7 +71,7 @@ fn main() {
             }
         };
         let make =
-            |count| Schema::parse(kind, version(count).as_bytes(), &NoReferences).expect("good");
+            |count| Schema::parse(kind, version(count).as_bytes(), &NoReferences).expect("valid");
         let versions: Vec<Schema> = (100..200).map(make).collect();
         let existing: Vec<(u32, &Schema)> = (1..).zip(&versions).collect();
         let start = Instant::now();

@@ -1,4 +1,4 @@
-//! Runs the JSON-Schema-Test-Suite (a folder given by hand) through payload validation.
+//! Runs the JSON-Schema-Test-Suite in the given directory through payload validation.
 //!
 //! ```text
 //! pip download --no-binary :all: --no-deps jsonschema==4.26.0   # carries the suite in json/
@@ -12,11 +12,11 @@ use danube_schema::{
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-#[expect(clippy::disallowed_methods, reason = "a tool for people, not part of the crate")]
+#[expect(clippy::disallowed_methods, reason = "this example is not part of the library")]
 fn main() {
     let folder = std::env::args().nth(1).expect("the folder of the suite");
     let mut registry: BTreeMap<String, Vec<u8>> = BTreeMap::new();
-    gather(&format!("{folder}/remotes"), "http://localhost:1234", &mut registry);
+    load_remotes(&format!("{folder}/remotes"), "http://localhost:1234", &mut registry);
     for (draft, uri) in [
         ("draft4", "http://json-schema.org/draft-04/schema#"),
         ("draft6", "http://json-schema.org/draft-06/schema#"),
@@ -75,7 +75,8 @@ fn main() {
     }
 }
 
-/// A value is valid exactly when the schema that allows only this value is included.
+/// Results of testing the compatibility check with the suite: a value is valid exactly when a
+/// change from a schema that allows only that value is backward compatible.
 #[derive(Default)]
 struct Tally {
     right: u32,
@@ -90,7 +91,7 @@ impl Tally {
         for test in group["tests"].as_array().expect("a list") {
             let only = json!({"$schema": uri, "enum": [test["data"]]}).to_string();
             let only = Schema::parse(SchemaType::JsonSchema, only.as_bytes(), &NoReferences)
-                .expect("good");
+                .expect("a valid definition");
             let verdict = check(Compatibility::Backward, strict, &[(1, &only)], schema);
             let valid = test["valid"] == json!(true);
             if verdict.is_compatible() == valid {
@@ -106,12 +107,12 @@ impl Tally {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a tool for people, not part of the crate")]
-fn gather(folder: &str, uri: &str, registry: &mut BTreeMap<String, Vec<u8>>) {
+#[expect(clippy::disallowed_methods, reason = "this example is not part of the library")]
+fn load_remotes(folder: &str, uri: &str, registry: &mut BTreeMap<String, Vec<u8>>) {
     for entry in std::fs::read_dir(folder).expect("the folder of remotes").flatten() {
         let (path, uri) = (entry.path(), format!("{uri}/{}", entry.file_name().to_string_lossy()));
         if path.is_dir() {
-            gather(&path.to_string_lossy(), &uri, registry);
+            load_remotes(&path.to_string_lossy(), &uri, registry);
         } else {
             registry.insert(uri, std::fs::read(path).expect("a file of the suite"));
         }

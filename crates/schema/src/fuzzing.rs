@@ -75,7 +75,10 @@ pub fn payload(bytes: &[u8]) {
     // Avro decoding ignores declared block sizes, whereas validation checks them.
     assert!(valid || kind == SchemaType::Avro, "{kind}: decoded, but not valid");
     if let Ok(encoded) = schema.encode(&value, &LIMITS) {
-        assert!(schema.validate(&encoded, &LIMITS).is_ok(), "{kind}: {value} encodes to nonsense");
+        assert!(
+            schema.validate(&encoded, &LIMITS).is_ok(),
+            "{kind}: {value} encodes to an invalid payload"
+        );
     }
 }
 

@@ -177,7 +177,10 @@ impl Schema {
             (SchemaBody::String, serde_json::Value::String(text)) => Ok(text.clone().into_bytes()),
             _ => Err(PayloadFault::new(
                 "",
-                format!("a {} payload is not made from JSON; give its bytes", self.kind),
+                format!(
+                    "a {} payload cannot be encoded from JSON; provide the raw bytes",
+                    self.kind
+                ),
             )),
         }
     }
@@ -249,7 +252,7 @@ impl Schema {
                 "schema_type",
                 self.kind.as_str(),
                 new.kind.as_str(),
-                "the schema type of a subject does not change; register it under another subject",
+                "the schema type of a subject cannot change; register it under another subject",
             ),
         }
     }

@@ -54,7 +54,7 @@ pub(super) fn validate(
             b"deflate" => {
                 unpacked =
                     miniz_oxide::inflate::decompress_to_vec_with_limit(packed, unpacked_left)
-                        .map_err(|error| inside(format!("a block does not unpack: {error}")))?;
+                        .map_err(|error| inside(format!("cannot decompress a block: {error}")))?;
                 &unpacked
             }
             other => {
@@ -87,7 +87,10 @@ fn validate_block(
 ) -> Result<u64, PayloadFault> {
     let count =
         u64::try_from(count).ok().filter(|count| *count <= limits.work_max).ok_or_else(|| {
-            PayloadFault::new("", format!("Avro container file: a block says it has {count} data"))
+            PayloadFault::new(
+                "",
+                format!("Avro container file: invalid record count {count} in a block"),
+            )
         })?;
     let mut inner = DatumCursor::new(writer, data, limits);
     for _ in 0..count {

@@ -169,7 +169,7 @@ impl<'a> DatumCursor<'a> {
                 item(self)?;
             }
             if block_end.is_some_and(|end| end != self.rest.len()) {
-                return Err(PayloadFault::new("", "block does not have the size that it says"));
+                return Err(PayloadFault::new("", "block size does not match its header"));
             }
         }
     }

@@ -79,7 +79,10 @@ impl DatumEncoder<'_> {
             AvroKind::Long => self.long(self.integer(value, logical).ok_or_else(wrong)?),
             AvroKind::Float => {
                 let number = float(value).ok_or_else(wrong)?;
-                #[expect(clippy::cast_possible_truncation, reason = "a float has the nearest")]
+                #[expect(
+                    clippy::cast_possible_truncation,
+                    reason = "rounding to the nearest float is intended"
+                )]
                 self.out.extend((number as f32).to_le_bytes());
             }
             AvroKind::Double => self.out.extend(float(value).ok_or_else(wrong)?.to_le_bytes()),
@@ -234,8 +237,8 @@ impl DatumEncoder<'_> {
             |field: &str, fault: PayloadFault| fault.with_path_prefix(field).with_path_prefix(".");
         let unknown_field =
             entries.keys().find(|key| fields.iter().all(|field| field.name != **key));
-        if let Some(strange) = unknown_field {
-            let why = format!("record {} has no field `{}`", name.full, excerpt(strange));
+        if let Some(unknown) = unknown_field {
+            let why = format!("record {} has no field `{}`", name.full, excerpt(unknown));
             return Err(PayloadFault::new("", why));
         }
         for field in fields {
@@ -261,7 +264,7 @@ impl DatumEncoder<'_> {
     }
 
     fn len(&mut self, len: usize) {
-        self.long(i64::try_from(len).expect("nothing in memory is longer"));
+        self.long(i64::try_from(len).expect("an in-memory length fits in i64"));
     }
 
     fn long(&mut self, number: i64) {

@@ -210,7 +210,10 @@ impl AvroParser<'_> {
             let (id, form) = self.parse_type(branch, namespace, path)?;
             let key = match &self.types[id].kind {
                 AvroKind::Union(_) => {
-                    return Err(invalid(path, "a union holds a union; write one list of branches"));
+                    return Err(invalid(
+                        path,
+                        "a union cannot contain another union; flatten the branches into one list",
+                    ));
                 }
                 AvroKind::Record { name, .. }
                 | AvroKind::Enum { name, .. }
@@ -223,7 +226,8 @@ impl AvroParser<'_> {
                 return Err(invalid(
                     path,
                     format!(
-                        "the union has two branches `{key}`; only named types of different names may repeat a kind"
+                        "the union has two branches `{key}`; a type may occur twice only if it \
+                         is a named type and the names differ"
                     ),
                 ));
             }
@@ -471,7 +475,8 @@ fn check_name(name: &str, path: &str, dotted: bool) -> Result<(), SchemaError> {
     Err(invalid(
         path,
         format!(
-            "`{name}` is not a name; names are letters, digits and `_`, and start with no digit"
+            "`{name}` is not a valid name; use letters, digits and `_`, and do not start with a \
+             digit"
         ),
     ))
 }

@@ -146,7 +146,7 @@ impl<'a> Resolver<'a, '_> {
                 "decimal_changed",
                 readers.label(reader_id),
                 writers.label(writer_id),
-                "precision and scale of a decimal must stay; add a new field instead",
+                "the precision and scale of a decimal cannot change; add a new field instead",
                 None,
             );
         }
@@ -237,9 +237,10 @@ impl<'a> Resolver<'a, '_> {
             (
                 AvroKind::Fixed { size: reader_side, .. },
                 AvroKind::Fixed { size: writer_side, .. },
-            ) if reader_side != writer_side => {
-                ("fixed_size_changed", "a fixed keeps its size; add a new type instead")
-            }
+            ) if reader_side != writer_side => (
+                "fixed_size_changed",
+                "the size of a fixed type cannot change; add a new type instead",
+            ),
             (AvroKind::Record { .. }, AvroKind::Record { .. })
             | (AvroKind::Enum { .. }, AvroKind::Enum { .. })
             | (AvroKind::Fixed { .. }, AvroKind::Fixed { .. }) => (
@@ -247,7 +248,7 @@ impl<'a> Resolver<'a, '_> {
                 "the names differ and the reader's type has no alias of the writer's name; add the \
                  alias",
             ),
-            _ => ("type_changed", "a reader of the one type cannot read the other"),
+            _ => ("type_changed", "the writer's type cannot be promoted to the reader's type"),
         };
         let path = if path.is_empty() { "the top" } else { path };
         let (reader_side, writer_side) = (readers.label(reader_id), writers.label(writer_id));

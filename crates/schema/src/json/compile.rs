@@ -100,8 +100,8 @@ fn compile_by(
     Ok(CompiledSchema { root: done[&top].clone(), targets })
 }
 
-const INFINITE_RECURSION: &str = "a reference leads back to itself without going into the value, so no validation \
-                      would end";
+const INFINITE_RECURSION: &str = "a reference leads back to itself without descending into a \
+    property or item, so validation would never terminate";
 
 const DRAFT_04_BOUND: &str = "`true` and `false` are allowed here in draft-04 only; give a number, or add \
                               \"$schema\": \"http://json-schema.org/draft-04/schema#\"";
@@ -255,7 +255,7 @@ impl Compiler<'_> {
         if self.depth > DEPTH_MAX {
             return Err(SchemaError::TooLarge {
                 kind: SchemaType::JsonSchema,
-                what: "its nesting, references followed,",
+                what: "its nesting, references included,",
                 got: self.depth,
                 max: DEPTH_MAX,
             });
@@ -336,7 +336,7 @@ impl Compiler<'_> {
                 set = set.or(one.ok_or_else(|| {
                     invalid(
                         &child_location(location, "type"),
-                        format!("`{word}` is not a type of JSON"),
+                        format!("`{word}` is not a JSON type"),
                     )
                 })?);
             }
@@ -393,7 +393,7 @@ impl Compiler<'_> {
                 _ => {
                     return Err(invalid(
                         &child_location(location, key),
-                        "`multipleOf` is not above 0",
+                        "`multipleOf` must be greater than 0",
                     ));
                 }
             };
@@ -452,8 +452,8 @@ impl Compiler<'_> {
             Some(_) => self.child_schema(&child_location(location, rest_key))?,
             None => truth(true),
         };
-        let says_nothing = |node: &Node| matches!(node.form, Form::True);
-        if !(prefix.iter().all(says_nothing) && says_nothing(&rest)) {
+        let accepts_all = |node: &Node| matches!(node.form, Form::True);
+        if !(prefix.iter().all(accepts_all) && accepts_all(&rest)) {
             self.literal(parts, rest_key, Form::Items { prefix, rest })?;
         }
         if object.contains_key("contains") && self.draft(location) > Draft::Draft4 {
@@ -720,7 +720,7 @@ fn size(
         Some(size) => Ok(Some(size)),
         None => Err(invalid(
             &child_location(location, key),
-            format!("`{value}` is not a whole number from 0 up"),
+            format!("`{value}` is not a non-negative integer"),
         )),
     }
 }

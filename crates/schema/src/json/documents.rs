@@ -45,7 +45,8 @@ impl Draft {
                     SchemaType::JsonSchema,
                     "#/$schema",
                     format!(
-                        "`{uri}` is not known here; use draft-04, draft-06, draft-07, 2019-09 or 2020-12"
+                        "`{uri}` is not a supported draft; use draft-04, draft-06, draft-07, \
+                         2019-09 or 2020-12"
                     ),
                 ));
             }

@@ -227,7 +227,8 @@ impl Explainer<'_, '_> {
             None => (
                 "undecided".to_owned(),
                 format!(
-                    "whether the reader takes everything that the writer allows could not be decided: {reason}"
+                    "could not determine whether the reader accepts every value that the writer \
+                     allows: {reason}"
                 ),
             ),
         };
@@ -272,7 +273,8 @@ fn explanation(keyword: &str, detail: &str) -> String {
         }
         "properties" | "schema" => "the reader refuses values that the writer allows".to_owned(),
         other => format!(
-            "the writer allows values that the reader's `{other}` refuses; keep it as wide as it was"
+            "the writer allows values that the reader's `{other}` refuses; do not tighten this \
+             constraint"
         ),
     }
 }

@@ -138,8 +138,8 @@ impl<'a> Solver<'a> {
             return SolveResult::No;
         }
         let key: Vec<Key> = goals.iter().map(Goal::key).collect();
-        if let Some(known) = self.cache.get(&key) {
-            return known.clone();
+        if let Some(cached) = self.cache.get(&key) {
+            return cached.clone();
         }
         let assumed = self.open.iter().position(|open| *open == key);
         if let Some(at) = assumed.or_else(|| self.provisional.get(&key).copied()) {
@@ -373,8 +373,8 @@ impl<'a> Solver<'a> {
             .iter()
             .filter(|goal| goal.side == side)
             .map(|goal| {
-                if let Some(known) = self.declared.get(&goal.node.id) {
-                    return known.clone();
+                if let Some(cached) = self.declared.get(&goal.node.id) {
+                    return cached.clone();
                 }
                 let mut declared = DeclaredProperties::default();
                 declare(&goal.node, &self.targets, &mut BTreeSet::new(), &mut declared);
@@ -429,7 +429,7 @@ fn declare(
 
 const BUDGET_EXCEEDED_REASON: &str = "the comparison takes more work than the limit allows";
 const BUDGET_EXCEEDED: SolveResult = SolveResult::Unsure(BUDGET_EXCEEDED_REASON, None);
-const OPAQUE_REASON: &str = "a keyword is involved whose meaning depends on other keywords";
+const OPAQUE_REASON: &str = "the schemas use a keyword whose meaning depends on other keywords";
 
 /// Merges an undecided result into `answer`, keeping the earlier one only if it has a candidate
 /// value.

@@ -52,7 +52,7 @@ pub(super) fn compare(
         if new.messages.contains_key(name) {
             walk.message(name, name);
         } else {
-            let why = "the message is gone; fine as long as nothing refers to it";
+            let why = "the message was removed; this is safe only if nothing refers to it";
             walk.findings.warn(name, "message_removed", why);
         }
     }
@@ -122,8 +122,8 @@ impl<'a> ProtobufComparer<'a, '_> {
                 "repeated_changed",
                 label(old),
                 label(new),
-                "a reader that expects one value loses all but one, or all of a packed field; add a new \
-                 field instead",
+                "a reader that expects a single value keeps only one element, or none if the \
+                 field is packed; add a new field instead",
             );
         } else if reader.repeated && !writer.repeated {
             let why = "one value is read as a list of one; other readers still expect one value";
@@ -147,8 +147,8 @@ impl<'a> ProtobufComparer<'a, '_> {
                 "json_name_changed",
                 &old.json_name,
                 &new.json_name,
-                "the JSON encoding knows fields by name; keep the name, or keep the JSON name with \
-                 `json_name`",
+                "the JSON encoding identifies fields by name; keep the name, or keep the JSON \
+                 name with `json_name`",
             );
         }
     }
@@ -178,7 +178,7 @@ impl<'a> ProtobufComparer<'a, '_> {
                     "message_type_changed",
                     &old.type_name,
                     &new.type_name,
-                    "the number now stands for another message; add a new field instead",
+                    "the field now has a different message type; add a new field instead",
                 );
             }
             return;
@@ -186,7 +186,8 @@ impl<'a> ProtobufComparer<'a, '_> {
         if old.kind == Type::Enum && new.kind == Type::Enum {
             if old.type_name != new.type_name {
                 let why = format!(
-                    "enum {} becomes {}; the wire carries numbers, so both must mean the same by them",
+                    "enum {} becomes {}; values are encoded as numbers, so each number must have \
+                     the same meaning in both",
                     old.type_name, new.type_name
                 );
                 self.findings.warn(path, "enum_type_changed", why);
@@ -228,8 +229,8 @@ impl<'a> ProtobufComparer<'a, '_> {
         }
         if !new.reserved.has_number(number) {
             let why = format!(
-                "field `{}` is gone without a reservation; add `reserved {number};` so that nobody uses \
-                 the number again",
+                "field `{}` was removed without a reservation; add `reserved {number};` to \
+                 prevent reuse of its number",
                 field.name
             );
             self.findings.warn(path, "deleted_without_reserve", why);
@@ -243,11 +244,11 @@ impl<'a> ProtobufComparer<'a, '_> {
                 "reserved_number_used",
                 format!("reserved {number}"),
                 format!("{} {}", type_text(field), field.name),
-                "the number is reserved because something else used it once; take a new number",
+                "the number is reserved because an earlier field used it; use a new number",
             );
         }
         if old.reserved.names.contains(&field.name) {
-            let why = "the name is reserved because another field had it once; take a new name";
+            let why = "the name is reserved because an earlier field used it; use a new name";
             self.report_name_reuse(path, "reserved_name_used", &field.name, why);
         }
         if field.required && self.findings.direction() == Direction::NewReadsOld {
@@ -300,8 +301,8 @@ impl<'a> ProtobufComparer<'a, '_> {
                     text(old),
                     text(new),
                     format!(
-                        "a reader keeps only one of the fields {first} and {second}, a writer may set both; a \
-                         field moves into a new oneof alone or not at all"
+                        "a reader keeps only one of the fields {first} and {second}, but a \
+                         writer may set both; move an existing field only into a new oneof of its own"
                     ),
                 );
             }
@@ -325,8 +326,8 @@ impl<'a> ProtobufComparer<'a, '_> {
         };
         for (low, high) in old.ranges.iter().filter(is_lifted) {
             let why = format!(
-                "the reservation of {low} to {high} is lifted; this registry still remembers it, other tools \
-                 will not"
+                "the reservation of {low} to {high} was removed; this registry still enforces \
+                 it, but other tools will not"
             );
             self.findings.warn(name, "reservation_lifted", why);
         }
@@ -372,14 +373,15 @@ impl<'a> ProtobufComparer<'a, '_> {
                         "enum_name_changed",
                         text(names),
                         text(now),
-                        "the JSON encoding knows enum values by name; keep the old name as an alias",
+                        "the JSON encoding identifies enum values by name; keep the old name as \
+                         an alias",
                     );
                 }
                 Some(_) => {}
                 None if new.reserved.has_number(*number) => {}
                 None => {
                     let why = format!(
-                        "value {} is gone without a reservation; add `reserved {number};`",
+                        "value {} was removed without a reservation; add `reserved {number};`",
                         text(names)
                     );
                     self.findings.warn(&path, "deleted_without_reserve", why);
@@ -402,11 +404,11 @@ impl<'a> ProtobufComparer<'a, '_> {
                     "reserved_number_used",
                     format!("reserved {number}"),
                     text(names),
-                    "the number is reserved because another value had it once; take a new number",
+                    "the number is reserved because an earlier value used it; use a new number",
                 );
             }
             for value in names.intersection(&old.reserved.names) {
-                let why = "the name is reserved because another value had it once; take a new name";
+                let why = "the name is reserved because an earlier value used it; use a new name";
                 self.report_name_reuse(&path, "reserved_name_used", value, why);
             }
         }
@@ -475,14 +477,16 @@ fn classify_type_change(old: Type, new: Type) -> TypeChange {
             if group(old) == 1 {
                 TypeChange::Warn("values that do not fit the narrower type are truncated")
             } else {
-                TypeChange::Warn("the sign is read differently; values of the upper half change")
+                TypeChange::Warn(
+                    "the sign is read differently; values with the highest bit set change",
+                )
             }
         }
         (Type::String, Type::Bytes) => {
             TypeChange::Warn("readers of the old schema need the bytes to be UTF-8")
         }
         (Type::Bytes, Type::String) => {
-            TypeChange::Break("existing bytes need not be UTF-8; add a new field instead")
+            TypeChange::Break("existing bytes may not be valid UTF-8; add a new field instead")
         }
         _ if varint(old) && matches!(new, Type::Sint32 | Type::Sint64)
             || varint(new) && matches!(old, Type::Sint32 | Type::Sint64) =>

@@ -43,8 +43,8 @@ pub(super) fn parse(
     }
     let by_lines = Sources::new(origin, true).compile(definition, references)?;
     if literal.is_ok_and(|literal| literal.canonical != by_lines.canonical) {
-        let why = "its lines end with CR alone, which leaves it open where a `//` comment ends; save it \
-                   with LF or CRLF line ends";
+        let why = "its lines end with a bare CR, so the end of a `//` comment is ambiguous; save \
+                   it with LF or CRLF line endings";
         return Err(SchemaError::syntax(SchemaType::Protobuf, why));
     }
     Ok(by_lines)
@@ -198,7 +198,7 @@ fn assemble(
     }
     let root = root(text, &files, &schema)?;
     let descriptor = pool.get_message_by_name(&root).ok_or_else(|| {
-        SchemaError::syntax(SchemaType::Protobuf, format!("message `{root}` is not to be found"))
+        SchemaError::syntax(SchemaType::Protobuf, format!("message `{root}` was not found"))
     })?;
     let canonical = canonical(&mut files, &root);
     Ok(ProtobufSchema {
@@ -280,7 +280,7 @@ fn root(text: &str, files: &[FileDescriptorProto], schema: &Tables) -> Result<St
         None => Err(SchemaError::invalid(
             SchemaType::Protobuf,
             "the file",
-            "it defines no message, so there is nothing that a payload could be",
+            "it defines no message; at least one is required as the payload type",
         )),
     }
 }

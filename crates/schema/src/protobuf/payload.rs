@@ -138,7 +138,7 @@ impl<'a> WireValidator<'a> {
             FIXED32 => self.take(4).map(drop),
             LENGTH => self.length_delimited().map(drop),
             GROUP_START => self.message(&ProtobufMessage::default(), Some(number)),
-            _ => Err(fault(format!("field {number} has wire type {wire}, which does not exist"))),
+            _ => Err(fault(format!("field {number} has invalid wire type {wire}"))),
         }
     }
 
@@ -147,7 +147,7 @@ impl<'a> WireValidator<'a> {
         let tag = self.varint()?;
         let (number, wire) = (tag >> 3, tag & 7);
         if number == 0 || tag > u64::from(u32::MAX) {
-            return Err(fault(format!("field number `{number}` does not exist")));
+            return Err(fault(format!("field number `{number}` is out of range")));
         }
         Ok((number, wire))
     }

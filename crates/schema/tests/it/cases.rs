@@ -1,13 +1,13 @@
-//! U17 to U20, row by row, with version, path and reason.
+//! Typical schema changes for each schema type, with the version, path and rule that are reported.
 
-use crate::{JSON_NAMES, LENIENT, STRICT, avro, json, one, proto, refusal, told};
+use crate::{JSON_NAMES, LENIENT, STRICT, avro, check_pair, describe, json, parse_error, proto};
 use danube_schema::{Compatibility, Direction, SchemaType, check};
 use serde_json::{Value, json as j};
 
 use Compatibility::{Backward, Forward, Full};
 
 #[test]
-fn u17_a_field_without_default_against_all_versions() {
+fn a_field_without_a_default_is_checked_against_all_versions() {
     let v1 =
         avro(&j!({"type": "record", "name": "R", "fields": [{"name": "f1", "type": "string"}]}));
     let with = |default: Option<&str>| {
@@ -34,12 +34,13 @@ fn u17_a_field_without_default_against_all_versions() {
     assert!(check(Backward, LENIENT, &[(2, &v2)], &bare).is_compatible());
     let verdict = check(Backward, LENIENT, &[(1, &v1), (2, &v2)], &bare);
     let versions: Vec<u32> = verdict.breaks.iter().map(|found| found.version).collect();
-    assert_eq!(versions, [1], "because of version 1 alone");
+    assert_eq!(versions, [1], "only version 1 is incompatible");
 }
 
-/// Old, new, strict backward, strict forward, the witness of the direction that fails.
+/// Each row holds its number, the old and new schema, whether the change is strictly backward and
+/// forward compatible, and the rule and path reported for the incompatible direction.
 #[test]
-fn u18_json_pairs_with_their_witnesses() {
+fn incompatible_json_changes_report_an_example_document() {
     let open = |properties: Value| j!({"type": "object", "properties": properties});
     let closed = |properties: Value| j!({"type": "object", "properties": properties, "additionalProperties": false});
     let (a, ab) =
@@ -102,31 +103,36 @@ fn u18_json_pairs_with_their_witnesses() {
         for (mode, expected, writer, reader) in
             [(Backward, backward, &old, &new), (Forward, forward, &new, &old)]
         {
-            let verdict = one(mode, STRICT, &old_schema, &new_schema);
-            assert_eq!(verdict.is_compatible(), expected, "row {row} {mode}: {}", told(&verdict));
+            let verdict = check_pair(mode, STRICT, &old_schema, &new_schema);
+            assert_eq!(
+                verdict.is_compatible(),
+                expected,
+                "row {row} {mode}: {}",
+                describe(&verdict)
+            );
             for found in &verdict.breaks {
                 assert_eq!((found.rule.as_str(), found.path.as_str()), (rule, path), "row {row}");
                 let witness = found.witness.as_ref().expect("each row has a witness");
-                assert!(jsonschema_says(writer, witness), "row {row}: {witness}");
-                assert!(!jsonschema_says(reader, witness), "row {row}: {witness}");
+                assert!(is_valid(writer, witness), "row {row}: {witness}");
+                assert!(!is_valid(reader, witness), "row {row}: {witness}");
             }
         }
         // The lenient level differs in rows 3 and 6 only.
-        let full = one(Full, LENIENT, &old_schema, &new_schema).is_compatible();
+        let full = check_pair(Full, LENIENT, &old_schema, &new_schema).is_compatible();
         assert_eq!(full, matches!(row, 3 | 6), "row {row}");
     }
-    let eight = one(Backward, STRICT, &json(&string_up_to(10)), &json(&string_up_to(5)));
+    let eight = check_pair(Backward, STRICT, &json(&string_up_to(10)), &json(&string_up_to(5)));
     assert_eq!(eight.breaks[0].witness.as_ref().unwrap().as_str().unwrap().chars().count(), 6);
 }
 
-fn jsonschema_says(schema: &Value, value: &Value) -> bool {
+fn is_valid(schema: &Value, value: &Value) -> bool {
     json(schema)
         .validate(value.to_string().as_bytes(), &danube_schema::PayloadLimits::default())
         .is_ok()
 }
 
 #[test]
-fn u18_rows_without_a_witness() {
+fn equivalent_json_schemas_are_compatible_and_remote_references_are_rejected() {
     let (string, number) = (j!({"type": "string"}), j!({"type": "number"}));
     let nine = (json(&j!({"oneOf": [string, number]})), json(&j!({"oneOf": [number, string]})));
     let node = j!({"type": "object", "properties": {
@@ -141,10 +147,11 @@ fn u18_rows_without_a_witness() {
     for (old, new) in [nine, (json(&node), json(&titled)), (json(&mutual("1")), json(&mutual("2")))]
     {
         for levels in [LENIENT, STRICT] {
-            assert!(one(Full, levels, &old, &new).is_compatible());
+            assert!(check_pair(Full, levels, &old, &new).is_compatible());
         }
     }
-    let remote = refusal(SchemaType::JsonSchema, r#"{"$ref": "https://example.com/other.json"}"#);
+    let remote =
+        parse_error(SchemaType::JsonSchema, r#"{"$ref": "https://example.com/other.json"}"#);
     assert!(
         remote.contains("https://example.com/other.json")
             && remote.contains("nothing is ever fetched"),
@@ -153,10 +160,10 @@ fn u18_rows_without_a_witness() {
 }
 
 #[test]
-fn u19_alias_enum_promotion_union() {
+fn avro_aliases_enums_promotions_and_unions_follow_schema_resolution() {
     let record = |field: Value| avro(&j!({"type": "record", "name": "R", "fields": [field]}));
     let of = |word: &str| avro(&j!(word));
-    let letters = |symbols: &[&str], default: Option<&str>| {
+    let enum_of = |symbols: &[&str], default: Option<&str>| {
         let mut value = j!({"type": "enum", "name": "E", "symbols": symbols});
         if let Some(default) = default {
             value["default"] = j!(default);
@@ -173,14 +180,14 @@ fn u19_alias_enum_promotion_union() {
             "field_without_default",
         ),
         (
-            letters(&["A", "B"], None),
-            letters(&["A", "B", "C"], None),
+            enum_of(&["A", "B"], None),
+            enum_of(&["A", "B", "C"], None),
             true,
             false,
             "",
             "enum_symbols_missing",
         ),
-        (letters(&["A", "B"], Some("A")), letters(&["A", "B", "C"], Some("A")), true, true, "", ""),
+        (enum_of(&["A", "B"], Some("A")), enum_of(&["A", "B", "C"], Some("A")), true, true, "", ""),
         (of("int"), of("long"), true, false, "the top", "type_changed"),
         (of("int"), of("double"), true, false, "the top", "type_changed"),
         (of("string"), of("bytes"), true, true, "", ""),
@@ -198,8 +205,13 @@ fn u19_alias_enum_promotion_union() {
     ];
     for (at, (old, new, backward, forward, path, rule)) in rows.into_iter().enumerate() {
         for (mode, expected) in [(Backward, backward), (Forward, forward)] {
-            let verdict = one(mode, LENIENT, &old, &new);
-            assert_eq!(verdict.is_compatible(), expected, "row {at} {mode}: {}", told(&verdict));
+            let verdict = check_pair(mode, LENIENT, &old, &new);
+            assert_eq!(
+                verdict.is_compatible(),
+                expected,
+                "row {at} {mode}: {}",
+                describe(&verdict)
+            );
             for found in &verdict.breaks {
                 assert_eq!((found.path.as_str(), found.rule.as_str()), (path, rule), "row {at}");
             }
@@ -208,16 +220,17 @@ fn u19_alias_enum_promotion_union() {
 }
 
 #[test]
-fn u19_defaults_are_checked_at_registration() {
+fn avro_defaults_are_checked_at_registration() {
     let field = |of: Value, default: Value| j!({"type": "record", "name": "R", "fields": [{"name": "f", "type": of, "default": default}]});
-    let refused = refusal(SchemaType::Avro, &field(j!(["int", "null"]), j!("null")).to_string());
+    let refused =
+        parse_error(SchemaType::Avro, &field(j!(["int", "null"]), j!("null")).to_string());
     assert!(
         refused.contains("`R.f`")
             && refused.contains("no branch")
             && refused.contains("[int, null]"),
         "{refused}"
     );
-    // Allowed from 1.12: any branch.
+    // Since Avro 1.12, a default may match any branch of a union.
     avro(&field(j!(["string", "null"]), Value::Null));
     for (of, default) in [
         (j!("int"), j!(1.5)),
@@ -230,28 +243,28 @@ fn u19_defaults_are_checked_at_registration() {
         (j!({"type": "fixed", "name": "F", "size": 2}), j!("abc")),
         (j!({"type": "record", "name": "I", "fields": [{"name": "x", "type": "int"}]}), j!({})),
     ] {
-        let refused = refusal(SchemaType::Avro, &field(of, default).to_string());
+        let refused = parse_error(SchemaType::Avro, &field(of, default).to_string());
         assert!(refused.contains("`R.f`"), "{refused}");
     }
 }
 
 #[test]
-fn u20_protobuf_number_reuse_over_versions() {
+fn reuse_of_a_protobuf_field_number_is_detected_across_versions() {
     let file = |body: &str| proto(&format!("syntax = \"proto3\";\n{body}"));
     let v1 = file("message M { string a = 1; string x = 2; string y = 3; int32 b = 4; }");
     let v2 = file("message M { reserved 1 to 3; int32 b = 4; }");
 
     let reused = file("message M { int32 c = 1; string x = 2; string y = 3; int32 b = 4; }");
-    let verdict = one(Backward, LENIENT, &v1, &reused);
+    let verdict = check_pair(Backward, LENIENT, &v1, &reused);
     let found = &verdict.breaks[0];
     assert_eq!(
         (found.path.as_str(), found.old.as_str(), found.new.as_str()),
         ("M.1", "string", "int32")
     );
 
-    let verdict = one(Full, LENIENT, &v1, &v2);
-    assert!(verdict.is_compatible() && verdict.warnings.is_empty(), "{}", told(&verdict));
-    let unreserved = one(Full, LENIENT, &v1, &file("message M { int32 b = 4; }"));
+    let verdict = check_pair(Full, LENIENT, &v1, &v2);
+    assert!(verdict.is_compatible() && verdict.warnings.is_empty(), "{}", describe(&verdict));
+    let unreserved = check_pair(Full, LENIENT, &v1, &file("message M { int32 b = 4; }"));
     assert!(unreserved.is_compatible());
     let warned: Vec<&str> =
         unreserved.warnings.iter().map(|warning| warning.path.as_str()).collect();
@@ -259,9 +272,9 @@ fn u20_protobuf_number_reuse_over_versions() {
 
     let v3 = file("message M { int32 c = 1; int32 b = 4; }");
     let verdict = check(Backward, LENIENT, &[(1, &v1), (2, &v2)], &v3);
-    let told: Vec<(u32, &str)> =
+    let reported: Vec<(u32, &str)> =
         verdict.breaks.iter().map(|found| (found.version, found.rule.as_str())).collect();
-    assert_eq!(told, [(1, "type_changed"), (2, "reserved_number_used")]);
+    assert_eq!(reported, [(1, "type_changed"), (2, "reserved_number_used")]);
 
     for (old, new, compatible) in [
         ("message M { int32 a = 1; }", "message M { int64 a = 1; }", true),
@@ -269,21 +282,21 @@ fn u20_protobuf_number_reuse_over_versions() {
         ("message M { int32 a = 1; }", "message M { sint32 a = 1; }", false),
         ("message M { string a = 1; }", "message Z { string a = 1; }", false),
     ] {
-        let verdict = one(Full, LENIENT, &file(old), &file(new));
+        let verdict = check_pair(Full, LENIENT, &file(old), &file(new));
         assert_eq!(verdict.is_compatible(), compatible, "{old} -> {new}");
-        assert!(!compatible || !verdict.warnings.is_empty(), "truncation is told: {old} -> {new}");
+        assert!(!compatible || !verdict.warnings.is_empty(), "expected a warning: {old} -> {new}");
     }
     let messages = "message P { int32 v = 1; } message Q { int32 v = 1; }";
     let with = |of: &str| file(&format!("message M {{ {of} p = 5; }} {messages}"));
-    let verdict = one(Backward, LENIENT, &with("P"), &with("Q"));
+    let verdict = check_pair(Backward, LENIENT, &with("P"), &with("Q"));
     assert_eq!(
         (verdict.breaks[0].path.as_str(), verdict.breaks[0].rule.as_str()),
         ("M.5", "message_type_changed")
     );
 
     let (a, a2) = (file("message M { string a = 1; }"), file("message M { string a2 = 1; }"));
-    assert!(one(Full, LENIENT, &a, &a2).is_compatible());
-    let verdict = one(Full, JSON_NAMES, &a, &a2);
+    assert!(check_pair(Full, LENIENT, &a, &a2).is_compatible());
+    let verdict = check_pair(Full, JSON_NAMES, &a, &a2);
     assert_eq!(
         (verdict.breaks[0].path.as_str(), verdict.breaks[0].rule.as_str()),
         ("M.1", "json_name_changed")
@@ -293,7 +306,7 @@ fn u20_protobuf_number_reuse_over_versions() {
 #[test]
 fn the_type_of_a_subject_does_not_change() {
     let (string, avro_string) = (crate::parse(SchemaType::String, ""), avro(&j!("string")));
-    let verdict = one(Backward, LENIENT, &string, &avro_string);
+    let verdict = check_pair(Backward, LENIENT, &string, &avro_string);
     assert_eq!(verdict.breaks[0].rule, "schema_type");
-    assert!(one(Compatibility::None, LENIENT, &string, &avro_string).is_compatible());
+    assert!(check_pair(Compatibility::None, LENIENT, &string, &avro_string).is_compatible());
 }

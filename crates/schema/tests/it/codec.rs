@@ -1,4 +1,4 @@
-//! Payloads to JSON and back, by every schema that has a JSON form.
+//! Conversion between payloads and JSON, for every schema type that has a JSON form.
 
 use crate::{avro, json, parse, proto};
 use apache_avro::types::Value as Avro;
@@ -9,7 +9,7 @@ fn limits() -> PayloadLimits {
     PayloadLimits::default()
 }
 
-/// Every type of Avro, with a value.
+/// Returns a record schema that uses every Avro type, and a matching value.
 fn all_types() -> (Value, Value) {
     let schema = j!({"type": "record", "name": "R", "namespace": "n", "fields": [
         {"name": "nothing", "type": "null"},
@@ -41,24 +41,24 @@ fn all_types() -> (Value, Value) {
 }
 
 #[test]
-fn avro_goes_there_and_back() {
+fn avro_round_trips_through_json() {
     let (definition, value) = all_types();
     let schema = avro(&definition);
     let payload = schema.encode(&value, &limits()).expect("fits");
     schema.validate(&payload, &limits()).expect("is a datum");
     assert_eq!(schema.decode(&payload, &limits()), Ok(value.clone()));
-    // The other implementation reads it as well.
-    let theirs = apache_avro::Schema::parse(&definition).expect("a schema");
-    let read = apache_avro::reader::datum::GenericDatumReader::builder(&theirs)
+    // The `apache-avro` crate must be able to read the payload too.
+    let apache_schema = apache_avro::Schema::parse(&definition).expect("a schema");
+    let read = apache_avro::reader::datum::GenericDatumReader::builder(&apache_schema)
         .build()
         .and_then(|reader| reader.read_value(&mut payload.as_slice()));
-    let Avro::Record(fields) = read.expect("their reader takes it") else { panic!("a record") };
+    let Avro::Record(fields) = read.expect("apache-avro reads it") else { panic!("a record") };
     assert_eq!(fields[7].1, Avro::String("größe".into()));
     assert_eq!(fields[3].1, Avro::Long(9_007_199_254_740_993));
 }
 
 #[test]
-fn avro_takes_both_spellings_of_a_union_and_fills_in_defaults() {
+fn avro_accepts_tagged_and_untagged_unions_and_fills_in_defaults() {
     let schema = avro(&j!({"type": "record", "name": "R", "fields": [
         {"name": "u", "type": ["null", "int", "string", {"type": "map", "values": "int"}]},
         {"name": "d", "type": "int", "default": 7},
@@ -72,19 +72,19 @@ fn avro_takes_both_spellings_of_a_union_and_fills_in_defaults() {
         let payload = schema.encode(&given, &limits()).expect("fits");
         assert_eq!(schema.decode(&payload, &limits()), Ok(read), "{given}");
     }
-    for (wrong, told) in [
+    for (wrong, expected) in [
         (j!({}), "u"),
         (j!({"u": 1.5}), "1.5"),
         (j!({"u": 1, "extra": 2}), "`extra`"),
         (j!([]), "record R"),
     ] {
         let fault = schema.encode(&wrong, &limits()).expect_err("does not fit").to_string();
-        assert!(fault.contains(told), "{wrong}: {fault}");
+        assert!(fault.contains(expected), "{wrong}: {fault}");
     }
 }
 
 #[test]
-fn protobuf_goes_there_and_back() {
+fn protobuf_round_trips_through_json() {
     let schema = proto(
         r#"syntax = "proto3";
         import "google/protobuf/timestamp.proto";
@@ -102,13 +102,13 @@ fn protobuf_goes_there_and_back() {
     schema.validate(&payload, &limits()).expect("is a message");
     assert_eq!(schema.decode(&payload, &limits()), Ok(value));
     let short = schema.encode(&j!({"user_name": "ann", "big": 5}), &limits());
-    assert!(short.is_ok(), "names as in the file, and numbers as numbers");
+    assert!(short.is_ok(), "proto field names and unquoted int64 values are accepted");
     let fault = schema.encode(&j!({"username": "ann"}), &limits()).expect_err("no such name");
     assert!(fault.to_string().contains("username"), "{fault}");
 }
 
 #[test]
-fn text_and_json_are_what_they_are() {
+fn string_and_json_payloads_pass_through_and_bytes_have_no_json_form() {
     let schema = json(&j!({"type": "object", "required": ["a"]}));
     assert_eq!(schema.encode(&j!({"a": 1}), &limits()), Ok(b"{\"a\":1}".to_vec()));
     assert_eq!(schema.decode(b"{\"a\": 1}", &limits()), Ok(j!({"a": 1})));
@@ -121,7 +121,7 @@ fn text_and_json_are_what_they_are() {
 }
 
 #[test]
-fn what_costs_no_bytes_is_bounded_all_the_same() {
+fn the_work_limit_covers_zero_length_values_and_nested_unions() {
     let schema = avro(&j!({"type": "array", "items": "null"}));
     // A block of 2^40 nulls.
     let mut payload = vec![0x80, 0x80, 0x80, 0x80, 0x80, 0x40, 0];
@@ -129,7 +129,7 @@ fn what_costs_no_bytes_is_bounded_all_the_same() {
     assert!(fault.to_string().contains("more work"), "{fault}");
     payload = vec![0x06, 0];
     assert_eq!(schema.decode(&payload, &limits()), Ok(j!([null, null, null])));
-    // Unions in unions by way of records, each of which is tried in vain.
+    // Unions nested through records. No branch matches, so the encoder tries every combination.
     let nested = avro(&j!({"type": "record", "name": "N", "fields": [
         {"name": "n", "type": ["null", "N", {"type": "record", "name": "O", "fields": [
             {"name": "n", "type": ["null", "N", "O"]}]}]}]}));

@@ -1,14 +1,14 @@
-//! The fuzz targets as ordinary tests: over the corpus, and over changed copies of it. With nightly
-//! and cargo-fuzz, `cd fuzz && cargo fuzz run schema_pair` goes on from there.
+//! Runs the fuzz targets as ordinary tests, on the corpus and on mutated copies of it. For real
+//! fuzzing, use nightly Rust and cargo-fuzz: `cd fuzz && cargo fuzz run schema_pair`.
 
 use danube_schema::fuzzing;
 use std::fs;
 use std::path::Path;
 
-/// Changed copies of each file of the corpus.
+/// Number of mutated copies to test per corpus file.
 const COPIES: u64 = 40;
 
-#[expect(clippy::disallowed_methods, reason = "the corpus is files, and this is a test")]
+#[expect(clippy::disallowed_methods, reason = "this test reads the corpus from disk")]
 fn run(target: &str, fuzz: fn(&[u8])) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target);
     let entries = fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
@@ -20,13 +20,13 @@ fn run(target: &str, fuzz: fn(&[u8])) {
         fuzz(&bytes);
         for copy in 0..COPIES {
             let mut random = Random(copy << 8 | number);
-            fuzz(&changed(&mut random, bytes.clone()));
+            fuzz(&mutate(&mut random, bytes.clone()));
         }
     }
     fuzz(&[]);
 }
 
-/// Splitmix64: the same numbers on every machine.
+/// SplitMix64, a random number generator that gives the same sequence on every machine.
 struct Random(u64);
 
 impl Random {
@@ -39,8 +39,9 @@ impl Random {
     }
 }
 
-/// A few bytes changed, cut, doubled, or exchanged for what means something to a parser.
-fn changed(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
+/// Applies a few random mutations: truncating, changing, removing or duplicating bytes, or
+/// inserting tokens that are significant to a parser.
+fn mutate(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     for _ in 0..=random.below(4) {
         let at = random.below(bytes.len());
         match random.below(6) {
@@ -67,16 +68,16 @@ fn changed(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn any_bytes_as_a_definition() {
+fn the_definition_fuzz_target_passes_on_its_corpus() {
     run("schema_definition", fuzzing::definition);
 }
 
 #[test]
-fn any_bytes_as_a_payload() {
+fn the_payload_fuzz_target_passes_on_its_corpus() {
     run("schema_payload", fuzzing::payload);
 }
 
 #[test]
-fn any_bytes_as_two_versions() {
+fn the_schema_pair_fuzz_target_passes_on_its_corpus() {
     run("schema_pair", fuzzing::pair);
 }

@@ -1,6 +1,6 @@
-//! Protobuf editions, and `.proto` files with other line ends.
+//! Protobuf editions, and `.proto` files with CR or CRLF line endings.
 
-use crate::{LENIENT, one, proto, refusal, told};
+use crate::{LENIENT, check_pair, describe, parse_error, proto};
 use danube_schema::{Compatibility, NoReferences, PayloadLimits, Schema, SchemaType};
 use serde_json::json as j;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ fn both_editions_are_registered_and_enforced() {
 }
 
 #[test]
-fn the_syntax_of_editions_is_read() {
+fn the_syntax_of_editions_is_parsed() {
     let text = r#"edition = "2024";
         import "google/protobuf/timestamp.proto";
         import "google/protobuf/cpp_features.proto";
@@ -77,7 +77,7 @@ fn editions_are_compared_with_each_other_and_with_proto3() {
     let proto3 = proto("syntax = \"proto3\"; package shop; message M { int32 n = 1; M m = 2; }");
     let implicit = message("[features.field_presence = IMPLICIT]");
     assert_ne!(implicit.fingerprint(), message("").fingerprint());
-    assert!(one(Compatibility::Full, LENIENT, &proto3, &implicit).is_compatible());
+    assert!(check_pair(Compatibility::Full, LENIENT, &proto3, &implicit).is_compatible());
     for (new, rule) in [
         (message("[features.field_presence = LEGACY_REQUIRED]"), "required_changed"),
         (
@@ -86,13 +86,13 @@ fn editions_are_compared_with_each_other_and_with_proto3() {
         ),
         (edition("message M { string n = 1; }"), "type_changed"),
     ] {
-        let verdict = one(Compatibility::Backward, LENIENT, &message(""), &new);
-        assert!(verdict.breaks.iter().any(|found| found.rule == rule), "{}", told(&verdict));
+        let verdict = check_pair(Compatibility::Backward, LENIENT, &message(""), &new);
+        assert!(verdict.breaks.iter().any(|found| found.rule == rule), "{}", describe(&verdict));
     }
 }
 
 #[test]
-fn a_mistake_in_an_edition_is_named_with_its_line() {
+fn an_error_in_an_editions_file_reports_its_line() {
     for (text, reason) in [
         ("edition = \"2099\";", "edition `2099` is not supported"),
         ("edition", "is not supported"),
@@ -106,7 +106,7 @@ fn a_mistake_in_an_edition_is_named_with_its_line() {
         ),
         ("edition = \"2023\";\nmessage M {\n  Missing a = 1;\n}", "definition:3:"),
     ] {
-        let refused = refusal(SchemaType::Protobuf, text);
+        let refused = parse_error(SchemaType::Protobuf, text);
         assert!(refused.contains(reason), "{text}: {refused}");
     }
 }
@@ -121,10 +121,10 @@ fn cr_ends_a_line() {
 }
 
 #[test]
-fn a_stored_definition_keeps_the_comment_that_a_cr_did_not_end() {
+fn a_stored_definition_is_still_parsed_as_if_cr_did_not_end_a_comment() {
     let (first, rest) = ("syntax = \"proto3\"; message A {}", "\r// More\rmessage B {}\r");
     let text = format!("{first}{rest}");
     let stored = Schema::parse_stored(SchemaType::Protobuf, text.as_bytes(), &NoReferences);
     assert_eq!(stored.expect("readable").fingerprint(), proto(first).fingerprint());
-    assert!(refusal(SchemaType::Protobuf, &text).contains("LF or CRLF"));
+    assert!(parse_error(SchemaType::Protobuf, &text).contains("LF or CRLF"));
 }

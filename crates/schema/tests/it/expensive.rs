@@ -1,7 +1,7 @@
-//! Definitions within the length limit that would cost minutes, gigabytes or the stack. As in
-//! `hostile`, a bound that does not hold shows as a test that does not end.
+//! Definitions within the length limit that could take minutes, use gigabytes or overflow the
+//! stack. As in `hostile`, no time is measured: a missing limit makes the test hang.
 
-use crate::{LENIENT, avro, json, one, proto, refusal, told};
+use crate::{LENIENT, avro, check_pair, describe, json, parse_error, proto};
 use danube_schema::{Compatibility, NoReferences, PayloadLimits, Schema, SchemaType};
 use serde_json::{Map, Value, json as j};
 
@@ -30,13 +30,13 @@ fn patterns_that_cannot_be_compiled_cheaply_are_refused() {
         (j!({"pattern": format!("[{}]", r"\p{L}".repeat(50_000))}), "character classes"),
         (j!({"pattern": format!("{}(", r"\d".repeat(50_000))}), "is not valid"),
     ] {
-        let refused = refusal(SchemaType::JsonSchema, &schema.to_string());
+        let refused = parse_error(SchemaType::JsonSchema, &schema.to_string());
         assert!(refused.contains(reason) && refused.len() < 500, "{refused}");
     }
 }
 
 #[test]
-fn json_that_is_repeated_without_bound_is_refused() {
+fn a_json_schema_that_expands_excessively_is_refused() {
     let level = |at: u32| {
         let next = j!({"$ref": format!("#/$defs/d{}", at + 1)});
         (format!("d{at}"), j!({"allOf": [next, next]}))
@@ -47,7 +47,7 @@ fn json_that_is_repeated_without_bound_is_refused() {
         (j!({"$ref": "#/$defs/d0", "$defs": defs, "unevaluatedProperties": false}), "unevaluated"),
         (j!({"properties": {"k".repeat(200_000): {"properties": many}}}), "JSON pointers"),
     ] {
-        let refused = refusal(SchemaType::JsonSchema, &schema.to_string());
+        let refused = parse_error(SchemaType::JsonSchema, &schema.to_string());
         assert!(refused.contains(reason), "{refused}");
     }
 }
@@ -56,31 +56,31 @@ fn json_that_is_repeated_without_bound_is_refused() {
 fn a_proto_file_with_very_many_errors_is_refused_with_the_first() {
     let fields: String = (20_000..45_000).map(|at| format!("X f{at}={at};")).collect();
     let refused =
-        refusal(SchemaType::Protobuf, &format!("syntax=\"proto3\";message M{{{fields}}}"));
+        parse_error(SchemaType::Protobuf, &format!("syntax=\"proto3\";message M{{{fields}}}"));
     assert!(refused.contains("'X' is not defined"), "{refused}");
 }
 
 #[test]
-fn a_very_wide_one_of_is_given_up() {
+fn comparing_a_very_wide_one_of_stops_at_the_work_limit() {
     let union =
         |from: u32| j!({"oneOf": (from..3_000).map(|at| j!({"minimum": at})).collect::<Vec<_>>()});
-    let verdict = one(Compatibility::Backward, LENIENT, &json(&union(0)), &json(&union(1)));
-    assert!(told(&verdict).contains("more work"), "{}", told(&verdict));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &json(&union(0)), &json(&union(1)));
+    assert!(describe(&verdict).contains("more work"), "{}", describe(&verdict));
 }
 
 #[test]
-fn avro_defaults_that_multiply_are_refused() {
+fn avro_defaults_that_take_exponential_time_to_check_are_refused() {
     let mut default = j!("fits no branch");
     for _ in 0..60 {
         default = j!({"n": default});
     }
     let definition = j!({"type": "record", "name": "A", "fields": [{"name": "n", "default": default, "type": [
         "A", {"type": "record", "name": "B", "fields": [{"name": "n", "type": ["A", "B"]}]}]}]});
-    assert!(refusal(SchemaType::Avro, &definition.to_string()).contains("steps to check"));
+    assert!(parse_error(SchemaType::Avro, &definition.to_string()).contains("steps to check"));
 }
 
 #[test]
-fn a_long_namespace_is_not_repeated_without_bound_but_a_stored_one_is_read() {
+fn a_huge_namespace_is_rejected_in_new_definitions_but_accepted_in_stored_ones() {
     let namespace = "n".repeat(200_000);
     let fields: Vec<Value> =
         (0..100).map(|at| j!({"name": format!("f{at}"), "type": "int"})).collect();
@@ -90,7 +90,7 @@ fn a_long_namespace_is_not_repeated_without_bound_but_a_stored_one_is_read() {
         (SchemaType::Avro, record.to_string()),
         (SchemaType::Protobuf, format!("{messages} package {namespace};")),
     ] {
-        assert!(refusal(kind, &definition).contains("full names"), "{kind}");
+        assert!(parse_error(kind, &definition).contains("full names"), "{kind}");
         Schema::parse_stored(kind, definition.as_bytes(), &NoReferences).expect("readable");
     }
 }
@@ -106,7 +106,7 @@ fn a_chain_of_avro_records_does_not_overflow_the_stack() {
         avro(&j!({"type": "record", "name": "Top", "fields": [
             {"name": holder, "type": links, "default": null}, {"name": "last", "type": "R5999"}]}))
     };
-    let verdict = one(Compatibility::Backward, LENIENT, &chain("a"), &chain("b"));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &chain("a"), &chain("b"));
     assert_eq!(verdict.breaks[0].rule, "undecided");
 }
 
@@ -117,7 +117,7 @@ fn a_chain_of_protobuf_messages_is_compared_to_its_end() {
             (0..8_000).map(|at| format!("message M{at}{{M{} n=1;}}", at + 1)).collect();
         proto(&format!("syntax=\"proto3\";{links}message M8000{{{last} n=1;}}"))
     };
-    let verdict = one(Compatibility::Backward, LENIENT, &chain("int32"), &chain("string"));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &chain("int32"), &chain("string"));
     assert_eq!(verdict.breaks[0].path, "M8000.1");
 }
 
@@ -128,6 +128,6 @@ fn many_reserved_ranges_are_compared() {
             (from..3_000).map(|at| format!("{} to {}", at * 2_000, at * 2_000 + 1_500)).collect();
         proto(&format!("syntax=\"proto3\";message M{{reserved {};}}", ranges.join(",")))
     };
-    let verdict = one(Compatibility::Backward, LENIENT, &reserved(20), &reserved(21));
-    assert_eq!(verdict.warnings.len(), 1, "{}", told(&verdict));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &reserved(20), &reserved(21));
+    assert_eq!(verdict.warnings.len(), 1, "{}", describe(&verdict));
 }

@@ -1,40 +1,40 @@
-//! Spelling does not make a version; meaning does.
+//! A schema's fingerprint changes with its meaning, but not with formatting or documentation.
 
 use crate::{parse, proto};
 use danube_schema::{NoReferences, Schema, SchemaType};
 use std::collections::BTreeMap;
 
-fn same(kind: SchemaType, spellings: &[&str]) {
+fn assert_same_fingerprint(kind: SchemaType, spellings: &[&str]) {
     let first = parse(kind, spellings[0]);
     for other in spellings {
         assert_eq!(first.fingerprint(), parse(kind, other).fingerprint(), "{other}");
     }
 }
 
-fn different(kind: SchemaType, definitions: &[&str]) {
+fn assert_distinct_fingerprints(kind: SchemaType, definitions: &[&str]) {
     let mut seen = BTreeMap::new();
     for definition in definitions {
         let fingerprint = parse(kind, definition).fingerprint().clone();
         if let Some(other) = seen.insert(fingerprint, *definition) {
-            panic!("{other}\nand\n{definition}\nhave one fingerprint");
+            panic!("{other}\nand\n{definition}\nhave the same fingerprint");
         }
     }
 }
 
 #[test]
 fn avro() {
-    same(
+    assert_same_fingerprint(
         SchemaType::Avro,
         &[
             r#"{"type":"record","name":"n.R","fields":[{"name":"a","type":"int"},{"name":"b","type":"n.R"}]}"#,
             "{ \"fields\": [ {\"type\": {\"type\":\"int\"}, \"name\":\"a\", \"doc\":\"x\"},\r\n {\"name\":\"b\",\"type\":\"R\"} ],\n\"doc\":\"words\", \"name\":\"R\", \"namespace\":\"n\", \"type\":\"record\"}",
         ],
     );
-    same(
+    assert_same_fingerprint(
         SchemaType::Avro,
         &["\"int\"", "int", r#"{"type":"int"}"#, " {\"type\": {\"type\": \"int\"}}"],
     );
-    different(
+    assert_distinct_fingerprints(
         SchemaType::Avro,
         &[
             r#"{"type":"record","name":"R","fields":[{"name":"a","type":"int"}]}"#,
@@ -50,14 +50,14 @@ fn avro() {
 
 #[test]
 fn json_schema() {
-    same(
+    assert_same_fingerprint(
         SchemaType::JsonSchema,
         &[
             r#"{"type":"object","properties":{"title":{"type":"string"}},"maxProperties":2}"#,
             "{\r\n \"maxProperties\": 2.0, \"title\":\"T\", \"description\":\"d\", \"$comment\":\"c\", \"examples\":[1],\n \"properties\":{\"title\":{\"title\":\"t\",\"type\":\"string\"}}, \"type\":\"object\"}",
         ],
     );
-    different(
+    assert_distinct_fingerprints(
         SchemaType::JsonSchema,
         &[
             "{}",
@@ -75,14 +75,14 @@ fn json_schema() {
 
 #[test]
 fn protobuf() {
-    same(
+    assert_same_fingerprint(
         SchemaType::Protobuf,
         &[
             "syntax = \"proto3\";\nmessage M { string a = 1; int32 b = 2; reserved 5, 6; oneof o { int32 x = 7; int32 y = 8; } oneof q { int32 z = 3; } }\nmessage N {}",
             "// words\r\nsyntax='proto3';\r\nmessage M {\r\n oneof q { int32 z = 3; } oneof o { int32 y = 8; int32 x = 0x7; }\n int32 b = 2; /* more */ string a = 1; reserved 6, 5; } message N { }",
         ],
     );
-    different(
+    assert_distinct_fingerprints(
         SchemaType::Protobuf,
         &[
             "syntax=\"proto3\"; message M { string a = 1; } message N {}",
@@ -101,7 +101,7 @@ fn protobuf() {
 }
 
 #[test]
-fn plain_types_are_their_word() {
+fn the_fingerprint_of_a_primitive_type_ignores_the_definition() {
     for (kind, definition) in
         [(SchemaType::String, "x"), (SchemaType::Number, ""), (SchemaType::Bytes, "\0")]
     {
@@ -114,7 +114,7 @@ fn plain_types_are_their_word() {
 }
 
 #[test]
-fn what_is_referred_to_counts() {
+fn referenced_schemas_affect_the_fingerprint() {
     let registry = |address: &str| -> BTreeMap<String, Vec<u8>> {
         let json = format!(r#"{{"type":"{address}"}}"#);
         let avro = format!(

@@ -1,7 +1,7 @@
 //! JSON Schemas as generators and older tools write them: draft-04, look-around, recursive tagged
 //! unions and `unevaluatedProperties`.
 
-use crate::{LENIENT, STRICT, json, one, refusal, told};
+use crate::{LENIENT, STRICT, check_pair, describe, json, parse_error};
 use danube_schema::{Compatibility, PayloadLimits, Schema, SchemaType};
 use serde_json::{Value, json as j};
 use std::collections::BTreeMap;
@@ -15,16 +15,16 @@ fn accepts(schema: &Schema, value: &Value) -> bool {
 
 #[track_caller]
 fn assert_compatible(old: &Value, new: &Value) {
-    let verdict = one(Compatibility::Backward, STRICT, &json(old), &json(new));
-    assert!(verdict.is_compatible(), "{}", told(&verdict));
+    let verdict = check_pair(Compatibility::Backward, STRICT, &json(old), &json(new));
+    assert!(verdict.is_compatible(), "{}", describe(&verdict));
 }
 
-/// Returns the document that shows the break.
+/// Returns a document that is valid under `old` but not under `new`. Panics if none is reported.
 #[track_caller]
 fn witness(old: &Value, new: &Value) -> Value {
-    let verdict = one(Compatibility::Backward, STRICT, &json(old), &json(new));
+    let verdict = check_pair(Compatibility::Backward, STRICT, &json(old), &json(new));
     let witness = verdict.breaks.iter().find_map(|found| found.witness.clone());
-    witness.unwrap_or_else(|| panic!("no witness: {}", told(&verdict)))
+    witness.unwrap_or_else(|| panic!("no witness: {}", describe(&verdict)))
 }
 
 #[test]
@@ -40,12 +40,12 @@ fn draft_04_is_registered_enforced_and_compared() {
     assert_eq!(witness(&price(false), &price(true)), j!(0));
 
     let later = j!({"type": "integer", "exclusiveMinimum": 0});
-    let verdict = one(Compatibility::Full, STRICT, &json(&price(true)), &json(&later));
-    assert!(verdict.is_compatible(), "{}", told(&verdict));
+    let verdict = check_pair(Compatibility::Full, STRICT, &json(&price(true)), &json(&later));
+    assert!(verdict.is_compatible(), "{}", describe(&verdict));
     assert_eq!(verdict.warnings[0].rule, "draft_04_integer");
 
     let undeclared = r#"{"minimum": 0, "exclusiveMinimum": true}"#;
-    assert!(refusal(SchemaType::JsonSchema, undeclared).contains(DRAFT_04));
+    assert!(parse_error(SchemaType::JsonSchema, undeclared).contains(DRAFT_04));
 }
 
 #[test]
@@ -135,17 +135,17 @@ fn policy() -> Value {
 }
 
 fn with(mut schema: Value, pointer: &str, key: &str, value: Value) -> Value {
-    schema.pointer_mut(pointer).expect("a place")[key] = value;
+    schema.pointer_mut(pointer).expect("the pointer resolves")[key] = value;
     schema
 }
 
 #[test]
 fn a_recursive_part_that_did_not_change_needs_no_proof() {
     assert_compatible(&policy(), &with(policy(), "/properties", "note", j!({"type": "string"})));
-    // The new property enters the cycle at another place, and earlier.
+    // The new property refers into the middle of the cycle and is visited before `rule`.
     let entry = j!({"$ref": "#/$defs/rule/oneOf/2"});
     assert_compatible(&policy(), &with(policy(), "/properties", "negation", entry));
-    // Not even what the comparison could not decide.
+    // An unchanged part is compatible even if it uses keywords that cannot be compared.
     let opaque = j!({"contains": {"pattern": r"(a)\1"}, "maxContains": 2});
     let old = with(policy(), "/$defs", "value", opaque);
     assert_compatible(&old, &with(old.clone(), "/properties", "note", j!({"type": "string"})));
@@ -171,36 +171,36 @@ fn the_same_text_with_a_changed_target_is_a_change() {
     let narrower = with(policy(), "/$defs", "value", j!({"type": "integer"}));
     witness(&policy(), &narrower);
     assert_compatible(&narrower, &policy());
-    // The target that changed is another cycle, which the unchanged one only refers to.
+    // The change is in a second cycle, which the unchanged cycle only refers to.
     let list = |of: &str| j!({"type": "array", "items": {"anyOf": [{"type": of}, {"$ref": "#/$defs/value"}]}});
     let lists = |of: &str| with(policy(), "/$defs", "value", list(of));
     witness(&lists("number"), &lists("integer"));
 }
 
 #[test]
-fn unevaluated_properties_are_compared_beside_combinators() {
+fn unevaluated_properties_are_compared_together_with_combinators() {
     let order = j!({"unevaluatedProperties": false, "type": "object",
         "allOf": [{"$ref": "#/$defs/base"}, {"properties": {"total": {"type": "number"}}}],
         "oneOf": [
             {"required": ["card"], "properties": {"card": {"type": "string"}}},
             {"required": ["iban"], "properties": {"iban": {"type": "string"}, "bic": true}}],
         "$defs": {"base": {"properties": {"id": {"type": "integer"}}}}});
-    for place in ["/allOf/1/properties", "/$defs/base/properties", "/oneOf/0/properties"] {
-        let wider = with(order.clone(), place, "note", j!({"type": "string"}));
+    for pointer in ["/allOf/1/properties", "/$defs/base/properties", "/oneOf/0/properties"] {
+        let wider = with(order.clone(), pointer, "note", j!({"type": "string"}));
         assert_compatible(&order, &wider);
-        assert!(witness(&wider, &order).get("note").is_some(), "{place}");
+        assert!(witness(&wider, &order).get("note").is_some(), "{pointer}");
     }
     // `bic` is evaluated only where the second branch holds.
     let always = with(order.clone(), "/allOf/1/properties", "bic", j!(true));
     assert!(witness(&always, &order).get("card").is_some());
     // `true` constrains nothing, but it evaluates every property.
     let open = with(order.clone(), "/$defs/base", "additionalProperties", j!(true));
-    let verdict = one(Compatibility::Backward, LENIENT, &json(&open), &json(&order));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &json(&open), &json(&order));
     assert!(!verdict.is_compatible());
 }
 
 #[test]
-fn what_a_released_version_accepted_stays_readable() {
+fn definitions_accepted_by_earlier_releases_stay_readable() {
     for definition in [
         j!({"$schema": DRAFT_07, "$id": "https://example.com/order#v1"}),
         j!({"$schema": DRAFT_07, "pattern": "[[]"}),

@@ -1,9 +1,9 @@
-//! Definitions and payloads by somebody who means harm: every one ends, within bounds.
+//! Malicious definitions and payloads: processing must terminate within the resource limits.
 //!
-//! No clock is read here; a bound that does not hold shows as a test that does not end, or as a
-//! stack that overflows (tests have the stack of a broker's worker thread).
+//! No time is measured. A missing limit makes a test hang or overflow its stack, which has the same
+//! size as that of a broker's worker thread.
 
-use crate::{LENIENT, STRICT, json, one, parse, proto, refusal, told};
+use crate::{LENIENT, STRICT, check_pair, describe, json, parse, parse_error, proto};
 use danube_schema::{Compatibility, NoReferences, PayloadLimits, Schema, SchemaType, check};
 use proptest::prelude::*;
 use serde_json::{Value, json as j};
@@ -13,16 +13,16 @@ fn limits() -> PayloadLimits {
 }
 
 #[test]
-fn attack_35_a_reference_fetches_nothing_and_a_chain_of_them_has_an_end() {
-    for place in ["http://127.0.0.1:1/other.json", "file:///etc/passwd"] {
-        let refused = refusal(SchemaType::JsonSchema, &j!({"$ref": place}).to_string());
+fn attack_35_remote_references_and_long_reference_chains_are_rejected() {
+    for uri in ["http://127.0.0.1:1/other.json", "file:///etc/passwd"] {
+        let refused = parse_error(SchemaType::JsonSchema, &j!({"$ref": uri}).to_string());
         assert!(refused.contains("nothing is ever fetched"), "{refused}");
     }
     let link = |at: u32| j!({"$ref": format!("#/$defs/d{at}")});
     let mut defs: serde_json::Map<_, _> =
         (0..10_000).map(|at| (format!("d{at}"), link(at + 1))).collect();
     defs.insert("d10000".into(), j!({"type": "integer"}));
-    refusal(SchemaType::JsonSchema, &j!({"$ref": "#/$defs/d0", "$defs": defs}).to_string());
+    parse_error(SchemaType::JsonSchema, &j!({"$ref": "#/$defs/d0", "$defs": defs}).to_string());
 }
 
 #[test]
@@ -37,35 +37,36 @@ fn attack_35_deep_definitions_are_refused() {
         (SchemaType::Protobuf, "(", ")"),
     ] {
         let text = format!("{}\"int\"{}", open.repeat(5_000), close.repeat(5_000));
-        let refused = refusal(kind, &text);
+        let refused = parse_error(kind, &text);
         assert!(refused.contains("nesting"), "{kind}: {refused}");
     }
     let long = "x".repeat(600 * 1024);
     for kind in [SchemaType::Avro, SchemaType::JsonSchema, SchemaType::Protobuf, SchemaType::String]
     {
-        assert!(refusal(kind, &long).contains("the limit is 524288"));
+        assert!(parse_error(kind, &long).contains("the limit is 524288"));
     }
 }
 
 #[test]
-fn a_nesting_just_within_the_bound_is_fine() {
+fn nesting_just_within_the_limit_is_accepted() {
     let deep = |open: &str, close: &str, times: usize| {
         format!("{}\"int\"{}", open.repeat(times), close.repeat(times))
     };
     parse(SchemaType::Avro, &deep(r#"{"type":"array","items":"#, "}", 98));
     let schema = deep(r#"{"items":"#, "}", 98).replace("\"int\"", r#"{"type":"integer"}"#);
     let (a, b) = (parse(SchemaType::JsonSchema, &schema), schema.replace("integer", "number"));
-    let verdict = one(Compatibility::Backward, STRICT, &a, &parse(SchemaType::JsonSchema, &b));
-    // Deeper than a witness may nest: undecided, and it says so.
+    let verdict =
+        check_pair(Compatibility::Backward, STRICT, &a, &parse(SchemaType::JsonSchema, &b));
+    // The comparison has a lower depth limit, so the result is undecided and gives that reason.
     assert!(
-        !verdict.is_compatible() && told(&verdict).contains("nest too deeply"),
+        !verdict.is_compatible() && describe(&verdict).contains("nest too deeply"),
         "{}",
-        told(&verdict)
+        describe(&verdict)
     );
 }
 
 #[test]
-fn references_that_multiply() {
+fn exponentially_many_reference_paths_stop_at_the_work_limit() {
     // 2^40 paths through 40 definitions.
     let mut defs = serde_json::Map::new();
     for at in 0..40 {
@@ -83,7 +84,7 @@ fn references_that_multiply() {
         json(&j!({"$ref": "#/$defs/d0", "$defs": new})),
     );
     for mode in [Compatibility::Backward, Compatibility::Forward] {
-        one(mode, STRICT, &old, &new);
+        check_pair(mode, STRICT, &old, &new);
     }
     let mut value = j!(1);
     for _ in 0..30 {
@@ -94,27 +95,29 @@ fn references_that_multiply() {
 }
 
 #[test]
-fn references_without_an_end() {
+fn reference_cycles_and_long_chains_are_rejected() {
     for schema in [
         j!({"$ref": "#"}),
         j!({"allOf": [{"$ref": "#"}]}),
         j!({"$ref": "#/$defs/a", "$defs": {"a": {"$ref": "#/$defs/b"}, "b": {"anyOf": [{"$ref": "#/$defs/a"}]}}}),
         j!({"properties": {"x": {"$ref": "#/$defs/c"}}, "allOf": [{"$ref": "#/$defs/c"}], "$defs": {"c": {"not": {"$ref": "#"}}}}),
     ] {
-        let refused = refusal(SchemaType::JsonSchema, &schema.to_string());
+        let refused = parse_error(SchemaType::JsonSchema, &schema.to_string());
         assert!(refused.contains("back to itself"), "{refused}");
     }
     let chain: serde_json::Map<String, Value> = (0..5_000)
         .map(|at| (format!("d{at}"), j!({"$ref": format!("#/$defs/d{}", at + 1)})))
         .chain([("d5000".to_owned(), j!(true))])
         .collect();
-    let refused =
-        refusal(SchemaType::JsonSchema, &j!({"$ref": "#/$defs/d0", "$defs": chain}).to_string());
+    let refused = parse_error(
+        SchemaType::JsonSchema,
+        &j!({"$ref": "#/$defs/d0", "$defs": chain}).to_string(),
+    );
     assert!(refused.contains("nesting"), "{refused}");
 }
 
 #[test]
-fn recursion_from_two_places_multiplies_with_the_payload() {
+fn exponential_recursion_on_a_deep_payload_stops_at_the_work_limit() {
     let schema = json(&j!({"anyOf": [
         {"properties": {"l": {"$ref": "#"}, "k": {"const": 1}}, "required": ["k"]},
         {"properties": {"l": {"$ref": "#"}, "k": {"const": 2}}, "required": ["k"]},
@@ -128,69 +131,71 @@ fn recursion_from_two_places_multiplies_with_the_payload() {
 }
 
 #[test]
-fn combinators_that_multiply_are_given_up() {
+fn exponential_combinators_are_not_reported_as_compatible() {
     let cases = |offset: u32| -> Value {
         let one = |at: u32| j!({"oneOf": (0..12).map(|case| j!({"multipleOf": at + case + offset, "minimum": case})).collect::<Vec<_>>()});
         j!({"allOf": (2..14).map(one).collect::<Vec<_>>()})
     };
     let (old, new) = (json(&cases(0)), json(&cases(1)));
-    // Against very many versions the bound is that of the whole check, not of each comparison.
+    // The work limit applies to the whole check, not to the comparison with each version.
     let existing: Vec<(u32, &Schema)> = (1..=60).map(|version| (version, &old)).collect();
     let verdict = check(Compatibility::Full, STRICT, &existing, &new);
     let mut versions: Vec<u32> = verdict.breaks.iter().map(|found| found.version).collect();
     versions.dedup();
-    assert!(verdict.truncated || versions.len() == 60, "what is not looked at is not compatible");
+    assert!(verdict.truncated || versions.len() == 60, "unchecked versions must not pass");
     let alternatives = |at: u32| j!({"anyOf": [{"required": [format!("a{at}")]}, {"required": [format!("b{at}")]}]});
     let (old, new) = (
         j!({"allOf": (0..30).map(alternatives).collect::<Vec<_>>()}),
         j!({"allOf": (0..30).map(|at| alternatives(at + 1)).collect::<Vec<_>>()}),
     );
-    let verdict = one(Compatibility::Backward, STRICT, &json(&old), &json(&new));
+    let verdict = check_pair(Compatibility::Backward, STRICT, &json(&old), &json(&new));
     assert!(!verdict.is_compatible());
 }
 
 #[test]
-fn patterns_that_explode() {
+fn pathological_patterns_terminate_and_invalid_ones_are_rejected() {
     for pattern in ["(a+)+$", "(a|a)*b", "^(([a-z])+.)+[A-Z]([a-z])+$"] {
         let schema = json(&j!({"type": "string", "pattern": pattern}));
         let text = Value::from("a".repeat(100_000)).to_string();
         let _ = schema.validate(text.as_bytes(), &PayloadLimits::default());
     }
     for pattern in [r"(a)\2", "(?=(?>a))", "[b-a]", r"\q", "("] {
-        let refused = refusal(SchemaType::JsonSchema, &j!({"pattern": pattern}).to_string());
+        let refused = parse_error(SchemaType::JsonSchema, &j!({"pattern": pattern}).to_string());
         assert!(refused.contains("pattern"), "{refused}");
     }
     let (old, new) = (
         json(&j!({"pattern": "^(a|b)*a(a|b){12}$"})),
         json(&j!({"pattern": "^(a|b)*b(a|b){12}$"})),
     );
-    assert!(!one(Compatibility::Backward, STRICT, &old, &new).is_compatible());
+    assert!(!check_pair(Compatibility::Backward, STRICT, &old, &new).is_compatible());
 }
 
 #[test]
 fn large_enums_and_wide_objects() {
-    let letters: Vec<String> = (0..20_000).map(|at| format!("v{at}")).collect();
-    let mut more = letters.clone();
+    let values: Vec<String> = (0..20_000).map(|at| format!("v{at}")).collect();
+    let mut more = values.clone();
     more.push("w".into());
-    let (old, new) = (json(&j!({"enum": letters})), json(&j!({"enum": more})));
-    assert!(one(Compatibility::Backward, STRICT, &old, &new).is_compatible());
-    let forward = one(Compatibility::Forward, STRICT, &old, &new);
+    let (old, new) = (json(&j!({"enum": values})), json(&j!({"enum": more})));
+    assert!(check_pair(Compatibility::Backward, STRICT, &old, &new).is_compatible());
+    let forward = check_pair(Compatibility::Forward, STRICT, &old, &new);
     assert_eq!(forward.breaks[0].witness, Some(j!("w")));
     let avro = |symbols: &[String]| {
         parse(SchemaType::Avro, &j!({"type": "enum", "name": "E", "symbols": symbols}).to_string())
     };
-    assert!(one(Compatibility::Backward, LENIENT, &avro(&letters), &avro(&more)).is_compatible());
+    assert!(
+        check_pair(Compatibility::Backward, LENIENT, &avro(&values), &avro(&more)).is_compatible()
+    );
     let wide = |of: &str| {
         json(
             &j!({"type": "object", "properties": (0..4_000).map(|at| (format!("p{at}"), j!({"type": of}))).collect::<serde_json::Map<_, _>>()}),
         )
     };
-    let verdict = one(Compatibility::Backward, LENIENT, &wide("integer"), &wide("string"));
+    let verdict = check_pair(Compatibility::Backward, LENIENT, &wide("integer"), &wide("string"));
     assert_eq!((verdict.breaks.len(), verdict.truncated), (danube_schema::FAULTS_MAX, false));
 }
 
 #[test]
-fn avro_payloads_that_claim_too_much() {
+fn avro_payloads_with_excessive_lengths_or_depth_are_rejected() {
     let nulls = parse(SchemaType::Avro, r#"{"type":"array","items":"null"}"#);
     let huge = [&[0xFE, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0x7F][..], &[0]].concat();
     assert!(nulls.validate(&huge, &limits()).unwrap_err()[0].why.contains("more work"));
@@ -202,7 +207,7 @@ fn avro_payloads_that_claim_too_much() {
     assert!(list.validate(&deep, &limits()).unwrap_err()[0].why.contains("nested deeper"));
     let bytes = parse(SchemaType::Avro, "bytes");
     assert!(bytes.validate(&huge, &limits()).is_err());
-    // A million nulls in one byte of deflate, over and over.
+    // A container file whose blocks each declare many nulls, which take no bytes.
     let endless = parse(SchemaType::Avro, "null");
     let mut file = b"Obj\x01\x02\x16avro.schema\x0c\"null\"\x00".to_vec();
     file.extend([7; 16]);
@@ -214,7 +219,7 @@ fn avro_payloads_that_claim_too_much() {
 }
 
 #[test]
-fn protobuf_payloads_that_nest() {
+fn deeply_nested_protobuf_payloads_are_rejected() {
     let schema = proto("syntax=\"proto3\"; message M { M m = 1; }");
     let mut payload = Vec::new();
     for _ in 0..2_000 {
@@ -240,13 +245,13 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_bytes_make_a_definition_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..6_usize) {
+    fn parsing_random_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), at in 0..6_usize) {
         let kinds = [SchemaType::Avro, SchemaType::JsonSchema, SchemaType::Protobuf, SchemaType::String, SchemaType::Number, SchemaType::Bytes];
         let _ = Schema::parse(kinds[at], &bytes, &NoReferences);
     }
 
     #[test]
-    fn no_text_that_looks_right_panics(words in prop::collection::vec(prop::sample::select(vec![
+    fn parsing_random_tokens_never_panics(words in prop::collection::vec(prop::sample::select(vec![
         "{", "}", "[", "]", "\"type\"", ":", ",", "\"record\"", "\"name\"", "\"fields\"", "\"int\"", "\"R\"",
         "\"$ref\"", "\"#\"", "\"items\"", "\"enum\"", "\"symbols\"", "message", "M", "=", "1", ";", "string", "a",
         "reserved", "to", "max", "oneof", "enum", "-1", "\"\"", "1e999", "null", "syntax", "\"proto3\"", "option", "(", ")",
@@ -258,7 +263,7 @@ proptest! {
     }
 
     #[test]
-    fn no_payload_panics(payload in prop::collection::vec(any::<u8>(), 0..120), container in any::<bool>()) {
+    fn validating_random_payloads_never_panics(payload in prop::collection::vec(any::<u8>(), 0..120), container in any::<bool>()) {
         let mut bytes = if container { b"Obj\x01".to_vec() } else { Vec::new() };
         bytes.extend(payload);
         thread_local!(static SCHEMAS: Vec<Schema> = vec![

@@ -1,4 +1,4 @@
-//! Avro logical types in their natural form, with `apache-avro` as the reader of the bytes.
+//! Avro logical types in their human-readable JSON form. `apache-avro` checks the encoded bytes.
 
 use crate::avro;
 use apache_avro::types::Value as Avro;
@@ -32,7 +32,7 @@ fn read_by_apache(definition: &Value, mut payload: &[u8]) -> Avro {
 }
 
 #[test]
-fn every_logical_type_is_written_as_other_readers_expect_and_shown_as_it_was_typed() {
+fn every_logical_type_is_readable_by_apache_avro_and_round_trips() {
     use apache_avro::{Days, Duration, Millis, Months};
     let unscaled = |bytes: &[u8]| Avro::Decimal(bytes.into());
     let id = "123e4567-e89b-12d3-a456-426614174000";
@@ -152,7 +152,7 @@ fn a_value_is_refused_rather_than_rounded_or_stored_as_its_characters() {
 }
 
 #[test]
-fn a_union_takes_a_value_as_it_is_before_it_converts_it() {
+fn a_union_prefers_a_branch_that_needs_no_conversion() {
     let timestamp = logical("long", "timestamp-millis");
     let record = j!({"type": "record", "name": "R", "fields": [
         {"name": "u", "type": ["long", "double"]}, {"name": "converted", "type": "long"}]});
@@ -176,7 +176,7 @@ fn defaults_are_in_the_encoding_of_the_specification() {
 }
 
 #[test]
-fn whole_numbers_in_a_definition_may_have_a_point() {
+fn whole_numbers_in_a_definition_may_have_a_decimal_point() {
     let amount = j!({"type": "fixed", "name": "F", "size": 2.0, "logicalType": "decimal", "precision": 4.0, "scale": 2.0});
     let record = j!({"type": "record", "name": "R", "fields": [
         {"name": "amount", "type": amount}, {"name": "count", "type": "long", "default": 1.0}]});

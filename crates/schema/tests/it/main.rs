@@ -1,5 +1,5 @@
-//! Schemas from outside: the user cases row by row, the stored pairs, properties against
-//! independent implementations, and hostile input.
+//! Tests of the crate's public API: typical schema changes, stored schema pairs, property tests
+//! against independent implementations, and hostile input.
 
 mod cases;
 mod codec;
@@ -20,14 +20,14 @@ use danube_schema::{
 };
 use serde_json::Value;
 
-/// Parses a definition that has to be good.
+/// Parses a definition, and panics if it is invalid.
 pub(crate) fn parse(kind: SchemaType, definition: &str) -> Schema {
     Schema::parse(kind, definition.as_bytes(), &NoReferences)
         .unwrap_or_else(|error| panic!("{definition}\n{error}"))
 }
 
-/// Why a definition is refused.
-pub(crate) fn refusal(kind: SchemaType, definition: &str) -> String {
+/// Returns the error message for an invalid definition, and panics if it is valid.
+pub(crate) fn parse_error(kind: SchemaType, definition: &str) -> String {
     match Schema::parse(kind, definition.as_bytes(), &NoReferences) {
         Ok(_) => panic!("accepted: {definition}"),
         Err(error) => error.to_string(),
@@ -53,7 +53,7 @@ pub(crate) const LENIENT: CompatibilityLevels =
 pub(crate) const JSON_NAMES: CompatibilityLevels =
     CompatibilityLevels { json: JsonLevel::Lenient, protobuf: ProtobufLevel::Json };
 
-pub(crate) fn one(
+pub(crate) fn check_pair(
     mode: Compatibility,
     levels: CompatibilityLevels,
     old: &Schema,
@@ -62,8 +62,8 @@ pub(crate) fn one(
     check(mode, levels, &[(1, old)], new)
 }
 
-/// Everything a verdict says, one line each.
-pub(crate) fn told(verdict: &Verdict) -> String {
+/// Formats the incompatibilities and warnings of a verdict, one per line.
+pub(crate) fn describe(verdict: &Verdict) -> String {
     let breaks = verdict.breaks.iter().map(ToString::to_string);
     let warnings = verdict.warnings.iter().map(|warning| format!("warning: {warning}"));
     breaks.chain(warnings).collect::<Vec<_>>().join("\n")

@@ -1,7 +1,7 @@
-//! The stored pairs of `tests/pairs`, each with its verdict. `oracle/` judges the same files with
-//! other people's tools.
+//! Checks the old/new schema pairs in `tests/pairs` against their expected verdicts. The script in
+//! `oracle/` runs the same files through third-party tools.
 
-use crate::{JSON_NAMES, LENIENT, STRICT, avro, json, one, proto, told};
+use crate::{JSON_NAMES, LENIENT, STRICT, avro, check_pair, describe, json, proto};
 use danube_schema::{Compatibility, CompatibilityLevels, Schema};
 use serde::Deserialize;
 use serde_json::Value;
@@ -25,9 +25,9 @@ struct Pair {
 
 /// Collects disagreements, so that one run shows all of them.
 #[derive(Default)]
-struct Wrong(Vec<String>);
+struct Mismatches(Vec<String>);
 
-impl Wrong {
+impl Mismatches {
     fn expect(
         &mut self,
         name: &str,
@@ -37,27 +37,27 @@ impl Wrong {
         expected: Option<bool>,
     ) {
         let Some(expected) = expected else { return };
-        let verdict = one(mode, levels, old, new);
+        let verdict = check_pair(mode, levels, old, new);
         if verdict.is_compatible() != expected {
             self.0.push(format!(
                 "{name}: {mode} {levels:?}: expected {expected}, got: {}",
-                told(&verdict)
+                describe(&verdict)
             ));
         }
-        // Nothing of the tables is undecided.
+        // No stored pair may be undecided.
         for found in verdict.breaks.iter().filter(|found| found.rule == "undecided") {
             self.0.push(format!("{name}: {mode} {levels:?}: {found}"));
         }
     }
 
-    fn nothing(self) {
+    fn assert_empty(self) {
         assert!(self.0.is_empty(), "{} wrong:\n{}", self.0.len(), self.0.join("\n"));
     }
 }
 
 #[test]
 fn avro_pairs() {
-    let mut wrong = Wrong::default();
+    let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(AVRO).unwrap() {
         let (old, new) = (avro(&pair.old), avro(&pair.new));
         let both = pair.backward.zip(pair.forward).map(|(backward, forward)| backward && forward);
@@ -67,15 +67,15 @@ fn avro_pairs() {
             (Compatibility::Full, both),
             (Compatibility::None, Some(true)),
         ] {
-            wrong.expect(&pair.name, (mode, LENIENT), &old, &new, expected);
+            mismatches.expect(&pair.name, (mode, LENIENT), &old, &new, expected);
         }
     }
-    wrong.nothing();
+    mismatches.assert_empty();
 }
 
 #[test]
 fn json_pairs() {
-    let mut wrong = Wrong::default();
+    let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(JSON).unwrap() {
         let (old, new) = (json(&pair.old), json(&pair.new));
         for (mode, levels, expected) in [
@@ -84,10 +84,10 @@ fn json_pairs() {
             (Compatibility::Backward, STRICT, pair.strict_backward),
             (Compatibility::Forward, STRICT, pair.strict_forward),
         ] {
-            wrong.expect(&pair.name, (mode, levels), &old, &new, expected);
+            mismatches.expect(&pair.name, (mode, levels), &old, &new, expected);
         }
         for levels in [LENIENT, STRICT] {
-            wrong.expect(
+            mismatches.expect(
                 &pair.name,
                 (Compatibility::Full, levels),
                 &old,
@@ -96,12 +96,12 @@ fn json_pairs() {
             );
         }
     }
-    wrong.nothing();
+    mismatches.assert_empty();
 }
 
 #[test]
 fn protobuf_pairs() {
-    let mut wrong = Wrong::default();
+    let mut mismatches = Mismatches::default();
     for pair in serde_json::from_str::<Vec<Pair>>(PROTOBUF).unwrap() {
         let (old, new) = (proto(pair.old.as_str().unwrap()), proto(pair.new.as_str().unwrap()));
         for (mode, levels, expected) in [
@@ -110,8 +110,8 @@ fn protobuf_pairs() {
             (Compatibility::Full, LENIENT, pair.wire),
             (Compatibility::Full, JSON_NAMES, pair.json),
         ] {
-            wrong.expect(&pair.name, (mode, levels), &old, &new, expected);
+            mismatches.expect(&pair.name, (mode, levels), &old, &new, expected);
         }
     }
-    wrong.nothing();
+    mismatches.assert_empty();
 }

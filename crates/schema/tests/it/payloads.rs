@@ -1,4 +1,4 @@
-//! Payloads: what fits passes, what does not is told with its place.
+//! Payload validation: valid payloads pass, and errors name the location of the invalid value.
 
 use crate::{avro, json, parse, proto};
 use danube_schema::{PayloadLimits, Schema, SchemaType};

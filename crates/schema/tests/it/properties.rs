@@ -1,7 +1,7 @@
-//! What "compatible" promises, tried with random pairs and random data, by other implementations:
-//! `jsonschema` for JSON, `apache-avro` and `prost-reflect` for the binary formats.
+//! Property tests: if two random schemas are reported compatible, random data must be readable.
+//! Readers are `jsonschema` for JSON, and `apache-avro` and `prost-reflect` for the binary formats.
 
-use crate::{LENIENT, STRICT, one, parse};
+use crate::{LENIENT, STRICT, check_pair, parse};
 use danube_schema::{Compatibility, PayloadLimits, SchemaType};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -108,8 +108,8 @@ fn schema() -> impl Strategy<Value = Value> {
     })
 }
 
-/// The old schema with one more layer or without a keyword: nearer to how people change schemas.
-fn changed(old: Value, other: Value, how: usize) -> Value {
+/// Derives a new schema from `old` by a small edit, which is more realistic than a random schema.
+fn mutate(old: Value, other: Value, how: usize) -> Value {
     match (how, old) {
         (0, old) => j!({"anyOf": [old, other]}),
         (1, old) => j!({"allOf": [old, other]}),
@@ -176,7 +176,7 @@ fn valid(schema: &danube_schema::Schema, value: &Value) -> bool {
     schema.validate(value.to_string().as_bytes(), &PayloadLimits::default()).is_ok()
 }
 
-/// Registration may refuse what the generator writes (references without an end); that is no case.
+/// Parses a generated schema. Returns `None` if it is rejected, for example for a reference cycle.
 fn try_json(value: &Value) -> Option<danube_schema::Schema> {
     danube_schema::Schema::parse(
         SchemaType::JsonSchema,
@@ -191,9 +191,9 @@ proptest! {
 
     #[test]
     fn json_compatible_means_included(old in schema(), other in schema(), how in 0..6_usize, values in prop::collection::vec(instance(), 24)) {
-        let new = changed(old.clone(), other, how);
+        let new = mutate(old.clone(), other, how);
         let (Some(old_schema), Some(new_schema)) = (try_json(&old), try_json(&new)) else { return Ok(()) };
-        let verdict = one(Compatibility::Backward, STRICT, &old_schema, &new_schema);
+        let verdict = check_pair(Compatibility::Backward, STRICT, &old_schema, &new_schema);
         if verdict.is_compatible() {
             for value in &values {
                 prop_assert!(!valid(&old_schema, value) || valid(&new_schema, value), "{old}\n{new}\n{value}");
@@ -205,14 +205,14 @@ proptest! {
             }
             prop_assert!(found.witness.is_some() != (found.rule == "undecided"));
         }
-        // The lenient level lets more through, never less.
+        // The lenient level accepts everything that the strict level accepts.
         if verdict.is_compatible() {
-            prop_assert!(one(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible(), "{old}\n{new}");
+            prop_assert!(check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible(), "{old}\n{new}");
         }
     }
 }
 
-/// Most of what the generator makes has to be decided, or "undecided" would be an easy way out.
+/// Guards against a checker that passes the property above by always reporting "undecided".
 #[test]
 fn json_is_mostly_decided() {
     use proptest::strategy::ValueTree;
@@ -221,11 +221,11 @@ fn json_is_mostly_decided() {
     for round in 0..800 {
         let old = schema().new_tree(&mut runner).expect("the generator has no filter").current();
         let other = schema().new_tree(&mut runner).expect("the generator has no filter").current();
-        let new = changed(old.clone(), other, round % 6);
+        let new = mutate(old.clone(), other, round % 6);
         let (Some(old_schema), Some(new_schema)) = (try_json(&old), try_json(&new)) else {
             continue;
         };
-        let verdict = one(Compatibility::Backward, STRICT, &old_schema, &new_schema);
+        let verdict = check_pair(Compatibility::Backward, STRICT, &old_schema, &new_schema);
         total += 1;
         compatible += u32::from(verdict.is_compatible());
         if !verdict.breaks.is_empty()
@@ -245,7 +245,7 @@ fn json_is_mostly_decided() {
 
 // ---- Avro ----
 
-/// Types by a seed, so that old and new can be close relatives.
+/// Generates Avro types from a small vocabulary, so that two random schemas are often similar.
 fn avro_type() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         select(vec!["null", "boolean", "int", "long", "float", "double", "bytes", "string"])
@@ -272,7 +272,7 @@ fn avro_record() -> impl Strategy<Value = Value> {
     })
 }
 
-fn avro_changed(mut old: Value, other: &Value, how: usize) -> Value {
+fn mutate_avro(mut old: Value, other: &Value, how: usize) -> Value {
     let widen = |value: &Value| match value.as_str() {
         Some("int") => j!("long"),
         Some("float") => j!("double"),
@@ -282,7 +282,7 @@ fn avro_changed(mut old: Value, other: &Value, how: usize) -> Value {
         None if value.is_array() => value.clone(),
         None => j!(["null", value]),
     };
-    let fields = old["fields"].as_array_mut().expect("the generator wrote it so");
+    let fields = old["fields"].as_array_mut().expect("generated schema is valid");
     match how {
         0 => {
             for field in fields {
@@ -296,7 +296,7 @@ fn avro_changed(mut old: Value, other: &Value, how: usize) -> Value {
         3 => fields.reverse(),
         4 => {
             for field in fields {
-                let name = field["name"].as_str().expect("the generator wrote it so").to_owned();
+                let name = field["name"].as_str().expect("generated schema is valid").to_owned();
                 field["aliases"] = j!([name]);
                 field["name"] = j!(format!("{name}2"));
             }
@@ -306,7 +306,7 @@ fn avro_changed(mut old: Value, other: &Value, how: usize) -> Value {
     old
 }
 
-/// A value of a type, drawn from numbers.
+/// Generates a value of the Avro type `of`. `draws(n)` supplies a random number below `n`.
 fn avro_value(of: &Value, draws: &mut dyn FnMut(usize) -> usize) -> apache_avro::types::Value {
     use apache_avro::types::Value as V;
     match of {
@@ -324,32 +324,32 @@ fn avro_value(of: &Value, draws: &mut dyn FnMut(usize) -> usize) -> apache_avro:
                     .collect(),
             ),
             "enum" => {
-                let symbols = object["symbols"].as_array().expect("the generator wrote it so");
+                let symbols = object["symbols"].as_array().expect("generated schema is valid");
                 let at = draws(symbols.len());
                 V::Enum(
                     at as u32,
-                    symbols[at].as_str().expect("the generator wrote it so").to_owned(),
+                    symbols[at].as_str().expect("generated schema is valid").to_owned(),
                 )
             }
             "fixed" => {
-                let size = object["size"].as_u64().expect("the generator wrote it so") as usize;
+                let size = object["size"].as_u64().expect("generated schema is valid") as usize;
                 V::Fixed(size, vec![draws(100) as u8; size])
             }
             _ => V::Record(
                 object["fields"]
                     .as_array()
-                    .expect("the generator wrote it so")
+                    .expect("generated schema is valid")
                     .iter()
                     .map(|field| {
                         (
-                            field["name"].as_str().expect("the generator wrote it so").to_owned(),
+                            field["name"].as_str().expect("generated schema is valid").to_owned(),
                             avro_value(&field["type"], draws),
                         )
                     })
                     .collect(),
             ),
         },
-        word => match word.as_str().expect("the generator wrote it so") {
+        word => match word.as_str().expect("generated schema is valid") {
             "null" => V::Null,
             "boolean" => V::Boolean(draws(2) == 1),
             "int" => V::Int(draws(1000) as i32 - 500),
@@ -367,12 +367,12 @@ proptest! {
 
     #[test]
     fn avro_compatible_means_readable(old in avro_record(), other in avro_record(), how in 0..7_usize, seeds in prop::collection::vec(any::<u16>(), 64)) {
-        let new = avro_changed(old.clone(), &other, how);
+        let new = mutate_avro(old.clone(), &other, how);
         let parse = |value: &Value| danube_schema::Schema::parse(SchemaType::Avro, value.to_string().as_bytes(), &danube_schema::NoReferences).ok();
-        // The generator may define a name twice or repeat a branch; that is refused, and no case.
+        // Skip generated schemas that are invalid because they repeat a name or a union branch.
         let (Some(old_schema), Some(new_schema)) = (parse(&old), parse(&new)) else { return Ok(()) };
-        let theirs = |value: &Value| apache_avro::Schema::parse_str(&value.to_string()).expect("what we accept they accept");
-        let (writer, reader) = (theirs(&old), theirs(&new));
+        let parse_with_apache = |value: &Value| apache_avro::Schema::parse_str(&value.to_string()).expect("apache-avro accepts the schema");
+        let (writer, reader) = (parse_with_apache(&old), parse_with_apache(&new));
         let mut at = 0;
         let mut draws = |below: usize| { at += 1; usize::from(seeds[at % seeds.len()]) % below.max(1) };
         for _ in 0..4 {
@@ -384,7 +384,7 @@ proptest! {
                 let torn = &bytes[..bytes.len() - 1];
                 prop_assert!(old_schema.validate(torn, &PayloadLimits::default()).is_err(), "{old}");
             }
-            let compatible = one(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible();
+            let compatible = check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible();
             let read = apache_avro::reader::datum::GenericDatumReader::builder(&writer)
                 .reader_schema(&reader)
                 .build()
@@ -426,13 +426,13 @@ fn pool(text: &str) -> prost_reflect::MessageDescriptor {
     let file = protox_file(text);
     let set = prost_types::FileDescriptorSet { file: vec![file] };
     let pool = prost_reflect::DescriptorPool::from_file_descriptor_set(set)
-        .expect("the generator wrote it so");
-    pool.get_message_by_name("M").expect("the generator wrote it so")
+        .expect("generated schema is valid");
+    pool.get_message_by_name("M").expect("generated schema is valid")
 }
 
 fn protox_file(text: &str) -> prost_types::FileDescriptorProto {
     protox::file::File::from_source("m.proto", text)
-        .expect("the generator wrote it so")
+        .expect("generated schema is valid")
         .file_descriptor_proto()
         .clone()
 }
@@ -480,13 +480,13 @@ proptest! {
         }
         let bytes = message.encode_to_vec();
         prop_assert!(old_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{old_text}");
-        if one(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible() {
+        if check_pair(Compatibility::Backward, LENIENT, &old_schema, &new_schema).is_compatible() {
             let read = prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice());
             prop_assert!(read.is_ok(), "{old_text}{new_text}{read:?}");
             prop_assert!(new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{old_text}{new_text}");
         }
-        // Whatever the other decoder refuses we refuse, and the other way round.
-        let theirs = prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice()).is_ok();
-        prop_assert_eq!(theirs, new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{}{}", old_text, new_text);
+        // Validation must accept exactly the payloads that `prost-reflect` decodes.
+        let prost_accepts = prost_reflect::DynamicMessage::decode(pool(&new_text), bytes.as_slice()).is_ok();
+        prop_assert_eq!(prost_accepts, new_schema.validate(&bytes, &PayloadLimits::default()).is_ok(), "{}{}", old_text, new_text);
     }
 }

@@ -68,8 +68,8 @@ impl Compiler<'_> {
         if self.keys.is_empty() {
             self.expanded = self.expansion(location, 0).saturating_add(self.expanded);
         }
-        let what =
-            "the number of subschemas beside its `unevaluated*` keywords, references written out,";
+        let what = "the number of subschemas that its `unevaluated*` keywords depend on, with \
+             references expanded,";
         self.origin.limit(SchemaType::JsonSchema, what, self.expanded, EXPANDED_MAX)
     }
 

@@ -343,7 +343,7 @@ impl Solver<'_> {
             match self.name_allowed(shape, &name) {
                 Some(true) => {}
                 Some(false) => return SolveResult::No,
-                None => unsure = Some("a property name could not be judged"),
+                None => unsure = Some("a property name could not be checked"),
             }
             goals.extend(shape.goals_of(&PropertyKey::Named(&name)));
             match self.solve(goals) {
@@ -390,7 +390,7 @@ impl Solver<'_> {
                 return SolveResult::Yes(value);
             }
         }
-        SolveResult::Unsure("whole objects are excluded by value", None)
+        SolveResult::Unsure("a schema excludes specific object values", None)
     }
 
     fn add_more(
@@ -399,7 +399,10 @@ impl Solver<'_> {
         entries: &mut Map<String, Value>,
     ) -> SolveResult {
         if shape.min > FILL_MAX {
-            return SolveResult::Unsure("the witness would have too many properties", None);
+            return SolveResult::Unsure(
+                "the example document would have too many properties",
+                None,
+            );
         }
         if shape.max.is_some_and(|max| shape.min > max) {
             return SolveResult::No;

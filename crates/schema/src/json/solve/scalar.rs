@@ -168,8 +168,11 @@ impl Solver<'_> {
                 Some(true) => return SolveResult::Yes(value),
                 Some(false) if Ratio::of_value(&value) == Some(*candidate) => {}
                 _ => {
-                    answer =
-                        merge_unsure(answer, "numbers are involved that doubles cannot hold", None)
+                    answer = merge_unsure(
+                        answer,
+                        "the schemas use numbers that a 64-bit float cannot represent",
+                        None,
+                    )
                 }
             }
             if self.work_left == 0 {
@@ -306,7 +309,7 @@ fn plain_string(min: u64, max: Option<u64>, excluded: &BTreeSet<String>) -> Solv
         min = 1;
     }
     if min > STRING_LEN_MAX {
-        return SolveResult::Unsure("the witness would be too long to write out", None);
+        return SolveResult::Unsure("the example document would be too long", None);
     }
     // Try one more distinct string than are excluded, so that at least one is allowed.
     let len = usize::try_from(min).expect("below the bound above");
