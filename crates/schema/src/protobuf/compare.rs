@@ -302,7 +302,8 @@ impl<'a> ProtobufComparer<'a, '_> {
                     text(new),
                     format!(
                         "a reader keeps only one of the fields {first} and {second}, but a \
-                         writer may set both; move an existing field only into a new oneof of its own"
+                         writer may set both; move an existing field only into a new oneof of its \
+                         own"
                     ),
                 );
             }

@@ -11,7 +11,7 @@ pub fn check(model: &Model, observation: &Observation<'_>) -> Result<(), String>
         return Ok(());
     };
     if let Some(held) = model.in_flight.get(&offset.0) {
-        return Err(format!("offset {offset} is already in flight: {holding:?}"));
+        return Err(format!("offset {offset} is already in flight: {held:?}"));
     }
     let is_single = matches!(model.kind, SubscriptionType::Exclusive | SubscriptionType::Failover);
     match model.in_flight.values().find(|held| held.consumer != *consumer) {

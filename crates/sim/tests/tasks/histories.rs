@@ -213,7 +213,7 @@ impl History {
             let is_cancelled =
                 task.root.as_ref().is_some_and(|root| self.driver.cancelled.contains(root));
             let state = if is_cancelled { State::Cancelled } else { State::Waiting { from: 0 } };
-            // Messages published while no worker is connected are all read before the first delivery.
+            // Messages published while no worker is connected are read before any delivery.
             let is_read = self.model.workers.is_empty() && task.deliver_at.is_none();
             self.model.list.push(Entry {
                 key,
