@@ -1,5 +1,5 @@
-//! Cases that people reported of other brokers, as far as the official clients cannot express them;
-//! the table of all of them is in `interop/rust/tests/it/cases/mod.rs`.
+//! Failure scenarios that users have reported for other brokers and that the upstream clients
+//! cannot express. `interop/rust/tests/it/cases/mod.rs` lists all scenarios.
 
 mod dead_letter_crash;
 mod failing_copy;

@@ -1,4 +1,4 @@
-//! Who passes for a broker of a secured cluster, and who does not.
+//! Peer authentication, request forwarding and token revocation in a secured cluster.
 
 use super::{Cluster, raft_address};
 use crate::harness::{Node, command, danube};
@@ -25,13 +25,13 @@ const TAKE: &str = "/danube.peer.v1.Peer/Take";
 const TUNNEL: &str = "/danube.peer.v1.Peer/Tunnel";
 
 const SECRET: &str = "what-the-brokers-of-this-test-sign-with";
-const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
+const SERVER_AND_CLIENT: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 const JOBS: &str = "/default/jobs";
 
-/// A certificate and its key.
+/// A PEM certificate and its private key.
 type Identity = (Vec<u8>, Vec<u8>);
 
-/// One that certifies more than brokers, as a company's does.
+/// A certificate authority that also issues certificates to non-brokers, like a corporate CA.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: Vec<u8>,
@@ -61,17 +61,17 @@ impl Authority {
     }
 }
 
-fn introduction(ca: &[u8], secret: &[u8], host: &str) -> String {
+fn peer_credential(ca: &[u8], secret: &[u8], host: &str) -> String {
     let key = TokenKey::new(&secret.to_vec().into()).expect("long enough");
     BrokerTrust::new(ca, key).expect("an authority").peer_credential(host)
 }
 
-async fn connect(url: &str, credentials: Credentials, says: Option<&str>) -> Channel {
-    let introduction = says.map(|said| std::sync::Arc::new(said.parse().expect("text")));
+async fn connect(url: &str, credentials: Credentials, credential: Option<&str>) -> Channel {
+    let introduction = credential.map(|text| std::sync::Arc::new(text.parse().expect("text")));
     Connector { credentials, introduction, ..Connector::default() }
         .connect(url)
         .await
-        .expect("it listens")
+        .expect("the broker is listening")
 }
 
 async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
@@ -81,7 +81,8 @@ async fn call(channel: Channel, path: &'static str) -> Result<(), Status> {
         .map(drop)
 }
 
-/// Subscribes with all that brokers of this and of the official product say to each other.
+/// Subscribes with the headers that mark a request as forwarded by a broker, both this project's
+/// and the upstream project's.
 async fn subscribe(channel: Channel, topic: &str, name: &str) -> Result<u64, Status> {
     let (consumer_name, subscription) = (name.to_owned(), name.to_owned());
     let mut request = Request::new(ConsumerRequest {
@@ -99,14 +100,14 @@ async fn subscribe(channel: Channel, topic: &str, name: &str) -> Result<u64, Sta
 }
 
 #[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, why: &str) {
-    let status = answer.expect_err(why);
-    assert!(status.code() == code && status.message().contains(why), "{why}: {status:?}");
+fn refused<T: std::fmt::Debug>(result: Result<T, Status>, code: Code, reason: &str) {
+    let status = result.expect_err(reason);
+    assert!(status.code() == code && status.message().contains(reason), "{reason}: {status:?}");
 }
 
 impl Cluster {
     fn file(&self, name: &str) -> Vec<u8> {
-        read(self.secret(name)).expect("the broker made it")
+        read(self.secret(name)).expect("the broker created the file")
     }
 
     fn credentials(&self, token: Option<&str>) -> Credentials {
@@ -117,20 +118,22 @@ impl Cluster {
         }
     }
 
-    fn until_audited(&self, at: usize, what: &str) -> String {
+    fn until_audited(&self, at: usize, expected: &str) -> String {
         let tail = format!("security audit tail -n 100 --broker-id {} --output json", self.ids[at]);
-        self.until(what, |it| it.ctl(&tail).stdout.contains(what));
+        self.until(expected, |cluster| cluster.ctl(&tail).stdout.contains(expected));
         self.ok(&tail)
     }
 
-    /// A secured one with a topic, and the token of somebody who may consume it.
+    /// Starts a secured cluster with one topic. Also returns a token that may consume from it.
     fn with_consumer() -> (Cluster, String) {
-        let mut cluster = Cluster::start_as(true);
+        let mut cluster = Cluster::start_with_security(true);
         cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
         cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
         for at in 0..3 {
-            cluster.asked = at;
-            cluster.until("it knows her", |it| it.ok("security bindings list").contains(":ann"));
+            cluster.ctl_target = at;
+            cluster.until("the role binding is replicated", |cluster| {
+                cluster.ok("security bindings list").contains(":ann")
+            });
         }
         let token = cluster.ok("security tokens issue --subject ann");
         (cluster, token)
@@ -138,7 +141,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other() {
+async fn attack_14_the_peer_port_accepts_only_broker_certificates() {
     let (authority, home, raft) =
         (Authority::new(), tempfile::tempdir().expect("a directory"), raft_address());
     let (host, _) = raft.rsplit_once(':').expect("a port");
@@ -164,44 +167,46 @@ async fn attack_14_the_port_of_brokers_takes_a_brokers_certificate_and_no_other(
         run.code != 0 && run.stderr.contains("must allow both server and client authentication"),
         "{run:?}"
     );
-    let _node = Node::start_with(&flags(BOTH).split(' ').collect::<Vec<_>>());
+    let _node = Node::start_with(&flags(SERVER_AND_CLIENT).split(' ').collect::<Vec<_>>());
 
-    let ask = async |identity, says: &str| {
+    let call_peer = async |identity, credential: &str| {
         let credentials =
             Credentials { ca: Some(authority.pem.clone()), identity, ..Credentials::default() };
-        call(connect(&raft, credentials, Some(says)).await, ASK).await
+        call(connect(&raft, credentials, Some(credential)).await, ASK).await
     };
-    let (good, says) = (
-        authority.issue("two", BOTH, 2200),
-        introduction(&authority.pem, SECRET.as_bytes(), "two"),
+    let (good, credential) = (
+        authority.issue("two", SERVER_AND_CLIENT, 2200),
+        peer_credential(&authority.pem, SECRET.as_bytes(), "two"),
     );
-    ask(Some(good.clone()), &says).await.expect("that is a broker");
-    for (identity, why) in [
+    call_peer(Some(good.clone()), &credential)
+        .await
+        .expect("a valid broker certificate is accepted");
+    for (identity, reason) in [
         (None, "no TLS client certificate"),
         (Some(authority.issue("two", &[ClientAuth], 2200)), "must allow both"),
-        (Some(authority.issue("two", BOTH, 2020)), "has expired or is not valid yet"),
-        (Some(Authority::new().issue("two", BOTH, 2200)), "not issued by"),
-        (Some(authority.issue("printer", BOTH, 2200)), "not valid for this host name"),
+        (Some(authority.issue("two", SERVER_AND_CLIENT, 2020)), "has expired or is not valid yet"),
+        (Some(Authority::new().issue("two", SERVER_AND_CLIENT, 2200)), "not issued by"),
+        (Some(authority.issue("printer", SERVER_AND_CLIENT, 2200)), "not valid for this host name"),
     ] {
-        refused(ask(identity, &says).await, Code::Unauthenticated, why);
+        refused(call_peer(identity, &credential).await, Code::Unauthenticated, reason);
     }
-    let printer = Some(authority.issue("printer", BOTH, 2200));
+    let printer = Some(authority.issue("printer", SERVER_AND_CLIENT, 2200));
     refused(
-        ask(printer, &says.replacen("two", "printer", 1)).await,
+        call_peer(printer, &credential.replacen("two", "printer", 1)).await,
         Code::Unauthenticated,
         "secret",
     );
     refused(
-        ask(Some(good), &introduction(&authority.pem, &[7; 32], "two")).await,
+        call_peer(Some(good), &peer_credential(&authority.pem, &[7; 32], "two")).await,
         Code::Unauthenticated,
         "secret",
     );
-    let plain = connect(&raft, Credentials::default(), Some(&says)).await;
+    let plain = connect(&raft, Credentials::default(), Some(&credential)).await;
     refused(call(plain, ASK).await, Code::Unauthenticated, "no TLS client certificate");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_clients_token() {
+async fn attacks_13_15_and_25_forwarding_requires_a_broker_identity_and_the_client_token() {
     let (mut cluster, ann) = Cluster::with_consumer();
     let eve = cluster.ok("security tokens issue --subject eve");
     let admin = String::from_utf8(cluster.file("bootstrap_admin.token")).expect("text");
@@ -216,7 +221,8 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
         SECRET,
     ])
     .stdout;
-    let says = introduction(&cluster.file("ca.pem"), &cluster.file("jwt.secret"), "localhost");
+    let credential =
+        peer_credential(&cluster.file("ca.pem"), &cluster.file("jwt.secret"), "localhost");
     let owner = cluster.owner(JOBS);
     let gateway = (owner + 1) % 3;
     for at in [owner, gateway] {
@@ -224,7 +230,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
             let client = connect(
                 &cluster.nodes[at].addresses().broker,
                 cluster.credentials(token),
-                Some(&says),
+                Some(&credential),
             )
             .await;
             for topic in [JOBS, "/default/none"] {
@@ -240,7 +246,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
         }
         assert!(
             !cluster.until_audited(at, INSPECT).contains("10.9.8.7"),
-            "a client is believed where it is"
+            "a client address header from a non-broker was trusted"
         );
     }
 
@@ -248,7 +254,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
         let identity = Some((cluster.file("cert.pem"), cluster.file("key.pem")));
         let credentials = Credentials { identity, ..cluster.credentials(token) };
         subscribe(
-            connect(&cluster.nodes[owner].addresses().broker, credentials, Some(&says)).await,
+            connect(&cluster.nodes[owner].addresses().broker, credentials, Some(&credential)).await,
             JOBS,
             "s",
         )
@@ -257,13 +263,14 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
     refused(forward(None).await, Code::Unauthenticated, "asks for a token");
     refused(forward(Some(&forged)).await, Code::Unauthenticated, "not signed");
     refused(forward(Some(&eve)).await, Code::PermissionDenied, "lacks Consume");
-    forward(Some(&ann)).await.expect("she may");
+    forward(Some(&ann)).await.expect("ann may consume");
     cluster.until_audited(owner, "10.9.8.7");
 
-    // A call for a topic whose broker is away would be held, and told of that broker.
+    // Authorization comes first. Otherwise a request for a topic whose owner is unreachable would
+    // wait, and its error would disclose that broker.
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
-    cluster.until_away(owner);
+    cluster.until_declared_dead(owner);
     for (token, code) in [(None, Code::Unauthenticated), (Some(&*eve), Code::PermissionDenied)] {
         let client =
             connect(&cluster.nodes[gateway].addresses().broker, cluster.credentials(token), None)
@@ -273,7 +280,7 @@ async fn attacks_13_15_and_25_only_a_broker_hands_a_call_on_and_only_with_its_cl
 }
 
 #[test]
-fn attack_19_a_broker_with_another_secret_or_none_stays_out_and_says_why() {
+fn attack_19_a_broker_with_a_wrong_or_missing_secret_cannot_join_and_logs_why() {
     let (raft, home) = (raft_address(), tempfile::tempdir().expect("a directory"));
     let _node = Node::start_with(&["--raft-addr", &raft, "--auth-mode", "auto-tls"]);
     for (name, mode, secret) in
@@ -283,39 +290,39 @@ fn attack_19_a_broker_with_another_secret_or_none_stays_out_and_says_why() {
             "start --broker-addr 127.0.0.1:0 --http-addr 127.0.0.1:0 --raft-addr {} --seed-nodes {raft} --auth-mode {mode} --data-dir",
             raft_address()
         );
-        let mut stranger = command();
-        stranger
+        let mut joiner = command();
+        joiner
             .args(line.split(' '))
             .arg(home.path().join(name))
-            .envs(secret.map(|it| ("DANUBE_CLUSTER_SECRET", it)));
-        let mut stranger = stranger.stderr(Stdio::piped()).spawn().expect("it was built");
+            .envs(secret.map(|secret_text| ("DANUBE_CLUSTER_SECRET", secret_text)));
+        let mut joiner = joiner.stderr(Stdio::piped()).spawn().expect("it was built");
         let mut lines =
-            BufReader::new(stranger.stderr.take().expect("piped")).lines().map_while(Result::ok);
-        let said = lines.find(|line| {
+            BufReader::new(joiner.stderr.take().expect("piped")).lines().map_while(Result::ok);
+        let log_line = lines.find(|line| {
             line.contains("do not trust")
                 || line.contains("replicate the catalog")
                 || line.contains("ready")
         });
-        stranger.kill().and_then(|()| stranger.wait()).expect("our own child");
+        joiner.kill().and_then(|()| joiner.wait()).expect("the child process can be reaped");
         assert!(
-            said.as_ref().is_some_and(|said| said.contains("DANUBE_CLUSTER_SECRET")),
-            "{name}: {said:?}"
+            log_line.as_ref().is_some_and(|log_line| log_line.contains("DANUBE_CLUSTER_SECRET")),
+            "{name}: {log_line:?}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn attack_10_a_revocation_ends_streams_on_all_brokers() {
+async fn attack_10_token_revocation_ends_streams_on_all_brokers() {
     let (cluster, ann) = Cluster::with_consumer();
     let mut open = Vec::new();
     for (at, node) in cluster.nodes.iter().enumerate() {
         let client = connect(&node.addresses().broker, cluster.credentials(Some(&ann)), None).await;
         let consumer_id =
-            subscribe(client.clone(), JOBS, &format!("s{at}")).await.expect("she may");
+            subscribe(client.clone(), JOBS, &format!("s{at}")).await.expect("ann may consume");
         let messages = ConsumerServiceClient::new(client.clone())
             .receive_messages(ReceiveRequest { request_id: 1, consumer_id })
             .await;
-        open.push((client, messages.expect("she may").into_inner()));
+        open.push((client, messages.expect("ann may consume").into_inner()));
     }
     cluster.ok(&format!("topics publish {JOBS} --message first"));
     for (_, messages) in &mut open {
@@ -324,9 +331,11 @@ async fn attack_10_a_revocation_ends_streams_on_all_brokers() {
     let begun = std::time::Instant::now();
     cluster.ok("security tokens revoke --subject ann");
     for (client, mut messages) in open {
-        let end = within("the end", messages.message()).await.expect_err("no more");
+        let end = within("the end of the stream", messages.message())
+            .await
+            .expect_err("the token is revoked");
         assert!(end.message().contains("revoked"), "{end:?}");
         refused(subscribe(client, JOBS, "again").await, Code::Unauthenticated, "revoked");
     }
-    println!("all had ended {:?} after the command was started", begun.elapsed());
+    println!("all streams ended {:?} after the command was started", begun.elapsed());
 }

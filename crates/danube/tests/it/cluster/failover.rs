@@ -1,4 +1,4 @@
-//! What becomes of a topic whose broker is gone, case by case.
+//! Topic failover and disaster recovery after the loss of one or more brokers.
 
 use super::Cluster;
 use crate::harness::get;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const JOBS: &str = "/default/jobs";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cursors_and_attempts_come_along_and_a_client_that_knew_only_the_dead_broker_goes_on() {
+async fn failover_preserves_cursors_and_attempts_and_clients_find_the_new_owner() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent event_stream --persistence tier"));
@@ -21,59 +21,64 @@ async fn cursors_and_attempts_come_along_and_a_client_that_knew_only_the_dead_br
     let client = cluster.client(owner);
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
     let producer = client.producer(JOBS).open().await.expect("opens");
-    let next = async || within("a message", consumer.next()).await.expect("it comes");
+    let next = async || within("a message", consumer.next()).await.expect("received");
     producer.send("done", None).await.expect("published");
     consumer.ack(&next().await).await.expect("acknowledged");
     producer.send("fails", None).await.expect("published");
-    consumer.nack(&next().await, Duration::ZERO, "once").await.expect("given back");
+    consumer.nack(&next().await, Duration::ZERO, "once").await.expect("nacked");
     assert_eq!(next().await.attempt(), 2);
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
     let again = next().await;
     assert_eq!((again.payload(), again.offset()), ("fails".into(), 1));
-    assert!(again.attempt() >= 2, "its failure is remembered");
+    assert!(again.attempt() >= 2, "the attempt count survives the failover");
     let later = producer.send("later", None).await.expect("published");
-    assert!(later.offset() > 1 << 32, "above all that the dead one can have promised");
+    assert!(later.offset() > 1 << 32, "offsets skip any that the dead broker may have assigned");
     assert_eq!(next().await.payload(), "later");
     assert_eq!(cluster.payloads(JOBS), ["done", "fails", "later"]);
     let total = &cluster.json("overview")["total"];
-    assert_eq!(total["messages"], 3, "offsets that were left out are no messages");
+    assert_eq!(total["messages"], 3, "skipped offsets do not count as messages");
     let described = cluster.json(&format!("topics describe {JOBS}"));
-    assert_eq!(described["subscriptions"][0]["backlog"], 2, "nor are they a backlog");
+    assert_eq!(
+        described["subscriptions"][0]["backlog"], 2,
+        "skipped offsets do not count as backlog"
+    );
 }
 
 #[test]
-fn a_topic_that_has_just_moved_outlives_its_new_machine_and_a_dead_voter_is_replaced() {
-    let mut cluster = Cluster::start_as(true);
+fn a_just_moved_topic_survives_its_new_owner_and_a_dead_voter_is_replaced() {
+    let mut cluster = Cluster::start_with_security(true);
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m kept"));
-    // The first broker has the files by which commands are let in.
-    cluster.until("another one has it", |it| {
-        it.ok(&format!("topics unload {JOBS}"));
-        it.owner(JOBS) != 0
+    // Broker 0 must survive, because its data directory holds the CA and token that `ctl` uses.
+    cluster.until("the topic has left broker 0", |cluster| {
+        cluster.ok(&format!("topics unload {JOBS}"));
+        cluster.owner(JOBS) != 0
     });
     let lost = cluster.owner(JOBS);
     cluster.nodes[lost].kill();
     cluster.avoid(lost);
-    cluster.until_away(lost);
+    cluster.until_declared_dead(lost);
     assert_eq!(cluster.payloads(JOBS), ["kept"]);
     let remove = format!("cluster remove-node --node-id {}", cluster.ids[lost]);
     let status = cluster.ok("cluster status");
     assert!(status.contains("degraded") && status.contains(&remove), "{status}");
     cluster.ok(&remove);
-    std::fs::remove_dir_all(cluster.nodes[lost].data_dir()).expect("its disk is gone");
+    std::fs::remove_dir_all(cluster.nodes[lost].data_dir())
+        .expect("the data directory can be removed");
     cluster.nodes[lost].restart();
     let new = cluster.id_of(lost);
-    assert!(!cluster.ids.contains(&new), "an empty disk is another broker");
-    cluster.until("it votes", |it| it.ok("cluster status").contains("survives the loss of 1"));
+    assert!(!cluster.ids.contains(&new), "a broker with an empty disk gets a new id");
+    cluster.until("the new broker is a voter", |cluster| {
+        cluster.ok("cluster status").contains("survives the loss of 1")
+    });
     // A script that still promotes a seed node keeps working.
     cluster.ok(&format!("cluster promote-node --node-id {new}"));
 }
 
 #[test]
-fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_returns_makes_it_good()
-{
+fn a_local_only_topic_needs_force_move_and_its_messages_are_recovered_when_the_disk_returns() {
     let mut cluster = Cluster::start();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics publish {JOBS} -m before"));
@@ -82,7 +87,7 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
     let owner = cluster.owner(JOBS);
     cluster.nodes[owner].kill();
     cluster.avoid(owner);
-    cluster.until_away(owner);
+    cluster.until_declared_dead(owner);
     assert!(cluster.ok("cluster status").contains("the only copy of 2 topics"));
     cluster.refused(&format!("cluster remove-node --node-id {}", cluster.ids[owner]), "force-move");
     cluster.refused(&format!("topics force-move {JOBS}"), "--accept-loss");
@@ -99,38 +104,41 @@ fn a_topic_on_one_disk_waits_until_a_person_accepts_the_loss_and_a_disk_that_ret
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_that_wakes_and_reaches_nobody_acknowledges_nothing_and_says_why() {
+async fn a_fenced_and_isolated_owner_acknowledges_nothing_and_reports_why() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
     let owner = cluster.owner(JOBS);
     let producer =
-        cluster.client(owner).producer(JOBS).timeout(super::PATIENCE).open().await.expect("opens");
+        cluster.client(owner).producer(JOBS).timeout(super::TIMEOUT).open().await.expect("opens");
     cluster.nodes[owner].signal(Signal::STOP);
     cluster.avoid(owner);
-    cluster.until_away(owner);
+    cluster.until_declared_dead(owner);
     cluster.ok(&format!("topics publish {JOBS} -m heir"));
     let late = tokio::spawn(async move { producer.send("late", None).await });
     let others = [1, 2].map(|other| &cluster.nodes[(owner + other) % 3]);
     others.iter().for_each(|other| other.signal(Signal::STOP));
     cluster.nodes[owner].signal(Signal::CONT);
     let ready = format!("{}/readyz", cluster.nodes[owner].addresses().http);
-    cluster.until("it has found the fence", |_| get(&ready).contains("have given this one up"));
+    cluster.until("the old owner detects that it is fenced", |_| {
+        get(&ready).contains("have given this one up")
+    });
     others.iter().for_each(|other| other.signal(Signal::CONT));
-    let late = late.await.expect("no panic").expect("the client finds the heir");
+    let late = late.await.expect("no panic").expect("the client finds the new owner");
     assert!(late.offset() > 1 << 32, "the old owner has acknowledged {}", late.offset());
     cluster.until("has rejoined the cluster", |_| get(&ready).contains("200 OK"));
     assert_eq!(cluster.payloads(JOBS), ["heir", "late"]);
 }
 
 #[test]
-fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
+fn a_resumed_leader_does_not_declare_other_brokers_dead() {
     let mut cluster = Cluster::start();
     let leader = cluster.json("cluster status")["consensus"]["leader_id"].as_u64();
-    let leader = cluster.ids.iter().position(|id| Some(*id) == leader).expect("one of them");
+    let leader =
+        cluster.ids.iter().position(|id| Some(*id) == leader).expect("the leader is a member");
     cluster.nodes[leader].signal(Signal::STOP);
     cluster.avoid(leader);
-    cluster.until_away(leader);
+    cluster.until_declared_dead(leader);
     cluster.nodes[leader].signal(Signal::CONT);
     cluster.until_healthy();
     assert!(
@@ -139,7 +147,7 @@ fn a_leader_that_was_frozen_gives_nobody_up_when_it_wakes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_its_lease_a_broker_delivers_only_what_two_may() {
+async fn without_a_lease_a_broker_delivers_only_where_duplicate_delivery_is_safe() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
@@ -149,17 +157,19 @@ async fn without_its_lease_a_broker_delivers_only_what_two_may() {
     let shared = client.consumer(JOBS, "any").subscribe().await.expect("joins");
     let mut worker = Puppet::start(&client, JOBS).await;
     let producer = client.producer(JOBS).open().await.expect("opens");
-    let ends = |it: &Cluster| it.nodes[owner].stderr().matches("lease expired").count();
-    let before = ends(&cluster);
+    let lease_expiries =
+        |cluster: &Cluster| cluster.nodes[owner].stderr().matches("lease expired").count();
+    let before = lease_expiries(&cluster);
     for other in [1, 2] {
         cluster.nodes[(owner + other) % 3].kill();
     }
-    cluster.until("the lease has ended", |it| ends(it) > before);
-    // One session carries them all: the first would be there before the second is.
+    cluster.until("the lease has ended", |cluster| lease_expiries(cluster) > before);
+    // All consumers share one session. Had the others been sent the first message, it would arrive
+    // before the Shared consumer receives the second.
     for payload in ["first", "second"] {
-        producer.send(payload, None).await.expect("publishing goes on");
+        producer.send(payload, None).await.expect("publishing continues");
         assert_eq!(
-            within("a message", shared.next()).await.expect("so does Shared").payload(),
+            within("a message", shared.next()).await.expect("Shared delivery continues").payload(),
             payload
         );
     }
@@ -167,15 +177,24 @@ async fn without_its_lease_a_broker_delivers_only_what_two_may() {
         client.submit(JOBS, NewMessage::new(payload).root("run")).await.expect("stored");
     }
     assert!(exclusive.next().now_or_never().is_none() && worker.started.is_empty());
-    assert!(shared.next().now_or_never().is_none(), "it may have been cancelled elsewhere");
+    assert!(
+        shared.next().now_or_never().is_none(),
+        "the task tree may have been cancelled on another broker"
+    );
     cluster.nodes[(owner + 1) % 3].restart();
-    assert_eq!(within("what waited", exclusive.next()).await.expect("comes").payload(), "first");
-    assert_eq!(within("what waited", shared.next()).await.expect("comes").payload(), "of a tree");
+    assert_eq!(
+        within("a held message", exclusive.next()).await.expect("received").payload(),
+        "first"
+    );
+    assert_eq!(
+        within("a held message", shared.next()).await.expect("received").payload(),
+        "of a tree"
+    );
     assert_eq!(worker.end(Outcome::Done).await.payload(), "first");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_history_is_inherited_and_outlives_its_first_broker_and_its_first_heir() {
+async fn sealed_segments_are_adopted_and_survive_repeated_failovers() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
@@ -185,50 +204,52 @@ async fn a_long_history_is_inherited_and_outlives_its_first_broker_and_its_first
     let shared = |cluster: &Cluster, at: usize| {
         cluster.home.path().join(format!("shared/broker-{}/data", cluster.ids[at]))
     };
-    let files = |dir| std::fs::read_dir(dir).into_iter().flatten().map(|it| it.expect("listed"));
+    let files =
+        |dir| std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("listed"));
     let mut count = 0;
-    for turn in 1..=3 {
+    for round in 1..=3 {
         let owner = cluster.owner(JOBS);
-        while count < 60 * turn || files(shared(&cluster, owner)).count() < 4 {
+        while count < 60 * round || files(shared(&cluster, owner)).count() < 4 {
             producer.send(payload(count), None).await.expect("published");
             count += 1;
         }
         cluster.nodes[owner].kill();
         cluster.avoid(owner);
-        cluster.until("it has an heir", |it| it.owner(JOBS) != owner);
-        let own: Vec<_> = files(shared(&cluster, owner)).map(|it| it.ino()).collect();
+        cluster.until("the topic has a new owner", |cluster| cluster.owner(JOBS) != owner);
+        let inodes: Vec<_> = files(shared(&cluster, owner)).map(|entry| entry.ino()).collect();
         let is_linked =
-            files(shared(&cluster, cluster.owner(JOBS))).any(|it| own.contains(&it.ino()));
-        assert!(is_linked, "turn {turn}: nothing was inherited");
-        if turn < 3 {
+            files(shared(&cluster, cluster.owner(JOBS))).any(|entry| inodes.contains(&entry.ino()));
+        assert!(is_linked, "round {round}: no segment was adopted");
+        if round < 3 {
             cluster.nodes[owner].restart();
             cluster.until_healthy();
         } else {
-            std::fs::remove_dir_all(shared(&cluster, owner)).expect("nobody names them");
+            std::fs::remove_dir_all(shared(&cluster, owner))
+                .expect("the old owner's segments can be removed");
         }
     }
     let consumer = client.consumer(JOBS, "audit").subscribe().await.expect("subscribes");
     for number in 0..count {
-        let message = within("a message", consumer.next()).await.expect("it comes");
+        let message = within("a message", consumer.next()).await.expect("received");
         assert!(message.payload() == payload(number), "message {number}");
         drop(consumer.ack(&message));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_end_of_a_journal_becomes_a_file_of_the_heir_and_outlives_that_too() {
+async fn a_long_unsealed_suffix_becomes_a_segment_of_the_successor_and_survives_another_failover() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
     let client = cluster.client(0);
     let producer = client.producer(JOBS).open().await.expect("opens");
-    // Half a journal file, in so many objects that they are packed.
+    // Write half a journal file, in enough objects to trigger packing.
     let payloads: Vec<_> = (0..100).map(|number| format!("{number:05}").repeat(1_000)).collect();
     for payload in &payloads {
         producer.send(payload, None).await.expect("published");
     }
-    let count = |cluster: &Cluster, at: usize, below: &str| {
-        let dir = cluster.home.path().join(format!("shared/broker-{}/{below}", cluster.ids[at]));
+    let count = |cluster: &Cluster, at: usize, subdir: &str| {
+        let dir = cluster.home.path().join(format!("shared/broker-{}/{subdir}", cluster.ids[at]));
         std::fs::read_dir(dir).into_iter().flatten().count()
     };
     let first = cluster.owner(JOBS);
@@ -237,7 +258,7 @@ async fn a_long_end_of_a_journal_becomes_a_file_of_the_heir_and_outlives_that_to
         let owner = cluster.owner(JOBS);
         cluster.nodes[owner].kill();
         cluster.avoid(owner);
-        cluster.until("it has an heir", |it| it.owner(JOBS) != owner);
+        cluster.until("the topic has a new owner", |cluster| cluster.owner(JOBS) != owner);
         assert_eq!(count(&cluster, cluster.owner(JOBS), "data"), 1);
         if !is_last {
             cluster.nodes[owner].restart();
@@ -248,7 +269,7 @@ async fn a_long_end_of_a_journal_becomes_a_file_of_the_heir_and_outlives_that_to
 }
 
 #[test]
-fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
+fn the_last_broker_takes_over_all_topics_with_a_recovery_config() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     let topics = ["/default/a", "/default/b", "/default/c"];
@@ -256,20 +277,21 @@ fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
         cluster.ok(&format!("topics create {topic} --intent audit_log --persistence tier"));
         cluster.ok(&format!("topics publish {topic} -m kept"));
     }
-    cluster.asked = 0;
+    cluster.ctl_target = 0;
     assert_ne!(cluster.owner(topics[1]), cluster.owner(topics[2]));
     let file = cluster.home.path().join("recovery.yml");
     std::fs::write(&file, format!("seed_nodes: ['{}']", cluster.raft[0])).expect("written");
-    let recovers = ["--recovery-config", file.to_str().expect("text")];
+    let recovery_flags = ["--recovery-config", file.to_str().expect("text")];
     cluster.nodes[0].kill();
     cluster.nodes[1].kill();
     let data = cluster.nodes[0].data_dir().to_str().expect("text");
-    let anywhere = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
-    let own = ["--data-dir", data, "--raft-addr", &cluster.raft[0]];
-    let early = crate::harness::danube(&[&anywhere[..], &own, &recovers].concat());
+    let start_flags = ["start", "--broker-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
+    let identity_flags = ["--data-dir", data, "--raft-addr", &cluster.raft[0]];
+    let early =
+        crate::harness::danube(&[&start_flags[..], &identity_flags, &recovery_flags].concat());
     assert!(early.stderr.contains(&format!("it responds at {}", cluster.raft[2])), "{early:?}");
     cluster.nodes[2].kill();
-    cluster.nodes[0].add_flags(&recovers);
+    cluster.nodes[0].add_flags(&recovery_flags);
     cluster.nodes[0].restart();
     for topic in topics {
         assert_eq!(cluster.payloads(topic), ["kept"]);
@@ -281,18 +303,18 @@ fn the_last_broker_goes_on_with_a_recovery_file_and_the_topics_of_the_others() {
 }
 
 #[test]
-fn all_machines_are_lost_and_one_goes_on_with_the_store() {
+fn a_cluster_is_restored_from_shared_storage_after_all_machines_are_lost() {
     let mut cluster = Cluster::start();
     let topics = ["/default/a", "/default/b", "/default/c"];
     cluster.share_storage();
     for topic in topics {
         cluster.ok(&format!("topics create {topic} --intent audit_log --persistence tier"));
     }
-    // Each start stores the catalog, which else may take ten seconds.
+    // A restart uploads a catalog snapshot at once. Otherwise that may take ten seconds.
     cluster.nodes[2].kill();
     cluster.nodes[2].restart();
     cluster.until_healthy();
-    cluster.until_shipped(2);
+    cluster.until_uploaded(2);
     for topic in topics {
         cluster.ok(&format!("topics publish {topic} -m kept"));
     }
@@ -300,12 +322,12 @@ fn all_machines_are_lost_and_one_goes_on_with_the_store() {
     let url = format!("file://{}/shared", cluster.home.path().display());
     let listed = crate::harness::danube_ok(&["tier", "ls", &url]);
     assert!(listed.contains(&format!("{url}/broker-{}", cluster.ids[0])), "{listed}");
-    let restores = ["--restore-from", &url, "--restore-owner", "ended"];
+    let restore_flags = ["--restore-from", &url, "--restore-owner", "ended"];
     let lost = cluster.home.path().join("lost");
     cluster.nodes[0]
-        .lose_machine(&lost, &[&restores[..], &["--raft-addr", &cluster.raft[0]]].concat());
+        .lose_machine(&lost, &[&restore_flags[..], &["--raft-addr", &cluster.raft[0]]].concat());
     cluster.nodes[0].restart();
-    cluster.asked = 0;
+    cluster.ctl_target = 0;
     for topic in topics {
         assert_eq!(cluster.payloads(topic), ["kept"]);
     }
@@ -313,10 +335,10 @@ fn all_machines_are_lost_and_one_goes_on_with_the_store() {
         cluster.ok(&format!("cluster remove-node --node-id {gone} --yes"));
         assert!(cluster.home.path().join(format!("shared/broker-{gone}/retired")).exists());
     }
-    // A new one comes, and has it all.
-    let joins = ["--raft-addr", &cluster.raft[1], "--seed-nodes", &cluster.raft[0]];
-    cluster.nodes[1].lose_machine(&lost.with_extension("too"), &joins);
+    // A new broker joins and can read the restored data.
+    let join_flags = ["--raft-addr", &cluster.raft[1], "--seed-nodes", &cluster.raft[0]];
+    cluster.nodes[1].lose_machine(&lost.with_extension("too"), &join_flags);
     cluster.nodes[1].restart();
-    cluster.asked = 1;
+    cluster.ctl_target = 1;
     assert_eq!(cluster.payloads(topics[0]), ["kept"]);
 }

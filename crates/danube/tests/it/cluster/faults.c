@@ -1,5 +1,5 @@
-// Loaded into a broker by `faults.rs`, which says through a shared file what is to go wrong.
-// In C, as it stands in for functions of the C library.
+// Fault injection library. `faults.rs` preloads it into a broker and selects the fault through a
+// memory-mapped file. It is written in C because it overrides libc functions.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -20,7 +20,7 @@
 enum { PEERS = 4, SOCKETS = 65536, LOG_DISK = 1, ALL_DISKS = 2 };
 
 static volatile struct { int64_t clock_s, stalled, seed, peers[PEERS]; } none, *faults = &none;
-// Connections that have lost bytes. They are silent while the cut lasts, and reset after it.
+// Marks sockets that have dropped data. They stay silent during the partition and are reset after.
 static volatile char broken[SOCKETS];
 
 __attribute__((constructor)) static void map(void) {
@@ -48,7 +48,7 @@ int close(int file) {
     return real(file);
 }
 
-static int is_hit(int socket) {
+static int is_faulty_peer(int socket) {
     struct sockaddr_in peer;
     socklen_t len = sizeof peer;
     if (!faults->peers[0] || getpeername(socket, (struct sockaddr *)&peer, &len)) return 0;
@@ -57,11 +57,11 @@ static int is_hit(int socket) {
     return 0;
 }
 
-// 0: the bytes go. Otherwise what their sender is told.
-static ssize_t fate(int socket, size_t len) {
+// Returns 0 if the data should be sent, or else the result to fake: `len` to drop it, -1 to reset.
+static ssize_t injected_result(int socket, size_t len) {
     static _Atomic uint64_t count;
     volatile char *is_broken = &broken[(unsigned)socket % SOCKETS];
-    if (is_hit(socket)) {
+    if (is_faulty_peer(socket)) {
         if (!faults->seed) return *is_broken = 1, len;
         uint64_t chance = (faults->seed + count++) * 0x9e3779b97f4a7c15 >> 32;
         usleep(chance % 20000);
@@ -72,7 +72,7 @@ static ssize_t fate(int socket, size_t len) {
 
 ssize_t send(int socket, const void *bytes, size_t len, int flags) {
     REAL(send);
-    return fate(socket, len) ?: real(socket, bytes, len, flags);
+    return injected_result(socket, len) ?: real(socket, bytes, len, flags);
 }
 
 static size_t sum(const struct iovec *parts, size_t count) {
@@ -81,10 +81,10 @@ static size_t sum(const struct iovec *parts, size_t count) {
 
 ssize_t writev(int socket, const struct iovec *parts, int count) {
     REAL(writev);
-    return fate(socket, sum(parts, count)) ?: real(socket, parts, count);
+    return injected_result(socket, sum(parts, count)) ?: real(socket, parts, count);
 }
 
 ssize_t sendmsg(int socket, const struct msghdr *message, int flags) {
     REAL(sendmsg);
-    return fate(socket, sum(message->msg_iov, message->msg_iovlen)) ?: real(socket, message, flags);
+    return injected_result(socket, sum(message->msg_iov, message->msg_iovlen)) ?: real(socket, message, flags);
 }

@@ -1,6 +1,7 @@
-//! Bad networks, disks and clocks for real brokers, without privileges: `faults.c` is loaded into them, on Linux.
+//! Injects network, disk and clock faults into real broker processes without root privileges, by
+//! loading `faults.c` with `LD_PRELOAD`. Linux only.
 //!
-//! Law: clients reach every broker all the time; it is the calls between brokers that are cut.
+//! Network faults affect only traffic between brokers. Clients can always reach every broker.
 
 use super::Cluster;
 use crate::harness::{Node, address};
@@ -9,23 +10,24 @@ use std::os::unix::fs::FileExt;
 use std::process::Command;
 use tempfile::TempDir;
 
-/// What is wrong with one broker.
+/// A fault that is injected into one broker.
 #[derive(Clone, Copy)]
 pub(super) enum Fault<'a> {
     None,
-    /// Its time of day is off by so many seconds.
+    /// The broker's wall clock is off by this many seconds.
     Clock(i64),
-    /// Syncs of its journal do not return.
+    /// Every fsync of the journal blocks.
     LogStalls,
-    /// No sync does.
+    /// Every fsync blocks, including those of the catalog.
     DiskStalls,
-    /// Its calls of these brokers vanish.
-    CutFrom(&'a [usize]),
-    /// They are late and break at times, by this seed, which is not 0.
+    /// Traffic that the broker sends to the listed brokers is silently dropped.
+    PartitionedFrom(&'a [usize]),
+    /// Traffic to the listed brokers is delayed, and connections are reset at random. The second
+    /// field is the random seed, which must not be 0.
     Lossy(&'a [usize], i64),
 }
 
-/// The files through which the brokers of a cluster are told.
+/// Holds one control file per broker. `faults.c` maps it to learn which fault to inject.
 pub(super) struct Faults(TempDir);
 
 impl Faults {
@@ -38,8 +40,8 @@ impl Faults {
             .args([&library, &source])
             .arg("-ldl")
             .status();
-        assert!(built.expect("Rust links with it").success());
-        let cluster = Cluster::start_by(is_secured, &|at, flags| {
+        assert!(built.expect("`cc` is installed, because Rust links with it").success());
+        let cluster = Cluster::start_with_launcher(is_secured, &|at, flags| {
             let file = dir.path().join(at.to_string());
             std::fs::write(&file, [0; 64]).expect("written");
             let (preload, file) =
@@ -49,25 +51,26 @@ impl Faults {
         (cluster, Faults(dir))
     }
 
-    /// Replaces what was wrong with a broker.
+    /// Replaces the current fault of broker `at`.
     pub(super) fn set(&self, cluster: &Cluster, at: usize, fault: Fault<'_>) {
         let (numbers, peers): ([i64; 3], &[usize]) = match fault {
             Fault::None => ([0; 3], &[]),
             Fault::Clock(seconds) => ([seconds, 0, 0], &[]),
             Fault::LogStalls => ([0, 1, 0], &[]),
             Fault::DiskStalls => ([0, 2, 0], &[]),
-            Fault::CutFrom(peers) => ([0; 3], peers),
+            Fault::PartitionedFrom(peers) => ([0; 3], peers),
             Fault::Lossy(peers, seed) => ([0, 0, seed], peers),
         };
-        let ports = peers
-            .iter()
-            .flat_map(|it| [&cluster.raft[*it], address(&cluster.nodes[*it].addresses().broker)]);
+        let ports = peers.iter().flat_map(|peer| {
+            [&cluster.raft[*peer], address(&cluster.nodes[*peer].addresses().broker)]
+        });
         let ports = ports.map(|port| port.parse::<SocketAddrV4>().expect("an address"));
-        let ports = ports.map(|it| i64::from(it.ip().to_bits()) << 16 | i64::from(it.port()));
+        let ports =
+            ports.map(|socket| i64::from(socket.ip().to_bits()) << 16 | i64::from(socket.port()));
         let mut bytes: Vec<u8> =
             numbers.into_iter().chain(ports).flat_map(i64::to_ne_bytes).collect();
         bytes.resize(64, 0);
-        // In place: a file that is mapped must never be shorter.
+        // Overwrite in place: truncating a mapped file would crash the broker with SIGBUS.
         let file = std::fs::File::options().write(true).open(self.0.path().join(at.to_string()));
         file.and_then(|file| file.write_all_at(&bytes, 0)).expect("written");
     }

@@ -1,59 +1,62 @@
-//! What the clients of one topic were told, and the judge of it.
+//! Records what the clients of one topic observed, and checks it against the delivery guarantees.
 //!
-//! Each message is a number, and is given to the client library once.
+//! Each message carries a unique number and is passed to the client library exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A message as a consumer got it.
+/// A message as a consumer received it.
 #[derive(Debug, Clone, Copy)]
 pub struct Delivered {
     pub offset: u64,
     pub number: u64,
-    /// It was published again by a broker that came back.
+    /// Whether a broker republished the message from its disk after returning from a failure.
     pub is_recovered: bool,
 }
 
-/// See the module documentation.
+/// The publishes, deliveries and acks of one topic during a test run.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// Whether a failover may leave its last second behind, until the disk is back.
+    /// Whether a failover may lose the last second of writes until the old owner's disk returns.
     pub may_lag: bool,
-    /// The offset of each number whose publish was acknowledged.
+    /// Maps the number of each acknowledged publish to its offset.
     pub published: BTreeMap<u64, u64>,
-    /// What the workers got, in order, and whether its ack was answered.
-    pub worked: Vec<(Delivered, bool)>,
-    /// The whole log, as it was read in the end.
+    /// Deliveries to the workers, in order, each with whether the broker confirmed its ack.
+    pub deliveries: Vec<(Delivered, bool)>,
+    /// The topic's complete log, read at the end of the run.
     pub log: Vec<Delivered>,
 }
 
 impl History {
-    /// The first promise that was broken.
-    pub fn judge(&self) -> Result<(), String> {
-        let seen = self.worked.iter().map(|(it, _)| it).chain(&self.log);
-        let told = self.published.iter().map(|(number, offset)| (*offset, *number));
-        let mut meanings = BTreeMap::new();
-        for (offset, number) in told.chain(seen.map(|it| (it.offset, it.number))) {
-            if *meanings.entry(offset).or_insert(number) != number {
-                return Err(format!("offset {offset} was given twice"));
+    /// Returns an error that describes the first violated guarantee, if there is one.
+    pub fn check(&self) -> Result<(), String> {
+        let seen = self.deliveries.iter().map(|(delivery, _)| delivery).chain(&self.log);
+        let acknowledged = self.published.iter().map(|(number, offset)| (*offset, *number));
+        let mut number_by_offset = BTreeMap::new();
+        for (offset, number) in
+            acknowledged.chain(seen.map(|delivery| (delivery.offset, delivery.number)))
+        {
+            if *number_by_offset.entry(offset).or_insert(number) != number {
+                return Err(format!("offset {offset} was assigned twice"));
             }
         }
-        let kept: BTreeSet<u64> = self.log.iter().map(|it| it.number).collect();
-        let worked: BTreeSet<u64> = self.worked.iter().map(|(it, _)| it.number).collect();
+        let kept: BTreeSet<u64> = self.log.iter().map(|delivery| delivery.number).collect();
+        let deliveries: BTreeSet<u64> =
+            self.deliveries.iter().map(|(delivery, _)| delivery.number).collect();
         if let Some(lost) = self.published.keys().find(|number| !kept.contains(number)) {
-            return Err(format!("{lost} was acknowledged, and is lost"));
+            return Err(format!("message {lost} was acknowledged but is lost"));
         }
-        if let Some(skipped) = kept.difference(&worked).next() {
-            return Err(format!("{skipped} never came to a worker"));
+        if let Some(skipped) = kept.difference(&deliveries).next() {
+            return Err(format!("message {skipped} was never delivered to a worker"));
         }
         let first: Vec<_> =
-            self.log.iter().filter(|it| !(self.may_lag && it.is_recovered)).collect();
+            self.log.iter().filter(|delivery| !(self.may_lag && delivery.is_recovered)).collect();
         if let Some(pair) = first.windows(2).find(|pair| pair[0].number >= pair[1].number) {
-            return Err(format!("out of order, or twice: {pair:?}"));
+            return Err(format!("out of order or duplicated: {pair:?}"));
         }
         let mut finished = BTreeSet::new();
-        for (message, is_acked) in self.worked.iter().filter(|_| !self.may_lag) {
+        for (message, is_acked) in self.deliveries.iter().filter(|_| !self.may_lag) {
             if finished.contains(&message.offset) {
-                return Err(format!("{message:?} came again after its ack"));
+                return Err(format!("{message:?} was redelivered after its ack"));
             }
             finished.extend(is_acked.then_some(message.offset));
         }
@@ -62,23 +65,23 @@ impl History {
 }
 
 #[test]
-fn the_judge_finds_each_broken_promise() {
+fn check_detects_each_violated_guarantee() {
     let at = |offset, number| Delivered { offset, number, is_recovered: false };
     let good = History {
         may_lag: false,
         published: [(0, 0), (1, 9)].into(),
-        worked: vec![(at(0, 0), false), (at(0, 0), true), (at(9, 1), true)],
+        deliveries: vec![(at(0, 0), false), (at(0, 0), true), (at(9, 1), true)],
         log: vec![at(0, 0), at(9, 1)],
     };
-    assert_eq!(good.judge(), Ok(()));
-    let finds = |says: &str, spoil: &dyn Fn(&mut History)| {
+    assert_eq!(good.check(), Ok(()));
+    let assert_detects = |expected: &str, corrupt: &dyn Fn(&mut History)| {
         let mut history = good.clone();
-        spoil(&mut history);
-        assert!(history.judge().is_err_and(|why| why.contains(says)), "{says}");
+        corrupt(&mut history);
+        assert!(history.check().is_err_and(|error| error.contains(expected)), "{expected}");
     };
-    finds("given twice", &|it| it.worked.push((at(9, 2), false)));
-    finds("is lost", &|it| it.log.truncate(1));
-    finds("never came", &|it| it.worked.truncate(2));
-    finds("or twice", &|it| it.log.push(at(10, 1)));
-    finds("after its ack", &|it| it.worked.push((at(0, 0), false)));
+    assert_detects("assigned twice", &|history| history.deliveries.push((at(9, 2), false)));
+    assert_detects("is lost", &|history| history.log.truncate(1));
+    assert_detects("never delivered", &|history| history.deliveries.truncate(2));
+    assert_detects("or duplicated", &|history| history.log.push(at(10, 1)));
+    assert_detects("after its ack", &|history| history.deliveries.push((at(0, 0), false)));
 }

@@ -1,16 +1,16 @@
-//! A network that stays bad.
+//! Topic moves over a network that keeps resetting connections.
 
 use super::faults::{Fault, Faults};
 use crate::wire::within;
 use tokio::runtime::Runtime;
 
 const JOBS: &str = "/default/jobs";
-/// So many messages of so many bytes never pass before a connection breaks.
+/// `COUNT` messages of `LEN` bytes are too much data to transfer before a connection is reset.
 const COUNT: u8 = 200;
 const LEN: usize = 50_000;
 
 #[test]
-fn a_move_goes_on_with_what_has_arrived_when_its_connection_breaks() {
+fn a_topic_move_resumes_after_a_connection_reset() {
     let (cluster, faults) = Faults::start(true);
     cluster.ok(&format!("topics create {JOBS} --intent task_queue"));
     cluster.ok(&format!("topics create-subscription {JOBS} -s workers"));
@@ -23,28 +23,31 @@ fn a_move_goes_on_with_what_has_arrived_when_its_connection_breaks() {
         }
     });
     faults.set(&cluster, owner, Fault::Lossy(&[1, 2].map(|step| (owner + step) % 3), 1));
-    cluster.until("it has moved", |it| {
-        let stays = it.owner(JOBS) == owner;
-        if stays && it.json("brokers moves")["total"] == 0 {
-            // It may be refused, and does not wait for long.
-            it.ctl(&format!("topics unload {JOBS}"));
+    cluster.until("the topic has moved", |cluster| {
+        let stays = cluster.owner(JOBS) == owner;
+        if stays && cluster.json("brokers moves")["total"] == 0 {
+            // The command may be rejected or time out. It is then retried.
+            cluster.ctl(&format!("topics unload {JOBS}"));
         }
         !stays
     });
     faults.set(&cluster, owner, Fault::None);
     assert!(
         cluster.nodes[owner].stderr().contains("cannot move a topic yet"),
-        "no connection broke"
+        "no connection was reset"
     );
     runtime.block_on(async {
         let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
         for number in 0..COUNT {
-            let message = within("a message", consumer.next()).await.expect("it comes");
+            let message = within("a message", consumer.next()).await.expect("received");
             assert_eq!(message.offset(), u64::from(number));
-            assert!(message.payload() == vec![number; LEN], "message {number} is another one");
+            assert!(
+                message.payload() == vec![number; LEN],
+                "message {number} has the wrong payload"
+            );
             consumer.ack(&message).await.expect("is finished");
         }
     });
     let described = cluster.json(&format!("topics describe {JOBS}"));
-    assert_eq!(described["subscriptions"][0]["backlog"], 0, "nothing came twice");
+    assert_eq!(described["subscriptions"][0]["backlog"], 0, "no message was duplicated");
 }

@@ -22,22 +22,23 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Nothing a test waits for takes this long unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// Timeout for anything that a test waits for. It expires only if something hangs.
+const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Brokers are named by their place in `nodes`.
+/// A three-broker cluster. Methods identify a broker by its index in `nodes`.
 struct Cluster {
     nodes: Vec<Node>,
     ids: Vec<u64>,
-    /// Their ports for brokers.
+    /// The peer (Raft) address of each broker.
     raft: [String; 3],
-    /// The one that commands go to.
-    asked: usize,
+    /// Index of the broker that `ctl` commands are sent to.
+    ctl_target: usize,
     is_secured: bool,
     home: TempDir,
 }
 
-/// An address for brokers that no other test has; they must know it before they listen.
+/// Returns a peer address that no other test uses. Port 0 is not an option, because the brokers
+/// need each other's addresses before they start listening.
 fn raft_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     let (process, count) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
@@ -49,38 +50,41 @@ fn raft_address() -> String {
 
 impl Cluster {
     fn start() -> Cluster {
-        Cluster::start_as(false)
+        Cluster::start_with_security(false)
     }
 
-    fn start_as(is_secured: bool) -> Cluster {
-        Cluster::start_by(is_secured, &|_, flags| Node::start_with(flags))
+    fn start_with_security(is_secured: bool) -> Cluster {
+        Cluster::start_with_launcher(is_secured, &|_, flags| Node::start_with(flags))
     }
 
-    /// `start` starts the broker of a place with its flags.
-    fn start_by(is_secured: bool, start: &(impl Fn(usize, &[&str]) -> Node + Sync)) -> Cluster {
+    /// Starts a cluster by calling `start` with each broker's index and flags.
+    fn start_with_launcher(
+        is_secured: bool,
+        start: &(impl Fn(usize, &[&str]) -> Node + Sync),
+    ) -> Cluster {
         let home = tempfile::tempdir().expect("a directory");
         let config = home.path().join("danube.yml");
-        // Small files, so that topics come and go while the log is sealed and compacted.
-        let mut keys = "storage: {journal_file_bytes: 1048576}\n".to_owned();
+        // Use small journal files, so that topics move while the log is being sealed and compacted.
+        let mut yaml = "storage: {journal_file_bytes: 1048576}\n".to_owned();
         if is_secured {
-            keys += "auth: {mode: auto-tls}\ncluster_secret: what-the-brokers-of-this-test-share\n";
+            yaml += "auth: {mode: auto-tls}\ncluster_secret: what-the-brokers-of-this-test-share\n";
         }
-        std::fs::write(&config, keys).expect("written");
+        std::fs::write(&config, yaml).expect("written");
         let addresses = [(); 3].map(|()| raft_address());
         let (seeds, config) = (&addresses.join(","), config.to_str().expect("text"));
         let nodes = std::thread::scope(|scope| {
-            let starting = [0, 1, 2].map(|place| {
-                let at = &addresses[place];
+            let starting = [0, 1, 2].map(|index| {
+                let at = &addresses[index];
                 let flags = ["--raft-addr", at, "--seed-nodes", seeds, "--config-file", config];
-                scope.spawn(move || start(place, &flags))
+                scope.spawn(move || start(index, &flags))
             });
-            starting.map(|node| node.join().expect("it starts"))
+            starting.map(|node| node.join().expect("the broker starts"))
         });
         let mut cluster = Cluster {
             nodes: nodes.into(),
             ids: vec![],
             raft: addresses,
-            asked: 0,
+            ctl_target: 0,
             is_secured,
             home,
         };
@@ -89,32 +93,32 @@ impl Cluster {
     }
 
     fn id_of(&mut self, at: usize) -> u64 {
-        self.asked = at;
+        self.ctl_target = at;
         self.json("cluster status")["consensus"]["self_node_id"].as_u64().expect("a number")
     }
 
-    /// Has every broker ship its log.
+    /// Configures shared storage and waits until every broker has uploaded its log.
     fn share_storage(&mut self) {
         let root = self.home.path().join("shared");
-        std::fs::create_dir(&root).expect("made");
+        std::fs::create_dir(&root).expect("created");
         self.ok(&format!("cluster storage shared-fs --root {}", root.display()));
-        (0..3).for_each(|at| self.until_shipped(at));
+        (0..3).for_each(|at| self.until_uploaded(at));
     }
 
-    /// Until the store has all that a broker wrote before this call.
-    fn until_shipped(&mut self, at: usize) {
-        self.asked = at;
+    /// Waits until shared storage holds everything that broker `at` wrote before this call.
+    fn until_uploaded(&mut self, at: usize) {
+        self.ctl_target = at;
         let begun = Instant::now();
-        self.until("all is shipped", |it| {
-            let asked_after = begun.elapsed();
-            let behind = it.json("cluster storage status")["behind_ms"].as_u64();
-            behind.is_some_and(|behind| Duration::from_millis(behind) < asked_after)
+        self.until("the log is uploaded", |cluster| {
+            let elapsed = begun.elapsed();
+            let behind = cluster.json("cluster storage status")["behind_ms"].as_u64();
+            behind.is_some_and(|behind| Duration::from_millis(behind) < elapsed)
         });
     }
 
-    /// Commands go to another broker than this one from now on.
+    /// Sends later `ctl` commands to a broker other than `at`.
     fn avoid(&mut self, at: usize) {
-        self.asked = (at + 1) % 3;
+        self.ctl_target = (at + 1) % 3;
     }
 
     fn secret(&self, name: &str) -> String {
@@ -123,7 +127,7 @@ impl Cluster {
 
     fn ctl(&self, line: &str) -> Run {
         let mut line =
-            format!("ctl {line} --endpoint {}", self.nodes[self.asked].addresses().admin);
+            format!("ctl {line} --endpoint {}", self.nodes[self.ctl_target].addresses().admin);
         if self.is_secured {
             let (ca, token) = (self.secret("ca.pem"), self.secret("bootstrap_admin.token"));
             line += &format!(" --ca {ca} --token-file {token}");
@@ -139,9 +143,9 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn refused(&self, line: &str, why: &str) {
+    fn refused(&self, line: &str, reason: &str) {
         let run = self.ctl(line);
-        assert!(run.code != 0 && run.stderr.contains(why), "{line}: {run:?}");
+        assert!(run.code != 0 && run.stderr.contains(reason), "{line}: {run:?}");
     }
 
     #[track_caller]
@@ -149,60 +153,65 @@ impl Cluster {
         serde_json::from_str(&self.ok(&format!("{line} --output json"))).expect("JSON")
     }
 
-    /// What `cluster status` says of a broker.
+    /// Returns the entry of broker `at` in `cluster status`, or null if it is not listed.
     fn member(&self, at: usize) -> Value {
         let status = self.json("cluster status");
         let mut members = status["members"].as_array().expect("a list").iter();
-        members.find(|it| it["broker_id"] == self.ids[at]).cloned().unwrap_or_default()
+        members.find(|entry| entry["broker_id"] == self.ids[at]).cloned().unwrap_or_default()
     }
 
     fn owner(&self, topic: &str) -> usize {
         let listed = self.json("topics list");
-        let found = listed.as_array().expect("a list").iter().find(|it| it["topic"] == topic);
-        let id = found.and_then(|it| it["broker_id"].as_str()?.parse().ok());
-        let at = self.ids.iter().position(|known| Some(*known) == id);
-        at.unwrap_or_else(|| panic!("nobody has {topic}: {listed}"))
+        let found = listed.as_array().expect("a list").iter().find(|entry| entry["topic"] == topic);
+        let id = found.and_then(|entry| entry["broker_id"].as_str()?.parse().ok());
+        let at = self.ids.iter().position(|broker_id| Some(*broker_id) == id);
+        at.unwrap_or_else(|| panic!("{topic} has no owner: {listed}"))
     }
 
-    /// The payloads that a topic keeps.
+    /// Returns the payloads of the first 100 messages that a topic retains.
     fn payloads(&self, topic: &str) -> Vec<String> {
         let peeked = self.json(&format!("topics peek {topic} --from earliest -n 100"));
         let messages = peeked.as_array().expect("a list").iter();
-        messages.map(|it| it["payload"].as_str().expect("text").to_owned()).collect()
+        messages.map(|message| message["payload"].as_str().expect("text").to_owned()).collect()
     }
 
     #[track_caller]
-    fn until(&self, what: &str, holds: impl Fn(&Cluster) -> bool) {
+    fn until(&self, what: &str, condition: impl Fn(&Cluster) -> bool) {
         let begun = Instant::now();
-        while !holds(self) {
+        while !condition(self) {
             let status = || self.ctl("cluster status").stdout + &self.ctl("brokers moves").stdout;
-            assert!(begun.elapsed() < PATIENCE, "waited in vain until {what}:\n{}", status());
+            assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}:\n{}", status());
         }
     }
 
     #[track_caller]
-    fn until_away(&self, at: usize) {
-        self.until("it is given up", |it| it.member(at)["state"] == "away");
+    fn until_declared_dead(&self, at: usize) {
+        self.until("the broker is declared dead", |cluster| cluster.member(at)["state"] == "away");
     }
 
     #[track_caller]
-    fn until_nothing_moves(&self) {
-        self.until("nothing moves", |it| it.json("brokers moves")["total"] == 0);
+    fn until_moves_finish(&self) {
+        self.until("all topic moves have finished", |cluster| {
+            cluster.json("brokers moves")["total"] == 0
+        });
     }
 
     #[track_caller]
     fn until_healthy(&self) {
-        self.until("all is well", |it| it.json("cluster status")["health"] == "healthy");
+        self.until("the cluster is healthy", |cluster| {
+            cluster.json("cluster status")["health"] == "healthy"
+        });
     }
 
-    /// A client that knows one address.
+    /// Returns a client that is configured with the address of broker `at` only.
     fn client(&self, at: usize) -> Client {
-        let pause = Duration::from_millis(50);
+        let backoff = Duration::from_millis(50);
         let mut client =
-            Client::builder(&self.nodes[at].addresses().broker).retry_pauses(pause, 4 * pause);
+            Client::builder(&self.nodes[at].addresses().broker).retry_pauses(backoff, 4 * backoff);
         if self.is_secured {
-            let read =
-                |name| std::fs::read_to_string(self.secret(name)).expect("the broker made it");
+            let read = |name| {
+                std::fs::read_to_string(self.secret(name)).expect("the broker created the file")
+            };
             client = client.ca(read("ca.pem")).token(read("bootstrap_admin.token").trim());
         }
         client.build().expect("well formed")

@@ -9,11 +9,14 @@ use tokio::sync::mpsc;
 use tonic::{Code, Streaming};
 
 async fn client(cluster: &Cluster, token: &str) -> StreamClient {
-    let ca = Some(std::fs::read(cluster.secret("ca.pem")).expect("the broker made it"));
+    let ca = Some(std::fs::read(cluster.secret("ca.pem")).expect("the broker created the file"));
     let credentials = Credentials { ca, token: Some(Token::fixed(token)), ..Default::default() };
     let connector = Connector { credentials, ..Connector::default() };
     StreamClient::new(
-        connector.connect(&cluster.nodes[0].addresses().broker).await.expect("it listens"),
+        connector
+            .connect(&cluster.nodes[0].addresses().broker)
+            .await
+            .expect("the broker is listening"),
     )
 }
 
@@ -38,23 +41,26 @@ fn open(topics: &[String]) -> PublishRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_broker_forwards_with_the_rights_of_the_client() {
-    let mut cluster = Cluster::start_as(true);
-    cluster.asked = 0;
+async fn a_broker_forwards_streams_with_the_permissions_of_the_client() {
+    let mut cluster = Cluster::start_with_security(true);
+    cluster.ctl_target = 0;
     cluster.ok("security bindings create b --principal-type service_account --principal-name ann --roles consumer --scope cluster");
     let topics: Vec<String> = (0..3).map(|index| format!("/default/events{index}")).collect();
     for topic in &topics {
         cluster.ok(&format!("topics create {topic} --intent event_stream"));
     }
     for at in [2, 1, 0] {
-        cluster.asked = at;
-        cluster
-            .until("it has the topics", |cluster| cluster.ok("topics list").contains(&topics[2]));
+        cluster.ctl_target = at;
+        cluster.until("the topics are replicated", |cluster| {
+            cluster.ok("topics list").contains(&topics[2])
+        });
     }
-    let remote =
-        topics.iter().position(|topic| cluster.owner(topic) != 0).expect("they are spread");
+    let remote = topics
+        .iter()
+        .position(|topic| cluster.owner(topic) != 0)
+        .expect("the topics are spread over the brokers");
     let root =
-        std::fs::read_to_string(cluster.secret("bootstrap_admin.token")).expect("it is there");
+        std::fs::read_to_string(cluster.secret("bootstrap_admin.token")).expect("the file exists");
     let (mut root, mut ann) = (
         client(&cluster, &root).await,
         client(&cluster, &cluster.ok("security tokens issue --subject ann")).await,
@@ -97,7 +103,7 @@ async fn one_broker_forwards_with_the_rights_of_the_client() {
     settles.send(ConsumeRequest { id: 4, acks, ..Default::default() }).await.expect("open");
     assert_eq!(next(&mut consumed).await.settled, [Settled { id: 4, ..Default::default() }]);
 
-    // When the owner dies, both streams end in the way that makes a client try again.
+    // When the owner dies, both streams end with a retryable error.
     let owner = cluster.owner(&topics[remote]);
     cluster.nodes[owner].kill();
     assert_eq!(next(&mut consumed).await.ended.expect("the end").why(), Refusal::Moved);

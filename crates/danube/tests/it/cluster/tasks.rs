@@ -1,4 +1,4 @@
-//! Tasks whose topic goes from broker to broker.
+//! Task leases, cancellations and schedules across failovers and topic moves.
 
 use super::Cluster;
 use crate::tasks::{JOBS, Puppet};
@@ -7,7 +7,7 @@ use danube_sdk::{NewMessage, Outcome, Schedule};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn g1_g3_g8_a_lease_a_tombstone_and_a_schedule_outlive_three_owners_and_a_move() {
+async fn a_lease_a_tombstone_and_a_schedule_survive_three_failovers_and_a_move() {
     let mut cluster = Cluster::start();
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent task_queue --persistence tier"));
@@ -25,7 +25,7 @@ async fn g1_g3_g8_a_lease_a_tombstone_and_a_schedule_outlive_three_owners_and_a_
         if is_killed {
             cluster.nodes[owner].kill();
             cluster.avoid(owner);
-            cluster.until_away(owner);
+            cluster.until_declared_dead(owner);
             cluster.nodes[owner].restart();
         } else {
             cluster.ok(&format!("topics unload {JOBS}"));
@@ -33,13 +33,15 @@ async fn g1_g3_g8_a_lease_a_tombstone_and_a_schedule_outlive_three_owners_and_a_
         cluster.until_healthy();
         within("a report", long.progress("goes on", Some(vec![1])))
             .await
-            .expect("it is still held");
+            .expect("the lease is still held");
         let skipped =
             client.submit(JOBS, NewMessage::new("cancelled").root("run")).await.expect("stored");
         loop {
             let tick = second.end(Outcome::Done).await;
             assert_eq!(tick.payload(), "tick");
-            fired.push(tick.attribute("x-danube-scheduled-for-ms").expect("a firing").to_owned());
+            fired.push(
+                tick.attribute("x-danube-scheduled-for-ms").expect("a scheduled time").to_owned(),
+            );
             if tick.offset() > skipped.offset() {
                 break;
             }
@@ -48,8 +50,8 @@ async fn g1_g3_g8_a_lease_a_tombstone_and_a_schedule_outlive_three_owners_and_a_
     assert!(fired.is_sorted_by(|a, b| a < b), "{fired:?}");
     client.unschedule(JOBS, "tick").await.expect("removed");
     assert!(first.started.is_empty());
-    end.send(Outcome::Done).expect("it runs");
-    cluster.until("it is done", |it| {
-        it.json(&format!("tasks get {}", long.id()))["tasks"][0]["state"] == "done"
+    end.send(Outcome::Done).expect("the handler is still running");
+    cluster.until("the task is done", |cluster| {
+        cluster.json(&format!("tasks get {}", long.id()))["tasks"][0]["state"] == "done"
     });
 }

@@ -1,16 +1,17 @@
-//! A cluster of the previous version becomes one of this version, broker by broker, under a client.
+//! Rolling upgrade and rollback between the previous version and this one, under client traffic.
 
-use super::{Cluster, PATIENCE};
+use super::{Cluster, TIMEOUT};
 use crate::harness::{DANUBE, Node};
 use crate::wire::within;
 use std::process::Command;
 
 const JOBS: &str = "/default/jobs";
 const NIGHTLY: &str = "/default/nightly";
-/// The last release of the format level before the present one.
+/// Commit of the last release that used the previous format level.
 const PREVIOUS: &str = "5f07a24d5bc08444c345ddb127027d7e5c8a2c9d";
 
-/// Built once from this repository's history, which takes some minutes; only the binary is kept.
+/// Returns the path of the previous release's binary. The first call builds it from the git
+/// history, which takes several minutes; later runs reuse it.
 fn previous_binary() -> String {
     static BINARY: std::sync::LazyLock<String> = std::sync::LazyLock::new(build_previous_binary);
     BINARY.clone()
@@ -37,14 +38,14 @@ fn build_previous_binary() -> String {
         rm -r "$1.source""#;
     let built = Command::new("sh").args(["-c", build, PREVIOUS, &binary]).status();
     assert!(
-        built.expect("there is a shell").success(),
-        "does this clone have the history? git fetch --unshallow"
+        built.expect("sh is installed").success(),
+        "failed to build the previous version; in a shallow clone, run git fetch --unshallow"
     );
     binary
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
+async fn brokers_can_be_upgraded_and_rolled_back_until_the_upgrade_is_finalized() {
     let previous = previous_binary();
     let links = tempfile::tempdir().expect("a directory");
     let install = |at: usize, binary: &str| {
@@ -53,33 +54,34 @@ async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
         std::os::unix::fs::symlink(binary, &link).expect("linked");
         link.display().to_string()
     };
-    let mut cluster = Cluster::start_by(true, &|at, flags| {
+    let mut cluster = Cluster::start_with_launcher(true, &|at, flags| {
         Node::start_under(&["sh", "-c", r#"shift; exec "$0" "$@""#, &install(at, &previous)], flags)
     });
     cluster.share_storage();
     cluster.ok(&format!("topics create {JOBS} --intent audit_log --persistence tier"));
     cluster.ok(&format!("topics create {NIGHTLY} --intent task_queue"));
     let client = cluster.client(0);
-    let producer = client.producer(JOBS).timeout(PATIENCE).open().await.expect("opens");
+    let producer = client.producer(JOBS).timeout(TIMEOUT).open().await.expect("opens");
     let consumer = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
-    // Enough for sealed files.
+    // Each step writes enough data to seal segments.
     let round_trips = async |step: usize| {
         for payload in (0..20).map(|number| format!("{step} {number:02} ").repeat(20_000)) {
             producer.send(payload.clone(), None).await.expect("published");
-            let message = within("a message", consumer.next()).await.expect("it comes");
+            let message = within("a message", consumer.next()).await.expect("received");
             assert!(message.payload() == payload, "step {step}");
             consumer.ack(&message).await.expect("acknowledged");
         }
     };
-    // The owner is replaced each time, so that the topic moves and fails over between the versions.
-    let forth = [0, 1, 2].map(|at| (at, DANUBE));
+    // Always replace the topic's owner, so that the topic moves and fails over between versions.
+    let upgrade = [0, 1, 2].map(|at| (at, DANUBE));
     for (step, (at, binary)) in
-        [forth, forth.map(|(at, _)| (at, &*previous)), forth].concat().into_iter().enumerate()
+        [upgrade, upgrade.map(|(at, _)| (at, &*previous)), upgrade].concat().into_iter().enumerate()
     {
         cluster.avoid(at);
         let third = format!(
             "--broker-id {}",
-            cluster.ids[(0..3).find(|it| ![at, cluster.owner(JOBS)].contains(it)).expect("three")]
+            cluster.ids
+                [(0..3).find(|index| ![at, cluster.owner(JOBS)].contains(index)).expect("three")]
         );
         if cluster.owner(JOBS) != at {
             cluster.ok(&format!("brokers unload {third}"));
@@ -108,8 +110,8 @@ async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
     cluster.ok(&format!("topics unload {JOBS}"));
     round_trips(9).await;
     assert!(cluster.nodes[0].terminate().success());
-    let mut back = Command::new(&previous);
-    back.args([
+    let mut downgraded = Command::new(&previous);
+    downgraded.args([
         "start",
         "--broker-addr",
         "127.0.0.1:0",
@@ -118,8 +120,9 @@ async fn brokers_go_forth_and_back_until_the_upgrade_is_finalized() {
         "--raft-addr",
         &cluster.raft[0],
     ]);
-    back.arg("--config-file").arg(cluster.home.path().join("danube.yml"));
-    let back = back.arg("--data-dir").arg(cluster.nodes[0].data_dir()).output().expect("it runs");
-    let said = String::from_utf8_lossy(&back.stderr);
-    assert!(!back.status.success() && said.contains("level"), "{said}");
+    downgraded.arg("--config-file").arg(cluster.home.path().join("danube.yml"));
+    let downgraded =
+        downgraded.arg("--data-dir").arg(cluster.nodes[0].data_dir()).output().expect("it runs");
+    let stderr = String::from_utf8_lossy(&downgraded.stderr);
+    assert!(!downgraded.status.success() && stderr.contains("level"), "{stderr}");
 }

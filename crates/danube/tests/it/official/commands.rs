@@ -1,14 +1,14 @@
-//! Command lines as people know them from the official documentation, page by page, typed into a shell.
+//! Runs the command lines of the upstream documentation in a shell, page by page.
 //!
-//! Data and order are our own. Every flag that a page names is in a row; what a row prints contains the
-//! text beside it.
+//! The data and the order are our own. Every flag that a page documents appears in a row. Each row
+//! pairs a command line with text that its output must contain.
 
 use crate::harness::{DANUBE, Node, Run, danube_ok};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// A shell in a directory of its own, where `danube` is this binary and finds this broker.
+/// Runs command lines in a temporary directory, with `danube` on `PATH` and pointed at `node`.
 struct Shell<'a> {
     node: &'a Node,
     dir: tempfile::TempDir,
@@ -37,16 +37,20 @@ impl<'a> Shell<'a> {
     }
 
     fn run(&self, line: &str) -> Run {
-        self.command(line).output().expect("there is a shell").into()
+        self.command(line).output().expect("sh is installed").into()
     }
 
-    /// Every line succeeds and says what is beside it.
+    /// Asserts that each command line succeeds and prints its expected text.
     #[track_caller]
     fn page(&self, name: &str, rows: &[(&str, &str)]) {
-        for (line, says) in rows {
+        for (line, expected) in rows {
             let run = self.run(line);
             assert_eq!(run.code, 0, "{name}: {line}\n{}{}", run.stdout, run.stderr);
-            assert!(run.stdout.contains(says), "{name}: {line}\n{says:?} is not in {}", run.stdout);
+            assert!(
+                run.stdout.contains(expected),
+                "{name}: {line}\n{expected:?} is not in {}",
+                run.stdout
+            );
         }
     }
 }
@@ -188,7 +192,7 @@ fn messages() {
         ],
     );
     shell.page(
-        "looking, moving, copying",
+        "peek, seek and nack",
         &[
             ("danube ctl topics peek /default/jobs --start-offset 3 --count 1", "body"),
             ("danube ctl topics seek /default/jobs --subscription one --to-offset 4", "4"),
@@ -201,7 +205,7 @@ fn messages() {
             ),
         ],
     );
-    // The dead letters are on their way.
+    // Wait until both dead letters have been written.
     while !shell
         .run("danube ctl topics peek /default/jobs-dlq -o jsonl")
         .stdout
@@ -222,9 +226,9 @@ fn messages() {
     );
 }
 
-/// What the first page shows: somebody waits, somebody else sends.
+/// Follows the upstream quick start: one process consumes while another produces.
 #[test]
-fn two_terminals() {
+fn a_waiting_consumer_receives_from_a_separate_producer() {
     let node = Node::start();
     let shell = Shell::new(&node);
     shell.page("topics", &[("danube ctl topics create /default/demo", "/default/demo")]);
@@ -233,22 +237,23 @@ fn two_terminals() {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("there is a shell");
-    let mut told = BufReader::new(consumer.stderr.take().expect("piped"));
+        .expect("sh is installed");
+    let mut stderr = BufReader::new(consumer.stderr.take().expect("piped"));
     let mut line = String::new();
-    told.read_line(&mut line).expect("a pipe can be read");
+    stderr.read_line(&mut line).expect("a pipe can be read");
     assert!(line.starts_with("subscribed to /default/demo"), "{line}");
     shell.page(
         "produce",
         &[("danube ctl produce -t /default/demo -c 3 -i 10 -m 'Hello, Danube!'", "request=3")],
     );
-    let received: Run = consumer.wait_with_output().expect("our own child").into();
+    let received: Run =
+        consumer.wait_with_output().expect("the child process can be reaped").into();
     assert_eq!((received.code, received.stdout.matches("Hello, Danube!").count()), (0, 3));
 }
 
-/// Each is refused where it was typed, with what would do, and nothing has changed.
+/// Checks that each invalid command fails with a helpful error and leaves the broker unchanged.
 #[test]
-fn what_is_wrong_changes_nothing() {
+fn invalid_commands_fail_and_change_nothing() {
     let node = Node::start();
     let shell = Shell::new(&node);
     shell.page(
@@ -260,12 +265,12 @@ fn what_is_wrong_changes_nothing() {
         ],
     );
     let state = || {
-        let kept = shell.run("danube ctl export; danube ctl metadata list /; danube ctl topics describe /default/jobs -o json");
-        assert_eq!(kept.code, 0, "{}", kept.stderr);
-        kept.stdout
+        let dump = shell.run("danube ctl export; danube ctl metadata list /; danube ctl topics describe /default/jobs -o json");
+        assert_eq!(dump.code, 0, "{}", dump.stderr);
+        dump.stdout
     };
     let before = state();
-    for (line, code, says) in [
+    for (line, code, expected) in [
         ("danube ctl produce -t /default/new -m x --tls", 3, "does not speak TLS"),
         ("DANUBE_TLS=true danube ctl produce -t /default/new -m x", 3, "does not speak TLS"),
         ("DANUBE_ADMIN_TLS=true danube ctl topics delete /default/jobs", 3, "does not speak TLS"),
@@ -341,7 +346,7 @@ fn what_is_wrong_changes_nothing() {
     ] {
         let run = shell.run(line);
         assert_eq!((run.code, run.stdout.as_str()), (code, ""), "{line}\n{}", run.stderr);
-        assert!(run.stderr.contains(says), "{line}\n{says:?} is not in {}", run.stderr);
+        assert!(run.stderr.contains(expected), "{line}\n{expected:?} is not in {}", run.stderr);
     }
     assert_eq!(state(), before);
 }

@@ -1,4 +1,4 @@
-//! Manifests in the existing product's keys.
+//! Manifests that use the keys of the upstream project.
 
 use crate::harness::{Node, Run, command};
 use std::io::Write;
@@ -16,11 +16,11 @@ fn ctl(node: &Node, arguments: &[&str], stdin: &str) -> Run {
     let mut input = child.stdin.take().expect("piped");
     input.write_all(stdin.as_bytes()).expect("a pipe can be written");
     drop(input);
-    child.wait_with_output().expect("our own child").into()
+    child.wait_with_output().expect("the child process can be reaped").into()
 }
 
-/// A manifest, and what a command prints after it was applied.
-const TAKEN: &[(&str, &[&str], &str)] = &[
+/// Valid manifests, each with a command to run after applying it and text that the command prints.
+const ACCEPTED: &[(&str, &[&str], &str)] = &[
     ("namespaces: [/plants, herbs]", &["namespaces", "list"], "plants"),
     (
         "topics: [{name: /plants/water, intent: task_queue, partitions: 2}]",
@@ -52,19 +52,19 @@ const TAKEN: &[(&str, &[&str], &str)] = &[
 ];
 
 #[test]
-fn every_key_that_has_meaning_here_is_taken() {
+fn every_supported_upstream_key_is_applied() {
     let node = Node::start();
-    for (manifest, look, expected) in TAKEN {
+    for (manifest, command_line, expected) in ACCEPTED {
         let applied = ctl(&node, &["apply", "-f", "-"], manifest);
         assert_eq!(applied.code, 0, "{manifest}: {applied:?}");
-        let found = ctl(&node, look, "");
+        let found = ctl(&node, command_line, "");
         assert!(found.stdout.contains(expected), "{manifest}: {found:?}");
         let again = ctl(&node, &["apply", "-f", "-"], manifest);
         assert!(again.stdout.contains("0 created, 0 updated"), "{manifest}: {again:?}");
     }
 }
 
-/// A manifest whose second line is wrong, and what is said of it.
+/// Invalid manifest lines, each with its expected error. The test puts them on line 2.
 const REFUSED: &[(&str, &str)] = &[
     ("shared_fs: {rot: /mnt/x}", "did you mean `root`?"),
     ("object_store: {root: b, options: {region: r}}", "backend"),
@@ -94,21 +94,21 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn what_is_wrong_or_not_there_is_told_with_its_line_and_nothing_is_applied() {
+fn invalid_manifests_are_rejected_with_a_line_number_and_nothing_is_applied() {
     let node = Node::start();
     let before = ctl(&node, &["metadata", "list", "/", "--output", "json"], "").stdout;
-    for (line, why) in REFUSED {
+    for (line, expected_error) in REFUSED {
         let run =
             ctl(&node, &["apply", "-f", "-"], &format!("namespaces: [made-by-mistake]\n{line}\n"));
         assert_eq!((run.code, run.stdout.as_str()), (2, ""), "{line}: {run:?}");
         assert!(run.stderr.contains("stdin:2: "), "{line}: {}", run.stderr);
-        assert!(run.stderr.contains(why), "{line}: {}", run.stderr);
+        assert!(run.stderr.contains(expected_error), "{line}: {}", run.stderr);
     }
     assert_eq!(ctl(&node, &["metadata", "list", "/", "--output", "json"], "").stdout, before);
 }
 
 #[test]
-fn prune_leaves_what_somebody_uses_unless_it_is_forced_and_what_is_built_in_always() {
+fn prune_keeps_resources_in_use_unless_forced_and_always_keeps_built_in_ones() {
     let node = Node::start();
     let apply = |manifest: &str, more: &[&str]| {
         ctl(&node, &[&["apply", "-f", "-"], more].concat(), manifest)
@@ -119,9 +119,9 @@ fn prune_leaves_what_somebody_uses_unless_it_is_forced_and_what_is_built_in_alwa
     assert_eq!(made.code, 0, "{made:?}");
     let refused = apply("namespaces: [shed]", &["--prune"]);
     assert_eq!(refused.code, 1, "{refused:?}");
-    let why = "it has the subscription `gardener`; give --force";
-    assert!(refused.stdout.contains(why), "{}", refused.stdout);
-    // A namespace goes only when it is empty, whatever is forced.
+    let expected_error = "it has the subscription `gardener`; give --force";
+    assert!(refused.stdout.contains(expected_error), "{}", refused.stdout);
+    // A namespace that still has topics is not pruned, even with --force.
     assert_eq!(ctl(&node, &["topics", "create", "/shed/by-hand"], "").code, 0);
     let full = apply("topics: []", &["--prune", "--force"]);
     assert!(full.stdout.contains("/shed/by-hand"), "{full:?}");
@@ -134,7 +134,7 @@ fn prune_leaves_what_somebody_uses_unless_it_is_forced_and_what_is_built_in_alwa
 }
 
 #[test]
-fn a_store_is_declared_tried_and_used_by_topics_of_the_same_manifest() {
+fn a_manifest_can_declare_a_store_and_topics_that_use_it() {
     let (node, dir) = (Node::start(), tempfile::tempdir().expect("a directory"));
     let root = dir.path().display();
     let manifest = format!(

@@ -1,5 +1,5 @@
-//! What the documentation of the existing product prints works here: one table for each family, each
-//! row tried against the binary.
+//! Compatibility with the commands, manifests, RPCs and MCP tools in the upstream documentation.
+//! Each module has a table of examples that it runs against the binary.
 
 mod commands;
 mod manifests;

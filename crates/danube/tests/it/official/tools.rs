@@ -1,4 +1,4 @@
-//! Tools, prompts and resources of `danube mcp` by the existing product's names.
+//! The tools, prompts and resources of `danube mcp`, called by their upstream names.
 
 use crate::harness::{Node, command};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ struct Mcp {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
-    asked: u64,
+    request_id: u64,
 }
 
 impl Mcp {
@@ -26,41 +26,43 @@ impl Mcp {
             .expect("the binary was built for this test");
         let input = child.stdin.take().expect("piped");
         let output = BufReader::new(child.stdout.take().expect("piped"));
-        let mut mcp = Mcp { child, input, output, asked: 0 };
+        let mut mcp = Mcp { child, input, output, request_id: 0 };
         let client = json!({"name": "test", "version": "1"});
-        mcp.ask(
+        mcp.request(
             "initialize",
             json!({"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client}),
         );
-        mcp.tell(&json!({"jsonrpc": "2.0", "method": "notifications/initialized"}));
+        mcp.send(&json!({"jsonrpc": "2.0", "method": "notifications/initialized"}));
         mcp
     }
 
-    fn tell(&mut self, message: &Value) {
+    fn send(&mut self, message: &Value) {
         writeln!(self.input, "{message}").expect("a pipe can be written");
     }
 
-    /// The answer, or the error.
-    fn ask(&mut self, method: &str, params: Value) -> Value {
-        self.asked += 1;
-        self.tell(&json!({"jsonrpc": "2.0", "id": self.asked, "method": method, "params": params}));
+    /// Sends a JSON-RPC request and returns its result or its error.
+    fn request(&mut self, method: &str, params: Value) -> Value {
+        self.request_id += 1;
+        self.send(
+            &json!({"jsonrpc": "2.0", "id": self.request_id, "method": method, "params": params}),
+        );
         loop {
             let mut line = String::new();
             self.output.read_line(&mut line).expect("a pipe can be read");
-            let mut answer: Value = serde_json::from_str(&line).expect("an answer");
-            if answer["id"] == self.asked {
-                let result = answer["result"].take();
-                return if result.is_null() { answer["error"].take() } else { result };
+            let mut response: Value = serde_json::from_str(&line).expect("a JSON response");
+            if response["id"] == self.request_id {
+                let result = response["result"].take();
+                return if result.is_null() { response["error"].take() } else { result };
             }
         }
     }
 
     fn call(&mut self, tool: &str, arguments: &Value) -> Value {
-        self.ask("tools/call", json!({"name": tool, "arguments": arguments}))
+        self.request("tools/call", json!({"name": tool, "arguments": arguments}))
     }
 
     fn names(&mut self, method: &str, list: &str) -> BTreeSet<String> {
-        let listed = self.ask(method, json!({}));
+        let listed = self.request(method, json!({}));
         let entries = listed[list].as_array().expect("a list").iter();
         let name =
             |entry: &Value| entry["uri"].as_str().or(entry["name"].as_str()).map(str::to_owned);
@@ -76,7 +78,7 @@ impl Drop for Mcp {
     }
 }
 
-/// Tools with arguments as the documentation names them, in an order in which each finds what it needs.
+/// Returns tool calls with their upstream argument names. Later calls depend on earlier ones.
 fn tools() -> Vec<(&'static str, Value)> {
     let schema = r#"{"type": "object", "properties": {"litres": {"type": "number"}}}"#;
     let manifest = "namespaces: [garden]\ntopics: [{name: /garden/harvest, intent: audit_log}]";
@@ -178,26 +180,26 @@ fn tools() -> Vec<(&'static str, Value)> {
 }
 
 #[test]
-fn every_tool_that_has_meaning_here_answers_to_its_name() {
+fn every_supported_tool_can_be_called_by_its_upstream_name() {
     let node = Node::start();
     let mut mcp = Mcp::start(&node, &["--allow-destructive"]);
     for (tool, arguments) in tools() {
-        let answer = mcp.call(tool, &arguments);
-        assert_eq!(answer["isError"], false, "{tool} {arguments}: {answer}");
+        let response = mcp.call(tool, &arguments);
+        assert_eq!(response["isError"], false, "{tool} {arguments}: {response}");
     }
 }
 
 #[test]
-fn a_tool_is_listed_once_and_says_what_it_is_also_called() {
+fn each_tool_is_listed_once_and_its_description_names_its_aliases() {
     let node = Node::start();
     let mut mcp = Mcp::start(&node, &["--allow-destructive"]);
-    let listed = mcp.ask("tools/list", json!({}));
+    let listed = mcp.request("tools/list", json!({}));
     let listed = listed["tools"].as_array().expect("a list");
     let find = |name: &str| listed.iter().find(|tool| tool["name"] == name);
     for (tool, _) in tools() {
-        let named = listed.iter().filter(|known| {
-            let about = known["description"].as_str().unwrap_or_default();
-            known["name"] == tool || about.split([' ', ',']).any(|word| word == tool)
+        let named = listed.iter().filter(|listing| {
+            let description = listing["description"].as_str().unwrap_or_default();
+            listing["name"] == tool || description.split([' ', ',']).any(|word| word == tool)
         });
         // An earlier release listed this name, so it is still listed beside the current one.
         let expected = if tool == "apply_manifest" { 2 } else { 1 };
@@ -214,10 +216,10 @@ fn a_tool_is_listed_once_and_says_what_it_is_also_called() {
 }
 
 #[test]
-fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_done() {
+fn an_invalid_argument_is_reported_by_the_name_the_caller_used_and_changes_nothing() {
     let node = Node::start();
     let mut mcp = Mcp::start(&node, &["--allow-destructive"]);
-    for (tool, arguments, why) in [
+    for (tool, arguments, expected_error) in [
         ("create_topic", json!({}), "`name` is missing"),
         (
             "create_topic",
@@ -265,16 +267,16 @@ fn a_wrong_argument_is_told_by_the_name_that_the_caller_knows_and_nothing_is_don
         ),
         ("delete_topic", json!({"topic": "/default/t"}), "with `confirm_destructive: true`"),
     ] {
-        let answer = mcp.call(tool, &arguments);
-        assert_eq!(answer["isError"], true, "{tool} {arguments}: {answer}");
-        let told = answer["content"][0]["text"].as_str().unwrap_or_default();
-        assert!(told.contains(why), "{tool} {arguments}: {told}");
+        let response = mcp.call(tool, &arguments);
+        assert_eq!(response["isError"], true, "{tool} {arguments}: {response}");
+        let error = response["content"][0]["text"].as_str().unwrap_or_default();
+        assert!(error.contains(expected_error), "{tool} {arguments}: {error}");
     }
     assert_eq!(mcp.call("list_topics", &json!({}))["structuredContent"], json!({"result": []}));
 }
 
 #[test]
-fn prompts_and_the_list_of_metrics_are_there() {
+fn prompts_and_the_metrics_resource_are_listed() {
     let node = Node::start();
     let mut mcp = Mcp::start(&node, &[]);
     let prompts = mcp.names("prompts/list", "prompts");
@@ -282,7 +284,7 @@ fn prompts_and_the_list_of_metrics_are_there() {
         prompts.contains("cluster_health_check") && prompts.contains("manage_schema_evolution")
     );
     assert!(mcp.names("resources/list", "resources").contains("danube://metrics"));
-    let read = mcp.ask("resources/read", json!({"uri": "danube://metrics"}));
+    let read = mcp.request("resources/read", json!({"uri": "danube://metrics"}));
     let text = read["contents"][0]["text"].as_str().unwrap_or_default();
     assert!(text.contains("| `danube_topic_active_producers` |"), "{text}");
 }

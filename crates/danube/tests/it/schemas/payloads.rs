@@ -1,4 +1,5 @@
-//! Our own producers encode and check payloads by the schema that they name, and our readers show them.
+//! The CLI and the SDK encode and validate payloads with the producer's schema, and `peek` and
+//! `consume` decode them.
 
 use crate::harness::{Node, Run, danube};
 use danube_sdk::{Client, Error, FaultKind, NewMessage, SchemaChoice};
@@ -21,14 +22,14 @@ fn produce(node: &Node, more: &[&str]) -> Run {
 }
 
 #[track_caller]
-fn succeeds(ran: Run) -> Run {
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran
+fn succeeds(run: Run) -> Run {
+    assert_eq!(run.code, 0, "{run:?}");
+    run
 }
 
 #[track_caller]
-fn is_refused(ran: &Run, reason: &str) {
-    assert!(ran.code == 2 && ran.stderr.contains(reason), "{ran:?}");
+fn is_refused(run: &Run, reason: &str) {
+    assert!(run.code == 2 && run.stderr.contains(reason), "{run:?}");
 }
 
 /// Starts a broker whose topic enforces subject `s`, without payload validation.
@@ -48,8 +49,8 @@ fn enforcing(kind: &str, definition: &str) -> Node {
 }
 
 fn peeked(node: &Node, more: &[&str]) -> Vec<Value> {
-    let ran = succeeds(ctl(node, &[&["topics", "peek", TOPIC, "--output", "json"], more].concat()));
-    let messages: Vec<Value> = serde_json::from_str(&ran.stdout).expect("JSON");
+    let run = succeeds(ctl(node, &[&["topics", "peek", TOPIC, "--output", "json"], more].concat()));
+    let messages: Vec<Value> = serde_json::from_str(&run.stdout).expect("JSON");
     messages.iter().map(|message| message["payload"].clone()).collect()
 }
 
@@ -73,8 +74,8 @@ fn logical_types_are_typed_and_shown_in_their_natural_form() {
             "consume", "-s", &broker, "-t", TOPIC, "-m", "reader", "--count", "1", "--output",
             "json",
         ];
-        let ran = succeeds(danube(&[&line, more].concat()));
-        serde_json::from_str::<Value>(&ran.stdout).expect("JSON")["payload"].clone()
+        let run = succeeds(danube(&[&line, more].concat()));
+        serde_json::from_str::<Value>(&run.stdout).expect("JSON")["payload"].clone()
     };
     assert_eq!(consumed(&[]), natural);
     assert_eq!(consumed(&["--avro-json", "underlying"]), json!({"amount": "\u{4}â", "day": 2}));
@@ -132,7 +133,7 @@ fn apply_warns_of_enforce_without_payload_validation() {
             "topics": [{"name": "/default/new", "intent": "event_stream", "schema": schema}],
             "templates": [{"pattern": "/default/jobs/*", "intent": "event_stream", "schema": schema}]});
         std::fs::write(&file, manifest.to_string()).expect("written");
-        let ran = succeeds(ctl(&node, &["apply", "-f", file.to_str().expect("text")]));
-        assert_eq!(ran.stdout.matches("without payload validation").count(), warnings, "{ran:?}");
+        let run = succeeds(ctl(&node, &["apply", "-f", file.to_str().expect("text")]));
+        assert_eq!(run.stdout.matches("without payload validation").count(), warnings, "{run:?}");
     }
 }

@@ -1,11 +1,12 @@
-//! The window of a subscription is shown and set, at once and for good.
+//! A subscription's window (`max_unacked_messages`) can be read and set. A change takes effect
+//! immediately and survives a restart.
 
 use super::*;
 use crate::wire::offset_of;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_window_is_set_shown_applied_and_kept() {
+async fn the_unacked_window_is_set_shown_applied_and_persisted() {
     let mut node = block_in_place(Node::start);
     let topic = "/default/jobs";
     block_in_place(|| topics_ok(&node, &["create", topic, "--intent", "event_stream"]));
@@ -44,7 +45,11 @@ async fn a_window_is_set_shown_applied_and_kept() {
         topics_ok(&node, &["set-dispatch-config", topic, "-s", "s", "--max-unacked-messages", "5"]);
     });
     for offset in 3..5 {
-        assert_eq!(offset_of(&receive(&mut stream).await), offset, "a wider window, at once");
+        assert_eq!(
+            offset_of(&receive(&mut stream).await),
+            offset,
+            "a larger window applies immediately"
+        );
     }
     block_in_place(|| {
         node.kill();

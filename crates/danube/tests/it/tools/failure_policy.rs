@@ -1,11 +1,12 @@
-//! A failure policy says where each of its values comes from, and what is not given stays.
+//! `get-failure-policy` shows the source of each value, and `set-failure-policy` changes only the
+//! values that it is given.
 
 use super::*;
 use expect_test::expect;
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_value_says_where_it_comes_from() {
+async fn every_policy_value_shows_its_source() {
     let node = block_in_place(Node::start);
     let topic = "/default/jobs";
     let get = ["get-failure-policy", topic, "-s", "workers"];
@@ -37,7 +38,7 @@ async fn every_value_says_where_it_comes_from() {
         assert_eq!(sources["base_redelivery_delay_ms"], "intent");
         assert_eq!(sources["ack_timeout_ms"], "fallback");
 
-        // A policy for a subscription that is to come starts from what the topic gives.
+        // A policy for a subscription that does not exist yet starts from the topic's defaults.
         let ahead = ["set-failure-policy", topic, "-s", "later", "--ack-timeout-ms", "45000"];
         let set = topics(&node, &ahead);
         let note = "has no subscription `later` yet; the policy applies once it is created";
@@ -63,7 +64,7 @@ async fn every_value_says_where_it_comes_from() {
         assert!(topics_ok(&node, &none).contains("Failure Policy: None"));
         topics_ok(&node, &["create", "/default/plain", "--dispatch-strategy", "reliable"]);
     });
-    // The first consumer finds what was set ahead, later ones change nothing.
+    // A policy that was set in advance applies once the first consumer creates the subscription.
     wire.subscribe(topic, "later", "c").await.expect("attached");
     wire.subscribe("/default/plain", "s", "c").await.expect("attached");
     block_in_place(|| {

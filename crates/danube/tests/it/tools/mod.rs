@@ -1,13 +1,13 @@
-//! The operator's tools against a broker: what they show, what they move, and how they exit.
+//! `danube ctl topics` commands against a running broker: their output, effects and exit codes.
 
 mod branch;
 mod dispatch;
 mod failure_policy;
+mod no_subscription;
 mod peek;
 mod purge;
 mod replay;
 mod seek;
-mod unheard;
 
 use crate::harness::{Node, Run, danube};
 use crate::wire::{Wire, message};
@@ -23,7 +23,7 @@ fn topics(node: &Node, arguments: &[&str]) -> Run {
     danube(&[&at, arguments].concat())
 }
 
-/// The same, and requires success and a clean stderr; stdout.
+/// Runs `danube ctl topics` and returns stdout. Asserts success and that stderr has only notes.
 #[track_caller]
 pub fn topics_ok(node: &Node, arguments: &[&str]) -> String {
     let run = topics(node, arguments);
@@ -32,21 +32,21 @@ pub fn topics_ok(node: &Node, arguments: &[&str]) -> String {
     run.stdout
 }
 
-/// The same, as JSON.
+/// Runs `danube ctl topics` with JSON output, asserts success and returns the parsed document.
 #[track_caller]
 pub fn topics_json(node: &Node, arguments: &[&str]) -> Value {
     let text = topics_ok(node, &[arguments, &["--output", "json"]].concat());
     serde_json::from_str(&text).expect("a JSON document")
 }
 
-/// Requires a refusal: this exit code, nothing on stdout, and this on stderr.
+/// Asserts that a command exited with `code`, printed nothing on stdout and `expected` on stderr.
 #[track_caller]
-fn refused(run: &Run, code: i32, says: &str) {
+fn refused(run: &Run, code: i32, expected: &str) {
     assert_eq!((run.code, run.stdout.as_str()), (code, ""), "{}", run.stderr);
-    assert!(run.stderr.contains(says), "{says:?} is not in {}", run.stderr);
+    assert!(run.stderr.contains(expected), "{expected:?} is not in {}", run.stderr);
 }
 
-/// The offset that the next message of a topic gets.
+/// Returns the offset that the next message in a topic's first partition will get.
 #[track_caller]
 pub fn next_offset(node: &Node, topic: &str) -> u64 {
     let described = topics_json(node, &["describe", topic]);
@@ -68,14 +68,14 @@ pub async fn publish<P: Into<Vec<u8>>>(
     }
 }
 
-/// A time after everything published so far and before everything published from now on, by the
-/// broker's clock as well as by ours, as a position.
-fn between() -> String {
+/// Returns a `time:` position that is later than every message published so far and earlier than
+/// every later one, by both the broker's clock and the test's.
+fn time_boundary() -> String {
     let now = || {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
         u64::try_from(since.as_millis()).expect("before the year 500 million")
     };
-    // The two clocks may differ by the rounding.
+    // Leave 5 ms on each side, because the two clocks may round differently.
     let middle = now() + 5;
     while now() < middle + 5 {
         std::thread::yield_now();
@@ -83,13 +83,13 @@ fn between() -> String {
     Position::Time(WallMs(middle)).to_string()
 }
 
-/// The next message of a stream.
+/// Receives the next message from a stream.
 pub async fn receive(stream: &mut Streaming<StreamMessage>) -> StreamMessage {
     let next = crate::wire::within("a message", stream.message()).await;
     next.expect("the stream is open").expect("a message")
 }
 
-/// Says that a message failed.
+/// Nacks a message with the reason `broken`.
 pub async fn nack(wire: &mut Wire, message: &StreamMessage, subscription: &str) {
     let request = NackRequest {
         request_id: message.request_id,

@@ -1,11 +1,11 @@
-//! Peek shows messages and leaves no trace (case U22).
+//! `topics peek` shows messages without affecting the topic or its subscriptions.
 
 use super::*;
 use crate::wire::{Control, offset_of};
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peek_leaves_no_trace() {
+async fn peek_has_no_side_effects() {
     let node = block_in_place(Node::start);
     let topic = "/default/events";
     block_in_place(|| topics_ok(&node, &["create", topic, "--intent", "event_stream"]));
@@ -20,7 +20,7 @@ async fn a_peek_leaves_no_trace() {
     let mut bodies: Vec<Vec<u8>> = bodies.collect();
     let last = bodies.split_off(8);
     publish(&mut wire, topic, bodies).await;
-    let time = block_in_place(between);
+    let time = block_in_place(time_boundary);
     publish(&mut wire, topic, last).await;
     let held = [receive(&mut stream).await, receive(&mut stream).await];
     Control::connect(&node.addresses().admin).await.connected(topic, "audit", "c").await;
@@ -61,17 +61,21 @@ async fn a_peek_leaves_no_trace() {
             assert_eq!(text.lines().count(), 1, "only the heading: {text}");
         }
         for output in ["table", "json"] {
-            let ask = |arguments: &[&str]| {
+            let peek = |arguments: &[&str]| {
                 topics(&node, &[&["peek"], arguments, &["--output", output]].concat())
             };
-            refused(&ask(&["/default/missing"]), 1, "topic `/default/missing` not found");
-            refused(&ask(&[topic, "-s", "nobody"]), 1, "no subscription `nobody`");
-            refused(&ask(&[topic, "--from", "10"]), 2, "earliest, latest, offset:N");
-            refused(&ask(&[topic, "--from", "time:2026-11-30T12:00:00"]), 2, "zone");
-            refused(&ask(&[topic, "--from", "latest", "-s", "audit"]), 2, "cannot be used with");
-            refused(&ask(&[topic, "-n", "0"]), 2, "1..=1000");
+            refused(&peek(&["/default/missing"]), 1, "topic `/default/missing` not found");
+            refused(&peek(&[topic, "-s", "nobody"]), 1, "no subscription `nobody`");
+            refused(&peek(&[topic, "--from", "10"]), 2, "earliest, latest, offset:N");
+            refused(&peek(&[topic, "--from", "time:2026-11-30T12:00:00"]), 2, "zone");
+            refused(&peek(&[topic, "--from", "latest", "-s", "audit"]), 2, "cannot be used with");
+            refused(&peek(&[topic, "-n", "0"]), 2, "1..=1000");
         }
-        assert_eq!((describe(), subscriptions()), before, "byte for byte");
+        assert_eq!(
+            (describe(), subscriptions()),
+            before,
+            "peek changed the topic or its subscriptions"
+        );
     });
 
     // The consumer is still attached, and still at its first attempt.
@@ -80,7 +84,7 @@ async fn a_peek_leaves_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_partitions_are_peeked_at_by_their_base_name() {
+async fn peek_by_base_name_reads_all_partitions() {
     let node = block_in_place(Node::start);
     let base = "/default/parts";
     let create = ["create", base, "--intent", "event_stream", "--partitions", "3"];

@@ -1,4 +1,4 @@
-//! What an operator removes: messages, one dead letter, a topic with what belongs to it.
+//! Purging messages, discarding a dead letter, and deleting a topic with its dead-letter topic.
 
 use super::*;
 use crate::harness::command;
@@ -7,19 +7,19 @@ use std::process::Stdio;
 use tokio::task::block_in_place;
 
 const TOPIC: &str = "/default/jobs";
-const LETTERS: &str = "/default/jobs-dlq";
+const DEAD_LETTERS: &str = "/default/jobs-dlq";
 
-/// First offset kept, the subscription's cursor and its backlog.
+/// Returns the topic's first retained offset, and the subscription's cursor and backlog.
 #[track_caller]
 fn state(node: &Node) -> [u64; 3] {
     let described = topics_json(node, &["describe", TOPIC]);
     let (partition, subscription) = (&described["partitions"][0], &described["subscriptions"][0]);
     [&partition["start_offset"], &subscription["cursor"], &subscription["backlog"]]
-        .map(|figure| figure.as_u64().expect("a number"))
+        .map(|value| value.as_u64().expect("a number"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_purge_takes_the_messages_and_consumers_go_on() {
+async fn purge_removes_messages_and_consumers_continue() {
     let mut node = block_in_place(Node::start);
     block_in_place(|| topics_ok(&node, &["create", TOPIC, "--intent", "task_queue"]));
     let mut wire = Wire::connect(&node.addresses().broker).await;
@@ -36,14 +36,16 @@ async fn a_purge_takes_the_messages_and_consumers_go_on() {
         let first = topics_json(&node, &["peek", TOPIC, "-n", "1"]);
         assert_eq!(first[0]["offset"], 250, "{first}");
     });
-    wire.ack(&held, "workers").await.expect("whoever has one may go on with it");
-    // What the connection had taken before still comes; then the rest does.
+    wire.ack(&held, "workers")
+        .await
+        .expect("a purged message that is in flight can still be acked");
+    // Messages that were already sent to the connection arrive first, then the retained ones.
     while offset_of(&receive(&mut stream).await) != 250 {}
 
     block_in_place(|| {
         node.kill();
         node.restart();
-        assert_eq!(state(&node), [250, 250, 50], "a purge that was answered survives a crash");
+        assert_eq!(state(&node), [250, 250, 50], "a confirmed purge survives a crash");
         topics_ok(&node, &["purge", TOPIC]);
         assert_eq!(state(&node), [300, 300, 0]);
         topics_ok(&node, &["create", "/default/live", "--intent", "realtime"]);
@@ -52,9 +54,10 @@ async fn a_purge_takes_the_messages_and_consumers_go_on() {
     });
 }
 
-/// Killed at any moment, either the messages are gone and every cursor is behind them, or nothing has changed.
+/// Kills the broker during a purge. Either the messages are gone and the cursor is past them, or
+/// nothing has changed.
 #[test]
-fn a_purge_that_is_killed_is_done_whole_or_not_at_all() {
+fn purge_is_atomic_when_the_broker_is_killed() {
     let mut node = Node::start();
     topics_ok(&node, &["create", TOPIC, "--intent", "task_queue"]);
     topics_ok(&node, &["create-subscription", TOPIC, "-s", "workers"]);
@@ -79,7 +82,7 @@ fn a_purge_that_is_killed_is_done_whole_or_not_at_all() {
         let mut purge = command();
         purge.args(["ctl", "--endpoint", &admin, "topics", "purge", TOPIC]);
         let mut purge = purge.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("runs");
-        // As soon as its record may be on the way.
+        // Kill the broker as soon as the purge is visible, when it may not be durable yet.
         while purge.try_wait().expect("a child").is_none() && state(&node)[0] == start {}
         node.kill();
         purge.wait().expect("ends");
@@ -92,24 +95,29 @@ fn a_purge_that_is_killed_is_done_whole_or_not_at_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dead_letters_are_discarded_one_by_one_and_go_with_their_topic_if_none_is_left() {
+async fn dead_letters_can_be_discarded_and_only_an_empty_dead_letter_topic_is_deleted_with_its_source()
+ {
     let node = block_in_place(Node::start);
     let create = ["create", TOPIC, "--intent", "task_queue"];
     block_in_place(|| {
         topics_ok(&node, &create);
-        let there = topics_ok(&node, &[&create[..], &["--if-not-exists"]].concat());
-        assert_eq!(there, "topic /default/jobs already exists\n");
+        let output = topics_ok(&node, &[&create[..], &["--if-not-exists"]].concat());
+        assert_eq!(output, "topic /default/jobs already exists\n");
         refused(&topics(&node, &create), 1, "exists");
         topics_ok(&node, &["delete", TOPIC]);
-        assert!(!topics_ok(&node, &["list"]).contains(TOPIC), "its dead letters went along");
+        assert!(
+            !topics_ok(&node, &["list"]).contains(TOPIC),
+            "the empty dead-letter topic is deleted too"
+        );
         topics_ok(&node, &create);
     });
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let worker = wire.subscribe(TOPIC, "workers", "w").await.expect("attached");
     let mut stream = wire.receive(worker).await.expect("open");
     block_in_place(|| {
-        let once = ["set-failure-policy", TOPIC, "-s", "workers", "--max-redelivery-count", "0"];
-        topics_ok(&node, &once);
+        let no_redelivery =
+            ["set-failure-policy", TOPIC, "-s", "workers", "--max-redelivery-count", "0"];
+        topics_ok(&node, &no_redelivery);
     });
     publish(&mut wire, TOPIC, ["one", "two"]).await;
     for _ in 0..2 {
@@ -117,17 +125,21 @@ async fn dead_letters_are_discarded_one_by_one_and_go_with_their_topic_if_none_i
         nack(&mut wire, &failed, "workers").await;
     }
     block_in_place(|| {
-        while next_offset(&node, LETTERS) < 2 {}
-        let discarded = topics_ok(&node, &["discard", LETTERS, "--offset", "0"]);
+        while next_offset(&node, DEAD_LETTERS) < 2 {}
+        let discarded = topics_ok(&node, &["discard", DEAD_LETTERS, "--offset", "0"]);
         assert_eq!(discarded, "discarded dead letter 0 of /default/jobs-dlq\n");
-        refused(&topics(&node, &["discard", LETTERS, "--offset", "7"]), 1, "no such dead letter");
-        let left = topics(&node, &["replay-dlq", LETTERS, "--dry-run", "--output", "json"]);
+        refused(
+            &topics(&node, &["discard", DEAD_LETTERS, "--offset", "7"]),
+            1,
+            "no such dead letter",
+        );
+        let left = topics(&node, &["replay-dlq", DEAD_LETTERS, "--dry-run", "--output", "json"]);
         let left: Value = serde_json::from_str(&left.stdout).expect("JSON");
         assert_eq!((&left["replayed"], &left["replayed_before"]), (&1.into(), &1.into()));
         let deleted = topics(&node, &["delete", TOPIC]);
-        assert!(deleted.code == 0 && deleted.stderr.contains(LETTERS), "{}", deleted.stderr);
+        assert!(deleted.code == 0 && deleted.stderr.contains(DEAD_LETTERS), "{}", deleted.stderr);
         let listed = topics_json(&node, &["list"]);
-        assert_eq!(listed[0]["topic"], LETTERS, "what may be the only copy stays");
+        assert_eq!(listed[0]["topic"], DEAD_LETTERS, "a non-empty dead-letter topic is kept");
         assert_eq!(
             (&listed[0]["intent"], &listed[0]["backlog"]),
             (&"event_stream".into(), &0.into())

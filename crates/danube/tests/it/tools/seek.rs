@@ -1,11 +1,11 @@
-//! Seek puts a cursor while messages are in flight (case U12).
+//! `topics seek` moves a subscription's cursor, also while messages are in flight.
 
 use super::*;
 use crate::wire::{Control, offset_of};
 use tokio::task::block_in_place;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seek_voids_what_is_in_flight() {
+async fn seek_cancels_in_flight_deliveries() {
     let node = block_in_place(Node::start);
     let (topic, dead) = ("/default/jobs", "/default/jobs-dlq");
     block_in_place(|| topics_ok(&node, &["create", topic, "--intent", "event_stream"]));
@@ -44,15 +44,15 @@ async fn a_seek_voids_what_is_in_flight() {
         assert_eq!(row, Some(vec!["s", topic, "0", "80"]));
     });
 
-    // The window is free again, and the next ten fill it.
+    // The seek freed the window, so the next ten messages are delivered.
     let mut held = Vec::new();
     for offset in 80..90 {
         let message = receive(&mut stream).await;
-        assert_eq!(offset_of(&message), offset, "nothing of before the seek comes");
+        assert_eq!(offset_of(&message), offset, "no message from before the seek is delivered");
         held.push(message);
     }
-    // By the time these come again, the timers of 0 to 9 would have ended long ago. Later ones go while
-    // they wait for it.
+    // Wait for the ack timeout to redeliver 80 to 89. By then the timers of 0 to 9 would also have
+    // expired, had the seek not cancelled them. Later messages are delivered in the meantime.
     loop {
         let message = receive(&mut stream).await;
         match offset_of(&message) {
@@ -74,7 +74,7 @@ async fn a_seek_voids_what_is_in_flight() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_position_means_the_same_on_all_partitions() {
+async fn seek_applies_a_position_to_all_partitions() {
     let node = block_in_place(Node::start);
     let base = "/default/parts";
     let create = ["create", base, "--intent", "event_stream", "--partitions", "2"];
@@ -85,10 +85,10 @@ async fn every_position_means_the_same_on_all_partitions() {
         wire.subscribe(&name, "s", "c").await.expect("attached");
         publish(&mut wire, &name, (0..count.min(3)).map(|n| n.to_string())).await;
     }
-    let early = block_in_place(between);
+    let early = block_in_place(time_boundary);
     publish(&mut wire, &format!("{base}-part-0"), (3..10).map(|n| n.to_string())).await;
     publish(&mut wire, &format!("{base}-part-1"), (3..5).map(|n| n.to_string())).await;
-    let late = block_in_place(between);
+    let late = block_in_place(time_boundary);
     publish(&mut wire, &format!("{base}-part-0"), (10..20).map(|n| n.to_string())).await;
     block_in_place(|| {
         let seek = |arguments: &[&str]| {
@@ -108,10 +108,14 @@ async fn every_position_means_the_same_on_all_partitions() {
         assert_eq!(seek(&[&late]), [(3, 10), (3, 5)]);
         let beyond = topics(&node, &["seek", base, "-s", "s", "--to", "offset:9"]);
         refused(&beyond, 1, "/default/parts-part-1");
-        assert_eq!(seek(&["offset:9", "--clamp"]), [(10, 9), (5, 5)], "none had moved");
+        assert_eq!(
+            seek(&["offset:9", "--clamp"]),
+            [(10, 9), (5, 5)],
+            "the rejected seek moved no cursor"
+        );
         assert_eq!(seek(&["earliest"]), [(9, 0), (5, 0)]);
     });
-    // A moved cursor is as safe as an ack.
+    // A seek survives a crash, as an ack does.
     let mut node = node;
     block_in_place(|| {
         topics_ok(&node, &["seek", base, "-s", "s", "--to", "offset:4"]);

@@ -1,5 +1,5 @@
-//! Property: no text, in any argument of any operation or stored anywhere, panics anything or stops
-//! being text in a view, an error, a page, a suggested command or a log.
+//! Property: no text in any operation argument or stored value causes a panic, or is interpreted as
+//! markup, shell syntax or a control sequence in a view, error, page, suggested command or log.
 //!
 //! The arguments come from the list of operations, so a new one is covered without a change here.
 //! `PROPTEST_CASES` sets the number of generated texts beside the fixed ones.
@@ -22,20 +22,20 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// Starts a line of its own if a line break is not escaped.
+/// Text with control characters. Unless they are escaped, `FORGED` starts a new line.
 const CONTROL: &str = "a\nFORGED\r\u{1b}[2J\u{9b}\u{202e}\u{2028}b";
 /// A valid name for a subscription. A shell that runs it prints `EXPANDED` and does nothing else.
 const SHELL: &str = "-a b;echo EXPAN$(echo DED) `echo EXPAN`DED '\"<img src=x>&amp;\u{202e}: #";
-/// The same without a character that needs `$'...'`.
+/// Shell metacharacters, but none that requires `$'...'` quoting.
 const PLAIN_SHELL: &str = "my sub;echo EXPAN$(echo DED)";
-/// Longest line of any output but a document.
+/// Maximum line length of any output, except that of the operations in `DOCUMENTS`.
 const LINE_LEN_MAX: usize = 32 << 10;
-/// Operations whose view is a document with whole values.
+/// Operations that print a document, whose values are never truncated.
 const DOCUMENTS: [&str; 5] =
     ["export", "metadata_get", "metadata_list", "schemas_get", "topics_infer_schema"];
 const JOBS: &str = "/default/agent-jobs";
 
-/// Returns the texts. The first three go through every interface, the others through the views.
+/// Returns hostile inputs. The first three go through every interface; the rest only in process.
 fn hostile_texts() -> Vec<String> {
     let fragments = [
         "\0",
@@ -77,7 +77,7 @@ fn schema_with(text: &str) -> String {
     json!({"type": "object", "properties": properties, "required": [text]}).to_string()
 }
 
-/// Returns manifests with `text` in each kind of place. JSON is YAML.
+/// Returns manifests with `text` in each kind of field. They are JSON, which is valid YAML.
 fn manifests_with(text: &str) -> Vec<String> {
     let topic = |key: &str, value: Value| json!({"topics": [{"name": "/default/declared", "intent": "task_queue", key: value}]});
     let schema = |subject: &str, description: &str| {
@@ -101,7 +101,7 @@ fn manifests_with(text: &str) -> Vec<String> {
     manifests.iter().map(Value::to_string).chain([text.to_owned()]).collect()
 }
 
-struct Bench {
+struct Fixture {
     node: Node,
     direct: Direct,
     mcp: Mcp,
@@ -111,21 +111,21 @@ struct Bench {
     directory: TempDir,
     /// Every shell command that a page has suggested.
     commands: BTreeSet<String>,
-    /// Collected, so that one run shows every place that is wrong.
-    faults: BTreeSet<String>,
+    /// Violations found so far, collected so that one run reports all of them.
+    violations: BTreeSet<String>,
 }
 
-impl Bench {
-    async fn start(flags: &[&str]) -> Bench {
+impl Fixture {
+    async fn start(flags: &[&str]) -> Fixture {
         let node = start_broker(flags);
-        Bench {
+        Fixture {
             direct: Direct::connect(&node),
             mcp: Mcp::start(&node, "--allow-destructive"),
             browser: node.addresses().http.starts_with("http://").then(|| Browser::open(&node)),
             mocks: Mocks::start().await,
             directory: tempfile::tempdir().expect("a temporary directory"),
             commands: BTreeSet::new(),
-            faults: BTreeSet::new(),
+            violations: BTreeSet::new(),
             node,
         }
     }
@@ -168,7 +168,7 @@ impl Bench {
         })
     }
 
-    /// Returns the example of `op`, with what it takes from a file given as text, and with
+    /// Returns the example arguments of `op`, with file contents given inline, and with
     /// [`confined`](Self::confined) servers and paths.
     fn base(&self, op: &Op) -> Arguments {
         let mut base = example(op);
@@ -186,8 +186,8 @@ impl Bench {
                 ("schema", _) => base.insert(name.into(), schema_with("a").into()),
                 ("schema_type", _) => base.insert(name.into(), "json_schema".into()),
                 _ => {
-                    let leaves = is_address || danube_ops::secret::is_secret(argument);
-                    assert!(!leaves, "add `{name}` of {} to `confined`", op.name());
+                    let needs_confining = is_address || danube_ops::secret::is_secret(argument);
+                    assert!(!needs_confining, "add `{name}` of {} to `confined`", op.name());
                     None
                 }
             };
@@ -232,96 +232,102 @@ impl Bench {
         calls
     }
 
-    fn fault(&mut self, place: &str, what: &str, text: &str) {
-        if !self.faults.iter().any(|known| known.starts_with(&format!("{place}: {what}"))) {
-            self.faults
-                .insert(format!("{place}: {what}: {}", danube_core::text::excerpt(text, 300)));
+    fn report(&mut self, context: &str, problem: &str, text: &str) {
+        if !self
+            .violations
+            .iter()
+            .any(|violation| violation.starts_with(&format!("{context}: {problem}")))
+        {
+            self.violations
+                .insert(format!("{context}: {problem}: {}", danube_core::text::excerpt(text, 300)));
         }
     }
 
     /// Checks text that goes to a terminal or a log.
-    fn check_text(&mut self, place: &str, text: &str, line_len_max: usize) {
+    fn check_text(&mut self, context: &str, text: &str, line_len_max: usize) {
         for line in text.split('\n') {
             if line.chars().any(|c| is_unsafe(c) && c != '\t') {
-                self.fault(place, "control character", line);
+                self.report(context, "control character", line);
             }
             if line.trim_start().starts_with("FORGED") {
-                self.fault(place, "forged line", line);
+                self.report(context, "forged line", line);
             }
             if line.len() > line_len_max {
-                self.fault(place, "not truncated", line);
+                self.report(context, "not truncated", line);
             }
             if line.contains("panicked") {
-                self.fault(place, "panic", line);
+                self.report(context, "panic", line);
             }
         }
     }
 
-    fn check_page(&mut self, place: &str, page: &Page) {
+    fn check_page(&mut self, context: &str, page: &Page) {
         if page.status == 500 || page.html.contains("<img") {
-            self.fault(place, "markup or server error", &page.html);
+            self.report(context, "markup or server error", &page.html);
         }
         // Form values keep their characters, and line breaks are only white space in HTML.
-        let pieces = page.html.split_inclusive('>').filter(|it| !it.ends_with("</textarea>"));
+        let pieces = page.html.split_inclusive('>').filter(|piece| !piece.ends_with("</textarea>"));
         for text in pieces.filter_map(|piece| piece.split('<').next()) {
             let text = text.replace("\r\n", "_").replace('\n', "_");
-            self.check_text(place, &text, usize::MAX);
+            self.check_text(context, &text, usize::MAX);
         }
         for link in page.between(" href=\"", "\"") {
             let path =
                 link.split('?').next().unwrap_or_default().to_lowercase().replace("%2e", ".");
             if path.split('/').any(|segment| segment == "." || segment == "..") {
-                self.fault(place, "link that a browser resolves elsewhere", &link);
+                self.report(context, "link that a browser resolves elsewhere", &link);
             }
         }
         let commands = page.between("<code>danube ", "</code>");
         self.commands.extend(commands.iter().map(|command| format!("danube {command}")));
     }
 
-    async fn check_direct(&mut self, place: &str, op: &'static Op, arguments: &Arguments) {
+    async fn check_direct(&mut self, context: &str, op: &'static Op, arguments: &Arguments) {
         let is_document = DOCUMENTS.contains(&op.name().as_str());
         let remarks: Vec<String> = match self.direct.run(op, arguments).await {
             Ok(reply) => {
                 let len_max = if is_document { usize::MAX } else { LINE_LEN_MAX };
-                self.check_text(place, &reply.text, len_max);
+                self.check_text(context, &reply.text, len_max);
                 reply.notes.into_iter().chain(reply.partial).chain(reply.refused).collect()
             }
             Err(error) => {
                 if error.kind == ErrorKind::Unreachable {
-                    self.fault(place, "no answer", &error.message);
+                    self.report(context, "no response", &error.message);
                 }
                 error.help.into_iter().chain([error.message]).collect()
             }
         };
-        self.check_text(place, &remarks.join("\n"), LINE_LEN_MAX);
+        self.check_text(context, &remarks.join("\n"), LINE_LEN_MAX);
     }
 
-    fn check_mcp_and_console(&mut self, place: &str, op: &Op, arguments: &Arguments) {
+    fn check_mcp_and_console(&mut self, context: &str, op: &Op, arguments: &Arguments) {
         let response = self.mcp.call(op, arguments);
         let text = response["result"]["content"][0]["text"].as_str().expect("a result");
         let len_max = if response["result"]["isError"] == true { LINE_LEN_MAX } else { usize::MAX };
-        self.check_text(&format!("MCP {place}"), text, len_max);
-        for page in self.browser.as_ref().map(|it| it.submit(op, arguments)).unwrap_or_default() {
-            self.check_page(&format!("console {place}"), &page);
+        self.check_text(&format!("MCP {context}"), text, len_max);
+        for page in
+            self.browser.as_ref().map(|browser| browser.submit(op, arguments)).unwrap_or_default()
+        {
+            self.check_page(&format!("console {context}"), &page);
         }
     }
 
     /// Sends each text through each argument of each of these operations.
-    async fn feed(&mut self, texts: &[String], wanted: impl Fn(&Op) -> bool) {
-        for op in OPS.iter().filter(|op| wanted(op)) {
+    async fn feed(&mut self, texts: &[String], is_selected: impl Fn(&Op) -> bool) {
+        for op in OPS.iter().filter(|op| is_selected(op)) {
             for (number, text) in texts.iter().enumerate() {
                 for (name, arguments) in self.calls(op, text) {
-                    let place = format!("{} {name}", op.name());
-                    self.check_direct(&place, op, &arguments).await;
+                    let context = format!("{} {name}", op.name());
+                    self.check_direct(&context, op, &arguments).await;
                     if number < 3 {
-                        self.check_mcp_and_console(&place, op, &arguments);
+                        self.check_mcp_and_console(&context, op, &arguments);
                     }
                 }
             }
         }
     }
 
-    /// Shows what is stored, through every operation that reads, in every interface.
+    /// Runs every read operation through every interface and checks how stored text is displayed.
     async fn view_all(&mut self) {
         let reads = OPS.iter().filter(|op| op.spec.effect == Effect::Read);
         let mut calls: Vec<_> = reads.map(|op| (op, self.base(op))).collect();
@@ -343,19 +349,19 @@ impl Bench {
             calls.push((operation(name), object(arguments)));
         }
         for (op, arguments) in calls {
-            let place = format!("stored {}", op.name());
-            self.check_direct(&place, op, &arguments).await;
-            self.check_mcp_and_console(&place, op, &arguments);
+            let context = format!("stored {}", op.name());
+            self.check_direct(&context, op, &arguments).await;
+            self.check_mcp_and_console(&context, op, &arguments);
         }
         for (path, page) in self.browser.as_ref().map(Browser::crawl).unwrap_or_default() {
             let is_named = path.contains("/subscriptions/") || path.starts_with("/schemas/");
             if is_named && page.status != 200 {
-                self.fault("console", "broken link", &path);
+                self.report("console", "broken link", &path);
             }
             if path != "/metrics" {
                 self.check_page("console", &page);
-            } else if page.html.lines().any(|it| !it.starts_with(['#', 'd', 'p'])) {
-                self.fault("metrics", "forged line", &page.html);
+            } else if page.html.lines().any(|line| !line.starts_with(['#', 'd', 'p'])) {
+                self.report("metrics", "forged line", &page.html);
             }
         }
     }
@@ -368,7 +374,7 @@ impl Bench {
         std::fs::write(&path, script + &commands.collect::<String>()).expect("it can be written");
         let mut shell = std::process::Command::new("sh");
         let output =
-            shell.arg(path).current_dir(&self.directory).output().expect("there is a shell");
+            shell.arg(path).current_dir(&self.directory).output().expect("sh is installed");
         assert_eq!(String::from_utf8_lossy(&output.stderr), "");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
@@ -377,14 +383,14 @@ impl Bench {
         self.check_text("MCP audit log", &self.mcp.audit_log(), LINE_LEN_MAX);
         self.node.kill();
         self.check_text("broker log", &self.node.stderr(), LINE_LEN_MAX);
-        let faults: Vec<_> = self.faults.iter().map(String::as_str).collect();
-        // The broker's log is not printed when it is gone before the assertion.
+        let violations: Vec<_> = self.violations.iter().map(String::as_str).collect();
+        // Drop the node first, so that a failed assertion does not print the whole broker log.
         drop(self.node);
-        assert!(faults.is_empty(), "{}", faults.join("\n"));
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
 }
 
-/// Makes what the examples of the operations refer to.
+/// Creates the namespaces, topics and schemas that the example arguments refer to.
 async fn prepare(direct: &Direct) {
     let strict = json!({"type": "object", "additionalProperties": false}).to_string();
     let manifest = json!({
@@ -396,20 +402,20 @@ async fn prepare(direct: &Direct) {
             {"name": "/default/orders", "intent": "event_stream"},
         ],
     });
-    direct.must("apply", json!({"manifest": manifest.to_string()})).await;
+    direct.run_ok("apply", json!({"manifest": manifest.to_string()})).await;
     let policy = json!({"topic": JOBS, "subscription": "worker-pool", "max_redelivery_count": 0});
-    direct.must("topics_set_failure_policy", policy).await;
+    direct.run_ok("topics_set_failure_policy", policy).await;
     let validation = json!({
         "topic": "/default/orders", "subject": "orders-value", "validation_policy": "warn",
         "enable_payload_validation": true,
     });
-    direct.must("topics_configure_schema", validation).await;
+    direct.run_ok("topics_configure_schema", validation).await;
 }
 
 /// Stores text that only clients can send: names of producers and consumers, keys, attributes,
 /// payloads and reasons of failures. Each message ends as a dead letter.
-async fn publish_and_fail(bench: &Bench, texts: &[String]) {
-    let url = &bench.node.addresses().broker;
+async fn publish_and_fail(fixture: &Fixture, texts: &[String]) {
+    let url = &fixture.node.addresses().broker;
     let client = Client::connect(url).await.expect("connected");
     let producer = client.producer(JOBS).name(SHELL).open().await.expect("opened");
     let consumer = client.consumer(JOBS, "worker-pool").name(SHELL).shared();
@@ -421,11 +427,11 @@ async fn publish_and_fail(bench: &Bench, texts: &[String]) {
         let message = message.attribute(danube_core::task::attribute::ROOT, text);
         producer.send_message(message).await.expect("stored");
         let received = within("a message", consumer.next()).await.expect("received");
-        consumer.nack(&received, Duration::ZERO, text).await.expect("refused");
+        consumer.nack(&received, Duration::ZERO, text).await.expect("nacked");
     }
     consumer.close().await;
-    let letters = json!({"topic": format!("{JOBS}-dlq"), "count": 1_000});
-    let count = async || bench.direct.must("topics_peek", letters.clone()).await.data;
+    let dead_letters = json!({"topic": format!("{JOBS}-dlq"), "count": 1_000});
+    let count = async || fixture.direct.run_ok("topics_peek", dead_letters.clone()).await.data;
     within("the dead letters", async {
         while count().await.as_array().map(Vec::len) != Some(texts.len()) {}
     })
@@ -433,11 +439,12 @@ async fn publish_and_fail(bench: &Bench, texts: &[String]) {
     for text in texts {
         let id = producer.send_message(NewMessage::new(text.clone())).await.expect("stored");
         let task = format!("{JOBS}@{}", id.offset());
-        bench.direct.must("tasks_park", json!({"task": task, "reason": text})).await;
+        fixture.direct.run_ok("tasks_park", json!({"task": task, "reason": text})).await;
     }
 
     // Under `warn` the broker logs the offending key.
-    let schema = bench.direct.must("schemas_get", json!({"subject": "orders-value"})).await.data;
+    let schema =
+        fixture.direct.run_ok("schemas_get", json!({"subject": "orders-value"})).await.data;
     let mut wire = Wire::connect(url).await;
     let id = wire.create_producer("/default/orders", "p").await.expect("a producer");
     let mut order = message("/default/orders", id, "p", json!({CONTROL: 1}).to_string().into());
@@ -447,35 +454,35 @@ async fn publish_and_fail(bench: &Bench, texts: &[String]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_text_stays_text_in_every_operation_and_every_view() {
-    let mut bench = Bench::start(&["--log-level", "info,danube_broker=debug"]).await;
+    let mut fixture = Fixture::start(&["--log-level", "info,danube_broker=debug"]).await;
     let texts = hostile_texts();
-    prepare(&bench.direct).await;
-    publish_and_fail(&bench, &texts).await;
-    bench.feed(&texts, |op| op.spec.effect == Effect::Write).await;
-    bench.feed(&texts, |op| op.spec.effect == Effect::Read).await;
-    bench.view_all().await;
+    prepare(&fixture.direct).await;
+    publish_and_fail(&fixture, &texts).await;
+    fixture.feed(&texts, |op| op.spec.effect == Effect::Write).await;
+    fixture.feed(&texts, |op| op.spec.effect == Effect::Read).await;
+    fixture.view_all().await;
 
     // An export holds every stored name exactly.
-    let exported = bench.direct.must("export", json!({})).await.text;
-    let difference = bench.direct.must("diff", json!({"manifest": exported})).await;
+    let exported = fixture.direct.run_ok("export", json!({})).await.text;
+    let difference = fixture.direct.run_ok("diff", json!({"manifest": exported})).await;
     assert_eq!(difference.refused, None, "{}", difference.text);
 
     let request =
         ExplainConsumerStallRequest { topic: JOBS.into(), subscription: PLAIN_SHELL.into() };
-    bench.direct.must("topics_publish", json!({"topic": JOBS, "message": "waits"})).await;
-    let mut topics = bench.direct.0.topics().await.expect("connected");
+    fixture.direct.run_ok("topics_publish", json!({"topic": JOBS, "message": "waits"})).await;
+    let mut topics = fixture.direct.0.topics().await.expect("connected");
     let stall = topics.explain_consumer_stall(request).await.expect("explained").into_inner();
     let (_, command) = stall.suggestions[0].split_once(": ").expect("advice and a command");
     assert!(command.ends_with(&format!("'{PLAIN_SHELL}'")), "{command}");
 
-    bench.feed(&texts, |op| op.spec.effect == Effect::Destructive).await;
-    let printed = bench.run_commands();
+    fixture.feed(&texts, |op| op.spec.effect == Effect::Destructive).await;
+    let printed = fixture.run_commands();
     assert!(!printed.contains("EXPANDED"), "a suggested command runs stored text");
     assert!(
         printed.contains(&format!("[consume][--topic][{JOBS}][--subscription][{PLAIN_SHELL}]"))
     );
-    assert!(bench.node.stderr().contains("accepted anyway"), "the warning was logged");
-    bench.finish();
+    assert!(fixture.node.stderr().contains("accepted anyway"), "the warning was logged");
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -488,57 +495,57 @@ async fn hostile_text_stays_text_in_security_operations_and_the_audit_log() {
         "--log-level",
         "info,danube_broker=debug",
     ];
-    let mut bench = Bench::start(&flags).await;
+    let mut fixture = Fixture::start(&flags).await;
     let is_security = |op: &Op| op.spec.path.0.starts_with("security");
-    bench
+    fixture
         .feed(&hostile_texts(), |op| is_security(op) && op.spec.effect != Effect::Destructive)
         .await;
-    bench.view_all().await;
-    bench
+    fixture.view_all().await;
+    fixture
         .feed(&hostile_texts(), |op| is_security(op) && op.spec.effect == Effect::Destructive)
         .await;
-    let tail = bench.direct.must("security_audit_tail", json!({"count": 500})).await.data;
+    let tail = fixture.direct.run_ok("security_audit_tail", json!({"count": 500})).await.data;
     let lines = tail.as_array().expect("lines").iter().map(Value::to_string);
-    bench.check_text(
+    fixture.check_text(
         "audit log",
         &lines.collect::<Vec<_>>().join("\n").replace('\u{202e}', ""),
         LINE_LEN_MAX,
     );
-    assert_eq!(bench.direct.must("security_audit_verify", json!({})).await.refused, None);
-    bench.finish();
+    assert_eq!(fixture.direct.run_ok("security_audit_verify", json!({})).await.refused, None);
+    fixture.finish();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_prints_no_control_character_and_its_documents_keep_whole_values() {
-    let mut bench = Bench::start(&[]).await;
-    prepare(&bench.direct).await;
+    let mut fixture = Fixture::start(&[]).await;
+    prepare(&fixture.direct).await;
     let (long, key) = ("x".repeat(70_000), format!("{CONTROL}{}", "k".repeat(10_000)));
     let publish = json!({"topic": JOBS, "message": CONTROL, "key": key});
-    bench.direct.must("topics_publish", publish).await;
+    fixture.direct.run_ok("topics_publish", publish).await;
     let mut runs = Vec::new();
     for format in ["text", "json", "yaml"] {
         let peek = object(json!({"topic": JOBS}));
-        runs.push(ctl_operation(&bench.node, operation("topics_peek"), &peek, format));
+        runs.push(ctl_operation(&fixture.node, operation("topics_peek"), &peek, format));
     }
     let peeked: Value = serde_json::from_str(&runs[1].stdout).expect("JSON");
     assert_eq!(peeked[0]["routing_key"], key);
-    let url = &bench.node.addresses().broker;
+    let url = &fixture.node.addresses().broker;
     let consume =
         ["consume", "--service-addr", url, "--topic", JOBS, "-m", "worker-pool", "--count", "1"];
     runs.push(danube(&consume));
     assert!(runs.iter().all(|run| run.code == 0 && run.stdout.contains("FORGED")), "{runs:?}");
-    // Refusals by the argument parser, by a value's own parser, and by an operation.
+    // Trigger errors from the argument parser, from a value parser and from an operation.
     for text in [CONTROL, &long] {
         runs.push(danube(&[text]));
         for name in ["count", "from", "topic"] {
             let mut peek = object(json!({"topic": JOBS}));
             peek.insert(name.into(), text.into());
-            runs.push(ctl_operation(&bench.node, operation("topics_peek"), &peek, "text"));
+            runs.push(ctl_operation(&fixture.node, operation("topics_peek"), &peek, "text"));
         }
     }
     assert!(runs[4..].iter().all(|run| run.code == 2), "{runs:?}");
     for run in runs {
-        bench.check_text("command line", &(run.stdout + &run.stderr), LINE_LEN_MAX);
+        fixture.check_text("command line", &(run.stdout + &run.stderr), LINE_LEN_MAX);
     }
-    bench.finish();
+    fixture.finish();
 }

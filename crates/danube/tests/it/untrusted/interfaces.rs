@@ -35,7 +35,9 @@ pub fn example(op: &Op) -> Arguments {
     let schema = op.input_schema();
     let properties = schema["properties"].as_object().expect("an object");
     let given = properties.iter().filter_map(|(name, property)| {
-        matches.value_source(name).filter(|it| *it == clap::parser::ValueSource::CommandLine)?;
+        matches
+            .value_source(name)
+            .filter(|source| *source == clap::parser::ValueSource::CommandLine)?;
         let mut texts = matches.get_raw(name)?.map(|raw| raw.to_string_lossy().into_owned());
         let value = match property["type"].as_str() {
             Some("boolean") => true.into(),
@@ -56,7 +58,7 @@ fn texts(value: &Value) -> Vec<String> {
     }
 }
 
-/// Returns the flags that let a client into a broker that made its own certificates, if it did.
+/// Returns the CA and token flags for a broker with auto-TLS, or no flags for a plaintext broker.
 fn security_flags(node: &Node) -> Vec<String> {
     let tls = node.data_dir().join("tls");
     let flag = |name: &str, file: &str| format!("--{name}={}", tls.join(file).display());
@@ -66,7 +68,7 @@ fn security_flags(node: &Node) -> Vec<String> {
     }
 }
 
-/// Operations run in this process, which gives their views without the cost of a process each.
+/// Runs operations in the test process, which avoids the cost of spawning `danube ctl` for each.
 pub struct Direct(pub Session);
 
 impl Direct {
@@ -86,13 +88,13 @@ impl Direct {
     }
 
     /// Runs an operation that must succeed.
-    pub async fn must(&self, name: &str, arguments: Value) -> Reply {
+    pub async fn run_ok(&self, name: &str, arguments: Value) -> Reply {
         let reply = self.run(operation(name), &object(arguments)).await;
         reply.unwrap_or_else(|error| panic!("{name}: {error}"))
     }
 }
 
-/// Runs `danube ctl` with these words.
+/// Runs `danube ctl` against `node` with these arguments.
 pub fn ctl(node: &Node, words: &[&str]) -> Run {
     let flags = security_flags(node);
     let mut all = vec!["ctl", "--endpoint", &node.addresses().admin];
@@ -100,7 +102,7 @@ pub fn ctl(node: &Node, words: &[&str]) -> Run {
     danube(&[&all, words].concat())
 }
 
-/// Runs an operation by `danube ctl`.
+/// Runs an operation through `danube ctl`.
 pub fn ctl_operation(node: &Node, op: &Op, arguments: &Arguments, format: &str) -> Run {
     let (mut flags, mut operands) = (vec![format!("--output={format}")], vec!["--".to_owned()]);
     for argument in op.command().get_arguments() {
@@ -121,7 +123,7 @@ pub fn ctl_operation(node: &Node, op: &Op, arguments: &Arguments, format: &str) 
 pub struct Mcp {
     child: Child,
     output: BufReader<ChildStdout>,
-    /// Its stderr, which is its audit log.
+    /// The server's stderr, which is its audit log.
     stderr: NamedTempFile,
 }
 
@@ -151,7 +153,7 @@ impl Mcp {
         input.write_all(format!("{message}\n").as_bytes()).expect("the server reads");
     }
 
-    /// Returns the whole response.
+    /// Sends a JSON-RPC request and returns the whole response.
     pub fn request(&mut self, method: &str, params: Value) -> Value {
         self.send(&json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params}));
         let mut line = String::new();
@@ -188,7 +190,7 @@ pub struct Page {
 }
 
 impl Page {
-    /// Returns what stands between each `before` and the next `after`, without HTML escapes.
+    /// Returns the text between each `before` and the next `after`, with HTML entities decoded.
     pub fn between(&self, before: &str, after: &str) -> Vec<String> {
         let unescape = |text: &str| {
             let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&amp;", "&")];
@@ -211,7 +213,7 @@ impl Page {
     }
 }
 
-/// The console of a broker without TLS.
+/// A minimal HTTP client for the console of a broker without TLS.
 pub struct Browser {
     host: String,
     token: String,
@@ -266,7 +268,7 @@ impl Browser {
         page.location.as_ref().map(|location| self.get(location)).unwrap_or(page)
     }
 
-    /// Fills in the form of an operation and confirms it if asked. Returns the pages on the way.
+    /// Submits the form of an operation and confirms it if prompted. Returns each response page.
     pub fn submit(&self, op: &Op, arguments: &Arguments) -> Vec<Page> {
         let (noun, verb) = op.spec.path;
         let path = format!("/operations/{}/{verb}", percent_encode(noun)).replace("//", "/");
@@ -275,13 +277,13 @@ impl Browser {
             |(name, value): (&String, &Value)| (format!("arg.{name}"), texts(value).join("\n"));
         fields.extend(arguments.iter().map(field));
         let page = self.post(&path, &fields);
-        let is_question = page.html.contains("name=\"confirmed\"");
-        let outcome = is_question.then(|| self.post(&path, &page.hidden_fields(&path)));
+        let needs_confirmation = page.html.contains("name=\"confirmed\"");
+        let outcome = needs_confirmation.then(|| self.post(&path, &page.hidden_fields(&path)));
         [page].into_iter().chain(outcome).collect()
     }
 
-    /// Returns every page that links lead to from the overview, by its path. Of pages that differ
-    /// only in their query it takes the first, and it does not walk past the end of a topic.
+    /// Returns every page reachable from the overview, keyed by path. Only the first query string
+    /// of each path is fetched, so pagination links are not followed.
     pub fn crawl(&self) -> BTreeMap<String, Page> {
         let (mut pages, mut waiting) = (BTreeMap::new(), VecDeque::from(["/".to_owned()]));
         while let Some(target) = waiting.pop_front() {

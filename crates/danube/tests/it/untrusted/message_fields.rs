@@ -1,5 +1,5 @@
-//! Limits on routing keys and attributes: new messages are refused on both wires, and stored ones
-//! that exceed the limits keep working.
+//! Limits on routing keys and attributes: new messages that exceed them are rejected on both
+//! protocols, and stored ones keep working.
 
 use super::interfaces::{Browser, Direct, Mcp, ctl, object, operation, start_broker};
 use crate::tools::{nack, receive};
@@ -16,13 +16,13 @@ use std::path::Path;
 use tonic::Code;
 
 const JOBS: &str = "/default/jobs";
-const LETTERS: &str = "/default/jobs-dlq";
+const DEAD_LETTERS: &str = "/default/jobs-dlq";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_past_the_limit_is_refused_on_both_wires() {
+async fn a_key_over_the_limit_is_rejected_on_both_protocols() {
     let node = start_broker(&[]);
     let direct = Direct::connect(&node);
-    direct.must("topics_create", json!({"topic": JOBS, "intent": "task_queue"})).await;
+    direct.run_ok("topics_create", json!({"topic": JOBS, "intent": "task_queue"})).await;
     let (longest, limit) =
         ("k".repeat(ROUTING_KEY_LEN_MAX), format!("at most {ROUTING_KEY_LEN_MAX}"));
     let too_long = format!("{longest}k");
@@ -49,7 +49,7 @@ async fn a_key_past_the_limit_is_refused_on_both_wires() {
 
     let run = ctl(&node, &["topics", "publish", JOBS, "-m", "x", "-k", &too_long]);
     assert!(run.code == 1 && run.stderr.contains(&limit), "{run:?}");
-    let stored = direct.must("topics_peek", json!({"topic": JOBS})).await.data;
+    let stored = direct.run_ok("topics_peek", json!({"topic": JOBS})).await.data;
     assert_eq!(stored.as_array().map(Vec::len), Some(2));
 }
 
@@ -62,19 +62,19 @@ fn store_unchecked(log: &Path, producer: ProducerId, message: &StreamMessage) {
     let (done, appended) = std::sync::mpsc::sync_channel(1);
     let record = danube_wire::record::encode(producer, message);
     topic.append(vec![record], WalSyncMode::FsyncBatch, move |result| drop(done.send(result)));
-    appended.recv().expect("it is answered").expect("appended");
+    appended.recv().expect("it is answered").expect("the append completes");
     store.close().expect("closed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stored_message_past_the_limits_is_shown_delivered_dead_lettered_and_replayed() {
+async fn a_stored_message_over_the_limits_is_shown_delivered_dead_lettered_and_replayed() {
     let mut node = start_broker(&[]);
     let direct = Direct::connect(&node);
-    direct.must("topics_create", json!({"topic": JOBS, "intent": "task_queue"})).await;
+    direct.run_ok("topics_create", json!({"topic": JOBS, "intent": "task_queue"})).await;
     let subscription = json!({"topic": JOBS, "subscription": "w", "type": "exclusive"});
-    direct.must("topics_create_subscription", subscription).await;
+    direct.run_ok("topics_create_subscription", subscription).await;
     let policy = json!({"topic": JOBS, "subscription": "w", "max_redelivery_count": 0});
-    direct.must("topics_set_failure_policy", policy).await;
+    direct.run_ok("topics_set_failure_policy", policy).await;
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let id = wire.create_producer(JOBS, "p").await.expect("a producer");
     let (key, value) = ("k".repeat(70_000), "v".repeat(ATTRIBUTE_VALUE_LEN_MAX + 1));
@@ -91,22 +91,26 @@ async fn a_stored_message_past_the_limits_is_shown_delivered_dead_lettered_and_r
     let consumer = wire.subscribe(JOBS, "w", "c").await.expect("subscribed");
     let mut stream = wire.receive(consumer).await.expect("a stream");
     nack(&mut wire, &receive(&mut stream).await, "w").await;
-    let peek = async || direct.must("topics_peek", json!({"topic": LETTERS})).await;
+    let peek = async || direct.run_ok("topics_peek", json!({"topic": DEAD_LETTERS})).await;
     within("the dead letter", async { while peek().await.data == json!([]) {} }).await;
 
     let peeked = peek().await;
     assert!(peeked.text.len() < 4_096 && peeked.data[0]["routing_key"] == key.as_str());
-    let run = ctl(&node, &["topics", "replay-dlq", LETTERS, "--dry-run"]);
+    let run = ctl(&node, &["topics", "replay-dlq", DEAD_LETTERS, "--dry-run"]);
     assert!(run.stdout.contains("would replay 1 ") && run.stdout.len() < 4_096, "{}", run.stderr);
     let mut mcp = Mcp::start(&node, "--allow-destructive");
-    let dry_run = object(json!({"topic": LETTERS, "dry_run": true}));
+    let dry_run = object(json!({"topic": DEAD_LETTERS, "dry_run": true}));
     assert_eq!(mcp.call(operation("topics_replay_dlq"), &dry_run)["result"]["isError"], false);
     let browser = Browser::open(&node);
-    for below in ["messages", "messages/0", "dead-letters", "dead-letters/0"] {
-        assert_eq!(browser.get(&format!("/topics{LETTERS}/{below}")).status, 200, "{below}");
+    for subpath in ["messages", "messages/0", "dead-letters", "dead-letters/0"] {
+        assert_eq!(
+            browser.get(&format!("/topics{DEAD_LETTERS}/{subpath}")).status,
+            200,
+            "{subpath}"
+        );
     }
 
-    direct.must("topics_replay_dlq", json!({"topic": LETTERS})).await;
+    direct.run_ok("topics_replay_dlq", json!({"topic": DEAD_LETTERS})).await;
     let replayed = receive(&mut stream).await;
     assert!(replayed.routing_key == Some(key) && replayed.attributes["note"] == value);
 }

@@ -1,5 +1,5 @@
-//! Loopback stand-ins for S3 and Valkey: enough to pass the broker's trial of a store, and to show
-//! which credentials arrived.
+//! Loopback mocks of S3 and Valkey. They implement enough to pass the broker's connection check,
+//! and record the credentials that they receive.
 
 use axum::Router;
 use axum::body::Bytes;
@@ -24,7 +24,7 @@ struct Shared {
 
 type SharedState = Arc<Mutex<Shared>>;
 
-/// Both servers. They end with the test's runtime.
+/// The S3 and Valkey mock servers. They stop with the test's Tokio runtime.
 pub struct Mocks {
     pub s3: SocketAddr,
     pub valkey: SocketAddr,
@@ -37,13 +37,13 @@ impl Mocks {
         let (s3, valkey) = (bind().await, bind().await);
         let address = |listener: &TcpListener| listener.local_addr().expect("it is bound");
         let mocks = Mocks { s3: address(&s3), valkey: address(&valkey), state: Arc::default() };
-        let router = Router::new().fallback(answer_s3).with_state(Arc::clone(&mocks.state));
+        let router = Router::new().fallback(serve_s3).with_state(Arc::clone(&mocks.state));
         let router = router.layer(axum::extract::DefaultBodyLimit::disable());
         tokio::spawn(async move { axum::serve(s3, router).await });
         let state = Arc::clone(&mocks.state);
         tokio::spawn(async move {
             while let Ok((stream, _)) = valkey.accept().await {
-                tokio::spawn(answer_valkey(stream, Arc::clone(&state)));
+                tokio::spawn(serve_valkey(stream, Arc::clone(&state)));
             }
         });
         mocks
@@ -55,7 +55,7 @@ impl Mocks {
     }
 }
 
-async fn answer_s3(
+async fn serve_s3(
     State(state): State<SharedState>,
     method: Method,
     uri: Uri,
@@ -105,7 +105,8 @@ async fn answer_s3(
             format!("<ListBucketResult>{found}</ListBucketResult>").into_response()
         }
         (Method::GET | Method::HEAD, Some(content)) => {
-            let range = header("range").strip_prefix("bytes=").and_then(|it| it.split_once('-'));
+            let range =
+                header("range").strip_prefix("bytes=").and_then(|bounds| bounds.split_once('-'));
             match range.map(|(first, last)| (first.parse::<usize>(), last.parse::<usize>())) {
                 Some((Ok(first), Ok(last))) if last < content.len() => {
                     let range =
@@ -120,8 +121,8 @@ async fn answer_s3(
     }
 }
 
-/// Accepts the commands of the trial, and refuses every write.
-async fn answer_valkey(stream: TcpStream, state: SharedState) -> Option<()> {
+/// Accepts the Valkey commands of the broker's connection check and rejects every write.
+async fn serve_valkey(stream: TcpStream, state: SharedState) -> Option<()> {
     async fn length(stream: &mut BufReader<TcpStream>) -> Option<usize> {
         let mut line = String::new();
         stream.read_line(&mut line).await.ok()?;
@@ -135,7 +136,7 @@ async fn answer_valkey(stream: TcpStream, state: SharedState) -> Option<()> {
             stream.read_exact(&mut word).await.ok()?;
             words.push(String::from_utf8_lossy(&word).trim_end().to_owned());
         }
-        let answer = match words.first()?.as_str() {
+        let response = match words.first()?.as_str() {
             "AUTH" => {
                 state.lock().expect("not poisoned").received += &words.join(" ");
                 "+OK\r\n"
@@ -144,6 +145,6 @@ async fn answer_valkey(stream: TcpStream, state: SharedState) -> Option<()> {
             "WAIT" => ":0\r\n",
             _ => "-ERR not supported\r\n",
         };
-        stream.write_all(answer.as_bytes()).await.ok()?;
+        stream.write_all(response.as_bytes()).await.ok()?;
     }
 }

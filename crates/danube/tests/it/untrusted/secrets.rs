@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 /// Every planted secret contains this.
 const MARKER: &str = "Pl4nted";
 
-/// Returns store options with a secret of its own in each place. They are new in each `round`.
+/// Returns store options with a distinct secret in each field. The secrets differ per `round`.
 fn store_options(mocks: &Mocks, round: usize) -> Arguments {
     object(json!({
         "endpoint": format!("http://ann:{MARKER}Url{round}@{}", mocks.s3),
@@ -28,8 +28,8 @@ fn buffer_url(mocks: &Mocks, round: usize) -> String {
     format!("redis://ann:{MARKER}Buffer{round}@{}/?sig={MARKER}Query", mocks.valkey)
 }
 
-/// Returns calls with the marker in `argument`: some that are refused for different reasons, and
-/// last one that succeeds.
+/// Returns calls with the marker in `argument`. The last one succeeds; the others fail for
+/// different reasons.
 fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value> {
     let options = store_options(mocks, round);
     let buffer = buffer_url(mocks, round);
@@ -37,7 +37,7 @@ fn plantings(op: &Op, argument: &str, mocks: &Mocks, round: usize) -> Vec<Value>
         ("cluster_storage_object_store", "options") => {
             let call = |root: &str, more: Option<String>| {
                 let name = more.as_deref().and_then(|more| more.split('=').next());
-                let kept = options.iter().filter(|(known, _)| Some(known.as_str()) != name);
+                let kept = options.iter().filter(|(option, _)| Some(option.as_str()) != name);
                 let pairs =
                     kept.map(|(name, value)| format!("{name}={}", value.as_str().expect("text")));
                 let options: Vec<String> = pairs.chain(more.clone()).collect();
@@ -81,7 +81,8 @@ fn secret_arguments() -> Vec<(&'static Op, String)> {
     let mut found = Vec::new();
     for op in OPS {
         let command = op.command();
-        let secrets = command.get_arguments().filter(|it| danube_ops::secret::is_secret(it));
+        let secrets =
+            command.get_arguments().filter(|argument| danube_ops::secret::is_secret(argument));
         found.extend(secrets.map(|argument| (op, argument.get_id().to_string())));
     }
     // A write buffer needs a store.
@@ -90,14 +91,14 @@ fn secret_arguments() -> Vec<(&'static Op, String)> {
 }
 
 #[track_caller]
-fn assert_clean(place: &str, text: &str) {
+fn assert_clean(context: &str, text: &str) {
     if let Some(at) = text.find(MARKER) {
         let from = text.floor_char_boundary(at.saturating_sub(200));
-        panic!("{place} shows a secret: {}", &text[from..text.floor_char_boundary(at + 100)]);
+        panic!("{context} shows a secret: {}", &text[from..text.floor_char_boundary(at + 100)]);
     }
 }
 
-/// Checks the view and the document of every operation that reads.
+/// Checks the text and JSON output of every read operation for the marker.
 async fn assert_views_clean(node: &Node) {
     let direct = Direct::connect(node);
     for op in OPS.iter().filter(|op| op.spec.effect == Effect::Read) {
@@ -116,7 +117,10 @@ async fn assert_views_clean(node: &Node) {
     }
     let mut cluster = direct.0.cluster().await.expect("connected");
     let config = cluster.get_object_store_config(danube_wire::proto::danube_admin::Empty {}).await;
-    assert_clean("GetObjectStoreConfig", &format!("{:?}", config.expect("answered").into_inner()));
+    assert_clean(
+        "GetObjectStoreConfig",
+        &format!("{:?}", config.expect("a response").into_inner()),
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,30 +131,30 @@ async fn a_planted_secret_appears_in_no_log_and_no_output() {
     let browser = Browser::open(&node);
     let mut servers = ["--allow-destructive", "--read-only"].map(|level| Mcp::start(&node, level));
     for (round, (op, argument)) in secret_arguments().into_iter().enumerate() {
-        let place = format!("{} {argument}", op.name());
+        let context = format!("{} {argument}", op.name());
         let mut codes = Vec::new();
         for arguments in plantings(op, &argument, &mocks, round).into_iter().map(object) {
             for page in browser.submit(op, &arguments) {
-                assert_clean(&format!("the console, {place},"), &page.html);
+                assert_clean(&format!("the console, {context},"), &page.html);
             }
-            // The same under a misspelt argument name and tool name.
+            // Also send the secrets under a misspelt argument name and to an unknown tool.
             let misspelt = object(json!({"secrets": arguments[&argument]}));
             for mcp in &mut servers {
                 let unknown =
                     mcp.request("tools/call", json!({"name": "x", "arguments": arguments}));
                 for response in [mcp.call(op, &arguments), mcp.call(op, &misspelt), unknown] {
-                    assert_clean(&format!("MCP, {place},"), &response.to_string());
+                    assert_clean(&format!("MCP, {context},"), &response.to_string());
                 }
             }
             let run = ctl_operation(&node, op, &arguments, "text");
-            assert_clean(&format!("the command line, {place},"), &format!("{run:?}"));
+            assert_clean(&format!("the command line, {context},"), &format!("{run:?}"));
             codes.push(run.code);
         }
         let worked = codes.pop() == Some(0) || op.spec.effect == Effect::Read;
-        assert!(worked && !codes.contains(&0), "{place}: {codes:?}");
+        assert!(worked && !codes.contains(&0), "{context}: {codes:?}");
     }
 
-    // The plan page applies a manifest whose secrets it does not contain.
+    // The plan page must apply the manifest's secrets without embedding them in its HTML.
     let manifest = plantings(operation("apply"), "manifest", &mocks, 99).remove(3);
     let manifest = manifest["manifest"].as_str().expect("text").to_owned();
     let plan = browser.post("/apply", &[("manifest".into(), manifest)]);
@@ -162,7 +166,8 @@ async fn a_planted_secret_appears_in_no_log_and_no_output() {
 
     // Drift shows the declared values beside those that are set now.
     let store = operation("cluster_storage_object_store");
-    let changed = object(plantings(store, "options", &mocks, 100).pop().expect("the last works"));
+    let changed =
+        object(plantings(store, "options", &mocks, 100).pop().expect("the last call succeeds"));
     assert_eq!(ctl_operation(&node, store, &changed, "json").code, 0);
     assert!(ctl(&node, &["drift"]).stdout.contains("options.endpoint: http://<redacted>@127."));
     assert_views_clean(&node).await;
@@ -189,12 +194,12 @@ async fn a_planted_secret_is_not_in_the_audit_log_or_the_json_log() {
             assert_clean(&op.name(), &format!("{:?}", direct.run(op, &arguments).await));
         }
     }
-    let token = direct.must("security_tokens_issue", json!({"subject": "ann"})).await.text;
-    let audit = direct.must("security_audit_tail", json!({"count": 500})).await.data.to_string();
+    let token = direct.run_ok("security_tokens_issue", json!({"subject": "ann"})).await.text;
+    let audit = direct.run_ok("security_audit_tail", json!({"count": 500})).await.data.to_string();
     assert!(audit.contains("cannot be trusted with a log"), "{audit}");
     node.kill();
-    for (place, log) in [("the audit log", audit), ("the broker's log", node.stderr())] {
-        assert_clean(place, &log.replace(&token, MARKER));
+    for (context, log) in [("the audit log", audit), ("the broker's log", node.stderr())] {
+        assert_clean(context, &log.replace(&token, MARKER));
     }
 }
 

@@ -1,4 +1,5 @@
-//! What comes before anybody has subscribed: jobs wait for their first worker, and what is lost is told.
+//! Messages published to a topic without subscriptions: a task queue keeps them for its first
+//! subscription, and on a topic that drops them the producer gets a warning.
 
 use super::*;
 use crate::wire::offset_of;
@@ -9,7 +10,7 @@ const JOBS: &str = "/default/jobs";
 const LIVE: &str = "/default/live";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_wait_for_their_first_worker_on_both_wires() {
+async fn jobs_wait_for_the_first_subscription_on_both_protocols() {
     let mut node = block_in_place(Node::start);
     let queues = [JOBS, "/default/native", "/default/made"];
     for queue in queues {
@@ -19,8 +20,8 @@ async fn jobs_wait_for_their_first_worker_on_both_wires() {
     }
     block_in_place(|| {
         for verb in ["describe", "explain"] {
-            let told = topics_ok(&node, &[verb, JOBS]);
-            assert!(told.contains("will be delivered to the next subscription"), "{told}");
+            let output = topics_ok(&node, &[verb, JOBS]);
+            assert!(output.contains("will be delivered to the next subscription"), "{output}");
         }
         node.kill();
         node.restart();
@@ -41,7 +42,7 @@ async fn jobs_wait_for_their_first_worker_on_both_wires() {
     block_in_place(|| {
         topics_ok(&node, &["create-subscription", queues[2], "-s", "workers"]);
         assert_eq!(topics_json(&node, &["describe", queues[2]])["subscriptions"][0]["backlog"], 2);
-        // Another one has nothing to catch up with.
+        // A second subscription starts at the end of the topic.
         topics_ok(&node, &["create-subscription", JOBS, "-s", "others"]);
         let described = topics_json(&node, &["describe", JOBS]);
         assert_eq!(described["subscriptions"][0]["backlog"], 0, "{described}");
@@ -49,9 +50,9 @@ async fn jobs_wait_for_their_first_worker_on_both_wires() {
     });
 }
 
-/// A worker's subscription that is removed and made again misses no job, and does none twice.
+/// Checks that deleting and recreating a subscription neither misses nor repeats a job.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn jobs_that_come_between_two_subscriptions_wait_too() {
+async fn jobs_published_between_two_subscriptions_are_kept() {
     let node = block_in_place(Node::start);
     block_in_place(|| {
         topics_ok(&node, &["create", JOBS, "--intent", "task_queue"]);
@@ -67,11 +68,11 @@ async fn jobs_that_come_between_two_subscriptions_wait_too() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_publishes_to_nobody_is_told() {
+async fn a_producer_is_warned_when_the_topic_has_no_subscription() {
     let node = block_in_place(Node::start);
     let client = Client::connect(&node.addresses().broker).await.expect("connected");
     let producer = client.producer(LIVE).non_reliable().open().await.expect("opened");
-    let warning = producer.warning().expect("nobody is there");
+    let warning = producer.warning().expect("the topic has no subscription");
     assert!(warning.contains("messages published now are lost"), "{warning}");
     block_in_place(|| assert!(topics_ok(&node, &["describe", LIVE]).contains(&warning)));
     let _consumer = client.consumer(LIVE, "s").subscribe().await.expect("attached");
@@ -80,14 +81,14 @@ async fn who_publishes_to_nobody_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_has_a_word_for_topics_of_which_nobody_says_what_they_are_for() {
+async fn default_intent_applies_to_topics_created_without_an_intent() {
     let home = tempfile::tempdir().expect("a directory");
     let file = home.path().join("danube.yml");
     std::fs::write(&file, "default_intent: task_queue\n").expect("written");
     let flags = ["--config-file", file.to_str().expect("UTF-8")];
     let node = block_in_place(|| Node::start_with(&flags));
     let mut wire = Wire::connect(&node.addresses().broker).await;
-    wire.create_fleeting_producer(JOBS, "p").await.expect("made by its first use");
+    wire.create_fleeting_producer(JOBS, "p").await.expect("the topic is created on first use");
     block_in_place(|| {
         topics_ok(&node, &["create", "/default/plain"]);
         topics_ok(&node, &["create", LIVE, "--dispatch-strategy", "non_reliable"]);
