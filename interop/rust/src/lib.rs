@@ -1,9 +1,9 @@
-//! Nothing of its own: the tests in `tests/it` drive a broker with the published official client.
+//! An empty library. The tests in `tests/it` drive a broker with the published upstream client.
 //!
-//! They need the broker's binary in the environment variable `DANUBE_BIN`; run them from this
-//! folder, so that cargo reads `.cargo/config.toml` (it says why).
+//! Set `DANUBE_BIN` to the broker binary. Run the tests from this directory, so that cargo reads
+//! `.cargo/config.toml`, which supplies `protoc`.
 
-/// The program of the guide compiles.
+/// Compiles the example program in the client guide as a doctest.
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/clients/rust-official.md")]
 struct Guide;

@@ -1,7 +1,7 @@
-//! The part of protoc's command line that `prost-build` uses: files in, a descriptor set out.
+//! Implements the subset of `protoc` that `prost-build` uses: compiling files to a descriptor set.
 //!
 //! `protoc [--include_imports] [--include_source_info] [-I DIR]... -o OUT FILE...`; other flags
-//! (`--experimental_...`) ask for what `protox` does anyway and are ignored.
+//! (`--experimental_...`) are ignored, because `protox` enables those features by default.
 
 use std::error::Error;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Failover and Exclusive: of several consumers, one is served.
+//! Failover and Exclusive subscriptions, which deliver to one active consumer at a time.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -9,41 +9,48 @@ use tonic::Code;
 const TOPIC: &str = "/default/active";
 
 #[tokio::test]
-async fn failover_hands_over_in_order_of_attach_and_does_not_pre_empt() {
+async fn failover_hands_over_in_attach_order_and_does_not_preempt() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let mut admin = Admin::connect(&broker).await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let who = |name: &'static str| Who::new(TOPIC, "s", SubType::FailOver, name);
-    let mut a = who("a").open(&client).await;
+    let spec = |name: &'static str| ConsumerSpec::new(TOPIC, "s", SubType::FailOver, name);
+    let mut a = spec("a").open(&client).await;
     admin.connected(TOPIC, "s", &["a"]).await;
-    let mut b = who("b").open(&client).await;
+    let mut b = spec("b").open(&client).await;
     admin.connected(TOPIC, "s", &["a", "b"]).await;
-    let mut c = who("c").open(&client).await;
+    let mut c = spec("c").open(&client).await;
     admin.connected(TOPIC, "s", &["a", "b", "c"]).await;
 
     let payloads = numbered("m", 8);
     send_all(&producer, &payloads[..3]).await;
     assert_eq!(texts(&a.take_many(2).await), payloads[..2]);
     let unacknowledged = a.next().await;
-    b.stays_empty().await;
+    b.assert_no_message().await;
 
     a.close().await;
     let again = b.take().await;
-    assert_eq!(again.msg_id, unacknowledged.msg_id, "what it held goes to the next one");
+    assert_eq!(
+        again.msg_id, unacknowledged.msg_id,
+        "the unacked message goes to the next consumer"
+    );
     send_all(&producer, &payloads[3..5]).await;
     assert_eq!(texts(&b.take_many(2).await), payloads[3..5]);
 
-    let mut a = who("a").open(&client).await;
+    let mut a = spec("a").open(&client).await;
     admin.connected(TOPIC, "s", &["a", "b", "c"]).await;
     send_all(&producer, &payloads[5..6]).await;
-    assert_eq!(text(&b.take().await), payloads[5], "its return does not pre-empt");
+    assert_eq!(
+        text(&b.take().await),
+        payloads[5],
+        "a returning consumer does not preempt the active one"
+    );
 
     b.close().await;
     admin.connected(TOPIC, "s", &["a", "c"]).await;
     send_all(&producer, &payloads[6..]).await;
-    assert_eq!(texts(&c.take_many(2).await), payloads[6..], "it queues at the end");
-    a.stays_empty().await;
+    assert_eq!(texts(&c.take_many(2).await), payloads[6..], "a returning consumer is last in line");
+    a.assert_no_message().await;
 }
 
 #[tokio::test]
@@ -52,9 +59,9 @@ async fn failover_non_reliable() {
     let client = broker.client().await;
     let mut admin = Admin::connect(&broker).await;
     let producer = plain_producer(&client, TOPIC, "p").await;
-    let mut a = Who::new(TOPIC, "s", SubType::FailOver, "a").open(&client).await;
+    let mut a = ConsumerSpec::new(TOPIC, "s", SubType::FailOver, "a").open(&client).await;
     admin.connected(TOPIC, "s", &["a"]).await;
-    let mut b = Who::new(TOPIC, "s", SubType::FailOver, "b").open(&client).await;
+    let mut b = ConsumerSpec::new(TOPIC, "s", SubType::FailOver, "b").open(&client).await;
     admin.connected(TOPIC, "s", &["a", "b"]).await;
     send_all(&producer, ["one", "two"]).await;
     assert_eq!(texts(&a.take_many(2).await), ["one", "two"]);
@@ -64,20 +71,20 @@ async fn failover_non_reliable() {
     assert_eq!(text(&b.take().await), "three");
 }
 
-async fn exclusive_is_refused_then_taken_over(reliable: bool) {
+async fn exclusive_is_rejected_then_taken_over(reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let mut admin = Admin::connect(&broker).await;
     let producer = producer(&client, TOPIC, "p", reliable, None).await;
-    let first = Who::new(TOPIC, "s", SubType::Exclusive, "first").open(&client).await;
+    let first = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "first").open(&client).await;
     admin.connected(TOPIC, "s", &["first"]).await;
 
-    let second = Who::new(TOPIC, "s", SubType::Exclusive, "second");
-    let refusal = within("the answer", second.build(&client).subscribe()).await;
-    let refusal = refusal.expect_err("while the first one lives");
-    let status = refusal.extract_status().expect("the broker's answer");
+    let second = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "second");
+    let rejection = within("a response", second.build(&client).subscribe()).await;
+    let rejection = rejection.expect_err("the first consumer is still connected");
+    let status = rejection.extract_status().expect("a gRPC status");
     assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
-    assert!(status.message().contains("first"), "says who holds it: {status}");
+    assert!(status.message().contains("first"), "the error names the active consumer: {status}");
 
     first.close().await;
     admin.connected(TOPIC, "s", &[]).await;
@@ -88,11 +95,11 @@ async fn exclusive_is_refused_then_taken_over(reliable: bool) {
 }
 
 #[tokio::test]
-async fn exclusive_is_refused_to_another_name_while_its_holder_lives() {
-    exclusive_is_refused_then_taken_over(true).await;
+async fn exclusive_rejects_a_second_consumer_while_the_first_is_connected() {
+    exclusive_is_rejected_then_taken_over(true).await;
 }
 
 #[tokio::test]
-async fn exclusive_is_refused_to_another_name_while_its_holder_lives_non_reliable() {
-    exclusive_is_refused_then_taken_over(false).await;
+async fn exclusive_rejects_a_second_consumer_while_the_first_is_connected_non_reliable() {
+    exclusive_is_rejected_then_taken_over(false).await;
 }

@@ -1,4 +1,4 @@
-//! Publish and receive, fan-out and work sharing, on both kinds of topics.
+//! Publishing, receiving, fan-out and work sharing on Reliable and NonReliable topics.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 
 const TOPIC: &str = "/default/basic";
 
-/// One message there and back.
+/// Publishes a plain and a keyed message and checks the fields that the consumer receives.
 async fn round_trip(kind: SubType, reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, None).await;
-    let mut inbox = Who::new(TOPIC, "s", kind, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", kind, "c").open(&client).await;
     Admin::connect(&broker).await.connected(TOPIC, "s", &["c"]).await;
 
     let headers = attributes([("colour", "blue"), ("größe", "42")]);
@@ -72,7 +72,7 @@ async fn reliable_key_shared() {
     round_trip(SubType::KeyShared, true).await;
 }
 
-/// Three Exclusive subscriptions, each of which gets all 24 messages in order.
+/// Checks that each of three Exclusive subscriptions receives all 24 messages in order.
 async fn fan_out(reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
@@ -81,7 +81,8 @@ async fn fan_out(reliable: bool) {
     let subscriptions = numbered("sub", 3);
     let mut inboxes = Vec::new();
     for subscription in &subscriptions {
-        let inbox = Who::new(TOPIC, subscription, SubType::Exclusive, "c").open(&client).await;
+        let inbox =
+            ConsumerSpec::new(TOPIC, subscription, SubType::Exclusive, "c").open(&client).await;
         admin.connected(TOPIC, subscription, &["c"]).await;
         inboxes.push(inbox);
     }
@@ -102,14 +103,15 @@ async fn pubsub_fanout_exclusive_unique_subscriptions_reliable() {
     fan_out(true).await;
 }
 
-/// Three ready consumers of one Shared subscription take strict turns.
+/// Checks that a Shared subscription delivers to three ready consumers in strict round robin.
 async fn round_robin(reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, None).await;
     let mut inboxes = Vec::new();
     for name in ["c0", "c1", "c2"] {
-        inboxes.push(Who::new(TOPIC, "workers", SubType::Shared, name).open(&client).await);
+        inboxes
+            .push(ConsumerSpec::new(TOPIC, "workers", SubType::Shared, name).open(&client).await);
     }
     Admin::connect(&broker).await.connected(TOPIC, "workers", &["c0", "c1", "c2"]).await;
     let payloads = numbered("m", 36);
@@ -139,12 +141,12 @@ async fn churn_shared_queue_join_leave() {
     let producer = plain_producer(&client, TOPIC, "p").await;
     let payloads = numbered("m", 45);
 
-    let mut a = Who::new(TOPIC, "workers", SubType::Shared, "a").open(&client).await;
+    let mut a = ConsumerSpec::new(TOPIC, "workers", SubType::Shared, "a").open(&client).await;
     admin.connected(TOPIC, "workers", &["a"]).await;
     send_all(&producer, &payloads[..15]).await;
     let mut all = texts(&a.take_many(15).await);
 
-    let mut b = Who::new(TOPIC, "workers", SubType::Shared, "b").open(&client).await;
+    let mut b = ConsumerSpec::new(TOPIC, "workers", SubType::Shared, "b").open(&client).await;
     admin.connected(TOPIC, "workers", &["a", "b"]).await;
     send_all(&producer, &payloads[15..31]).await;
     all.extend(texts(&a.take_many(8).await));
@@ -165,15 +167,19 @@ async fn churn_exclusive_fanout_join_leave() {
     let producer = plain_producer(&client, TOPIC, "p").await;
     let payloads = numbered("m", 30);
 
-    let mut early = Who::new(TOPIC, "early", SubType::Exclusive, "c").open(&client).await;
+    let mut early = ConsumerSpec::new(TOPIC, "early", SubType::Exclusive, "c").open(&client).await;
     admin.connected(TOPIC, "early", &["c"]).await;
     send_all(&producer, &payloads[..15]).await;
-    let mut late = Who::new(TOPIC, "late", SubType::Exclusive, "c").open(&client).await;
+    let mut late = ConsumerSpec::new(TOPIC, "late", SubType::Exclusive, "c").open(&client).await;
     admin.connected(TOPIC, "late", &["c"]).await;
     send_all(&producer, &payloads[15..]).await;
 
     assert_eq!(texts(&early.take_many(30).await), payloads);
-    assert_eq!(texts(&late.take_many(15).await), payloads[15..], "only from its join");
+    assert_eq!(
+        texts(&late.take_many(15).await),
+        payloads[15..],
+        "only messages published after it subscribed"
+    );
 }
 
 #[tokio::test]
@@ -181,7 +187,7 @@ async fn producer_reconnection_reuse() {
     let broker = Broker::start().await;
     let first = reliable_producer(&broker.client().await, TOPIC, "same").await;
     let client = broker.client().await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     send(&first, b"one").await;
     let second = reliable_producer(&client, TOPIC, "same").await;
     send(&second, b"two").await;
@@ -190,14 +196,14 @@ async fn producer_reconnection_reuse() {
 }
 
 #[tokio::test]
-async fn several_producers_of_one_topic_have_ids_of_their_own() {
+async fn producers_of_one_topic_have_distinct_ids() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let mut producers = Vec::new();
     for name in numbered("p", 4) {
         producers.push(reliable_producer(&broker.client().await, TOPIC, &name).await);
     }
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     for producer in &producers {
         send_all(producer, numbered("m", 5)).await;
     }
@@ -209,10 +215,11 @@ async fn several_producers_of_one_topic_have_ids_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_consumer_of_an_unknown_topic_is_told_so() {
+async fn subscribing_to_an_unknown_topic_fails_with_its_name() {
     let broker = Broker::start().await;
     let client = broker.client().await;
-    let mut consumer = Who::new("/default/nowhere", "s", SubType::Shared, "c").build(&client);
-    let refusal = within("the answer", consumer.subscribe()).await.expect_err("no such topic");
-    assert!(refusal.to_string().contains("/default/nowhere"), "{refusal}");
+    let mut consumer =
+        ConsumerSpec::new("/default/nowhere", "s", SubType::Shared, "c").build(&client);
+    let rejection = within("a response", consumer.subscribe()).await.expect_err("no such topic");
+    assert!(rejection.to_string().contains("/default/nowhere"), "{rejection}");
 }

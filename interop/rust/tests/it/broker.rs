@@ -1,6 +1,6 @@
-//! A broker as a child process on addresses of its own.
+//! Runs a broker as a child process on its own loopback address.
 //!
-//! Law: a broker that goes out of scope leaves neither a process nor a file behind.
+//! Dropping a [`Broker`] kills the process and removes its files.
 
 use danube_client::DanubeClient;
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ pub struct Broker {
     arguments: Vec<String>,
     child: Option<Child>,
     log: Arc<Mutex<String>>,
-    // Last, so that the process is gone before its directory is.
+    // Declared last, so that the process is killed before its directory is removed.
     _home: TempDir,
 }
 
@@ -32,7 +32,7 @@ impl Broker {
         Broker::start_with(&[]).await
     }
 
-    /// The same with more arguments.
+    /// Starts a broker with additional command-line arguments and waits until it is ready.
     pub async fn start_with(arguments: &[&str]) -> Broker {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let host = own_loopback_address();
@@ -49,70 +49,70 @@ impl Broker {
         broker
     }
 
-    /// Where clients connect.
+    /// Returns the URL of the client port.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// A file that the broker has made.
+    /// Returns the path of a file in the broker's data directory.
     pub fn file(&self, path: &str) -> PathBuf {
         self.data_dir.join(path)
     }
 
-    /// A client of its own: another connection than every other client's.
+    /// Returns a new client, which shares no connection with other clients.
     pub async fn client(&self) -> DanubeClient {
         let client = DanubeClient::builder().service_url(&self.url).build().await;
         client.expect("a well-formed address")
     }
 
-    /// A bare connection to the client port, for generated stubs.
+    /// Opens a gRPC channel to the client port, for generated stubs.
     pub async fn channel(&self) -> Channel {
         connect(&self.url).await
     }
 
-    /// A bare connection to the admin port.
+    /// Opens a gRPC channel to the admin port.
     pub async fn admin_channel(&self) -> Channel {
         connect(&self.admin_url).await
     }
 
-    /// Runs `danube ctl` with these words, which must succeed; what it prints.
+    /// Runs `danube ctl` with space-separated arguments, asserts success and returns stdout.
     pub async fn ctl(&self, words: &str) -> String {
-        let mut ctl = Command::new(std::env::var_os("DANUBE_BIN").expect("it is set"));
+        let mut ctl = Command::new(std::env::var_os("DANUBE_BIN").expect("DANUBE_BIN is set"));
         ctl.args(["ctl", "--endpoint", &self.admin_url]).args(words.split(' '));
         let output = within("danube ctl", ctl.env_remove("DANUBE_BIN").output()).await;
-        let output = output.expect("it runs");
+        let output = output.expect("the process runs");
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "danube ctl {words}: {stderr}");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// SIGKILL, then waits for the end.
+    /// Sends SIGKILL and waits for the broker to exit.
     pub async fn kill(&mut self) {
         let mut child = self.child.take().expect("the broker is running");
-        child.kill().await.expect("our own child");
+        child.kill().await.expect("the child process can be reaped");
     }
 
-    /// SIGTERM, without waiting.
-    pub async fn ask_to_stop(&self) {
+    /// Sends SIGTERM without waiting for the broker to exit.
+    pub async fn send_sigterm(&self) {
         let pid = self.child.as_ref().and_then(Child::id).expect("the broker is running");
         let status = Command::new("kill").arg("-TERM").arg(pid.to_string()).status().await;
         assert!(status.expect("`kill` is on every Unix").success());
     }
 
-    /// Waits until it has ended by itself.
-    pub async fn ended(&mut self) -> ExitStatus {
+    /// Waits for the broker to exit.
+    pub async fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the broker is running");
-        within("the broker ends", child.wait()).await.expect("our own child")
+        within("the broker to exit", child.wait()).await.expect("the child process can be reaped")
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM and waits for the broker to exit successfully.
     pub async fn terminate(&mut self) {
-        self.ask_to_stop().await;
-        let status = self.ended().await;
+        self.send_sigterm().await;
+        let status = self.wait_for_exit().await;
         assert!(status.success(), "after SIGTERM: {status}");
     }
 
-    /// Starts it again on the same data directory and ports; it must be stopped.
+    /// Starts a stopped broker again on the same data directory and ports.
     pub async fn restart(&mut self) {
         assert!(self.child.is_none(), "stop the broker before starting it again");
         let before = (self.url.clone(), self.admin_url.clone());
@@ -122,7 +122,7 @@ impl Broker {
 
     async fn spawn(&mut self) {
         let binary = std::env::var_os("DANUBE_BIN").expect(
-            "DANUBE_BIN is not set: name the broker's binary in it, \
+            "DANUBE_BIN is not set: set it to the path of the broker binary, \
              for example DANUBE_BIN=/work/target/debug/danube",
         );
         let address = |url: &str| url.split_once("://").expect("a URL").1.to_owned();
@@ -138,7 +138,7 @@ impl Broker {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // It would be reported as a variable that configures nothing.
+            // The broker would warn about it as an unknown `DANUBE_*` variable.
             .env_remove("DANUBE_BIN")
             .kill_on_drop(true)
             .spawn()
@@ -148,7 +148,7 @@ impl Broker {
         let log = Arc::clone(&self.log);
         tokio::spawn(async move {
             while let Ok(Some(line)) = stderr.next_line().await {
-                let mut log = log.lock().expect("nobody panics with it");
+                let mut log = log.lock().expect("not poisoned");
                 log.push_str(&line);
                 log.push('\n');
             }
@@ -161,16 +161,16 @@ impl Broker {
         };
         let (Some(url), Some(admin_url)) = (field("broker="), field("admin=")) else {
             let _ = child.wait().await;
-            panic!("no ready line but {line:?}; stderr:\n{}", self.log());
+            panic!("expected the ready line, got {line:?}; stderr:\n{}", self.log());
         };
         (self.url, self.admin_url) = (url, admin_url);
         self.child = Some(child);
-        // Nothing more is expected there; reading on keeps the pipe from filling up.
+        // Keep draining stdout, so that the broker never blocks on a full pipe.
         tokio::spawn(async move { stdout.read_to_end(&mut Vec::new()).await });
     }
 
     fn log(&self) -> String {
-        self.log.lock().expect("nobody panics with it").clone()
+        self.log.lock().expect("not poisoned").clone()
     }
 }
 
@@ -187,8 +187,8 @@ async fn connect(url: &str) -> Channel {
     within("a connection", endpoint.connect()).await.expect("the broker serves")
 }
 
-/// Each broker has a loopback address of its own, so that nobody takes its ports while it is down
-/// between a stop and a restart. All of 127.0.0.0/8 is loopback on Linux; elsewhere it is not.
+/// Returns a loopback address for one broker, so that no other test takes its ports during a
+/// restart. Only Linux treats all of 127.0.0.0/8 as loopback; other systems get 127.0.0.1.
 pub fn own_loopback_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     if !cfg!(target_os = "linux") {

@@ -1,8 +1,7 @@
-//! What the official clients depend on without any document saying so: one test per row of the
-//! checklist, named after the row's number.
+//! Undocumented broker behaviour that the upstream clients depend on, with a test for each.
 //!
-//! Three rows are not here: 18 (a new owner is reachable before it is announced) needs a second
-//! broker, and 20 and 22 (schema calls; the text about an unregistered subject) need the registry.
+//! This file omits behaviour that needs a second broker (a new owner is reachable before it is
+//! announced) or the schema registry (schema RPCs, and the error for an unregistered subject).
 
 use crate::broker::Broker;
 use crate::wire::*;
@@ -22,7 +21,8 @@ fn exclusive(name: &str) -> ConsumerRequest {
     consumer(TOPIC, "s", SubscriptionType::Exclusive, name)
 }
 
-/// A broker, a connection, a Reliable topic with a producer, and an Exclusive consumer's id.
+/// Starts a broker with a Reliable topic. Returns the broker, a connection, a producer id and the
+/// id of an Exclusive consumer.
 async fn set_up() -> (Broker, Wire, u64, u64) {
     let broker = Broker::start().await;
     let mut wire = Wire::connect(&broker).await;
@@ -36,7 +36,7 @@ fn offset(message: &StreamMessage) -> u64 {
 }
 
 #[tokio::test]
-async fn row_01_the_answer_to_a_publish_echoes_its_request_id() {
+async fn a_publish_response_echoes_the_request_id() {
     let (_broker, mut wire, producer, _) = set_up().await;
     for request_id in [0, 1, 77, u64::MAX] {
         let message = StreamMessage { request_id, ..message(TOPIC, producer, "p", b"m") };
@@ -45,7 +45,7 @@ async fn row_01_the_answer_to_a_publish_echoes_its_request_id() {
 }
 
 #[tokio::test]
-async fn row_02_the_same_producer_name_is_accepted_again() {
+async fn the_same_producer_name_is_accepted_again() {
     let (broker, mut wire, producer, consumer) = set_up().await;
     let mut stream = wire.receive(consumer).await.expect("opened");
     let mut other = Wire::connect(&broker).await;
@@ -58,7 +58,7 @@ async fn row_02_the_same_producer_name_is_accepted_again() {
 }
 
 #[tokio::test]
-async fn row_03_the_same_consumer_name_takes_over() {
+async fn the_same_consumer_name_takes_over() {
     for kind in [
         SubscriptionType::Exclusive,
         SubscriptionType::Shared,
@@ -80,7 +80,7 @@ async fn row_03_the_same_consumer_name_takes_over() {
         assert_eq!(
             offset(&next(&mut new).await),
             offset(&held),
-            "{kind:?}: what it held comes again"
+            "{kind:?}: the unacked message is redelivered"
         );
         assert_eq!(end_of(&mut old).await, Code::Unavailable, "{kind:?}: the old stream ends");
         other.ack(&held, "s").await.expect("acknowledged");
@@ -90,7 +90,7 @@ async fn row_03_the_same_consumer_name_takes_over() {
 }
 
 #[tokio::test]
-async fn row_04_partitions_share_one_consumer_name() {
+async fn partitions_share_one_consumer_name() {
     let broker = Broker::start().await;
     let mut wire = Wire::connect(&broker).await;
     Admin::connect(&broker).await.create_partitioned(TOPIC, 3, true).await;
@@ -114,62 +114,63 @@ async fn row_04_partitions_share_one_consumer_name() {
 }
 
 #[tokio::test]
-async fn row_05_partitions_of_a_plain_an_unknown_and_a_partitioned_topic() {
+async fn partitions_of_a_plain_an_unknown_and_a_partitioned_topic() {
     let (broker, mut wire, ..) = set_up().await;
     let mut admin = Admin::connect(&broker).await;
     admin.create_partitioned("/default/many", 11, true).await;
-    // Neighbours by name that are none by nature.
+    // These names resemble partitions of `/default/many` but are separate topics.
     admin.create_topic("/default/many-part-x", true).await;
     admin.create_topic("/default/manyfold", true).await;
     let many: Vec<String> = (0..11).map(|i| format!("/default/many-part-{i}")).collect();
-    for (topic, wanted) in [
+    for (topic, expected) in [
         (TOPIC, vec![TOPIC.to_owned()]),
         ("/default/unknown", vec![]),
         ("/default/many", many),
         ("/default/many-part-3", vec!["/default/many-part-3".to_owned()]),
     ] {
         let request = TopicLookupRequest { request_id: 3, topic: topic.into() };
-        let answer = wire.discovery.topic_partitions(request).await.expect("answered").into_inner();
-        assert_eq!((answer.request_id, answer.partitions), (3, wanted), "{topic}");
+        let response =
+            wire.discovery.topic_partitions(request).await.expect("a response").into_inner();
+        assert_eq!((response.request_id, response.partitions), (3, expected), "{topic}");
     }
 }
 
 #[tokio::test]
-async fn row_06_the_first_producer_makes_the_topic() {
+async fn the_first_producer_creates_the_topic() {
     let broker = Broker::start().await;
     let mut wire = Wire::connect(&broker).await;
     let request = TopicLookupRequest { request_id: 1, topic: TOPIC.into() };
     let unknown = wire.discovery.topic_lookup(request.clone()).await.expect_err("unknown");
     assert_eq!(unknown.code(), Code::NotFound);
-    // One call, no retry: it answers once the topic serves.
+    // A single call must suffice: the broker responds only once the topic is being served.
     let producer = wire.create_producer(TOPIC, "p", true).await;
     wire.send(message(TOPIC, producer, "p", b"m")).await.expect("sent");
     wire.discovery.topic_lookup(request).await.expect("known now");
 }
 
 #[tokio::test]
-async fn row_07_a_lookup_tells_all_a_client_needs_to_connect() {
+async fn a_lookup_returns_everything_needed_to_connect() {
     let (broker, mut wire, ..) = set_up().await;
     let request = TopicLookupRequest { request_id: 9, topic: TOPIC.into() };
-    let answer = wire.discovery.topic_lookup(request).await.expect("answered").into_inner();
-    assert_eq!(answer.request_id, 9);
-    assert_eq!(answer.response_type(), LookupType::Connect);
+    let response = wire.discovery.topic_lookup(request).await.expect("a response").into_inner();
+    assert_eq!(response.request_id, 9);
+    assert_eq!(response.response_type(), LookupType::Connect);
     assert_eq!(
-        (answer.connect_url.as_str(), answer.broker_url.as_str()),
+        (response.connect_url.as_str(), response.broker_url.as_str()),
         (broker.url(), broker.url())
     );
-    assert!(!answer.proxy, "nothing stands between");
+    assert!(!response.proxy, "the connection is direct");
 }
 
 #[tokio::test]
-async fn row_08_urls_have_a_scheme_and_no_trailing_slash() {
+async fn urls_have_a_scheme_and_no_trailing_slash() {
     let (_broker, mut wire, producer, consumer) = set_up().await;
     let request = TopicLookupRequest { request_id: 1, topic: TOPIC.into() };
-    let answer = wire.discovery.topic_lookup(request).await.expect("answered").into_inner();
+    let response = wire.discovery.topic_lookup(request).await.expect("a response").into_inner();
     let mut stream = wire.receive(consumer).await.expect("opened");
     wire.send(message(TOPIC, producer, "p", b"m")).await.expect("sent");
     let stamped = next(&mut stream).await.msg_id.expect("present on delivery").broker_addr;
-    for url in [answer.connect_url, answer.broker_url, stamped] {
+    for url in [response.connect_url, response.broker_url, stamped] {
         assert!(url.starts_with("http://") && !url.ends_with('/'), "{url}");
         let endpoint = tonic::transport::Endpoint::from_shared(url).expect("a client can parse it");
         endpoint.connect().await.expect("a client can dial it");
@@ -177,14 +178,14 @@ async fn row_08_urls_have_a_scheme_and_no_trailing_slash() {
 }
 
 #[tokio::test]
-async fn row_09_headers_of_a_stream_come_before_any_message() {
+async fn headers_of_a_stream_come_before_any_message() {
     let (_broker, mut wire, producer, consumer) = set_up().await;
     // Nothing was published: this returns only because the headers are sent at once.
     let mut stream = wire.receive(consumer).await.expect("opened");
     wire.send(message(TOPIC, producer, "p", b"m")).await.expect("sent");
     let first = next(&mut stream).await;
     assert_eq!(wire.ack(&first, "s").await.expect("acknowledged"), first.request_id);
-    // The same on a NonReliable topic.
+    // The headers are also sent at once on a NonReliable topic.
     let other = "/default/plain";
     wire.create_producer(other, "p", false).await;
     let request = consumer_of(other);
@@ -197,7 +198,7 @@ fn consumer_of(topic: &str) -> ConsumerRequest {
 }
 
 #[tokio::test]
-async fn row_10_every_delivery_has_a_msg_id_with_the_exact_topic() {
+async fn every_delivery_has_a_msg_id_with_the_exact_topic() {
     let broker = Broker::start().await;
     let mut wire = Wire::connect(&broker).await;
     for (topic, reliable) in [
@@ -214,40 +215,43 @@ async fn row_10_every_delivery_has_a_msg_id_with_the_exact_topic() {
         let msg_id = delivered.msg_id.expect("present on delivery");
         assert_eq!(msg_id.topic_name, topic);
         assert_eq!(msg_id.producer_id, producer);
-        // Nor can a publisher bring one without into the topic.
+        // A publish without a `msg_id` is rejected.
         let no_id = StreamMessage { msg_id: None, ..message(topic, producer, "p", b"n") };
-        let refusal = wire.send(no_id).await.expect_err("nobody knows whose it is");
-        assert_eq!(refusal.code(), Code::InvalidArgument);
+        let rejection = wire.send(no_id).await.expect_err("the producer cannot be identified");
+        assert_eq!(rejection.code(), Code::InvalidArgument);
     }
 }
 
 #[tokio::test]
-async fn row_11_unknown_is_unavailable() {
+async fn unknown_producer_and_consumer_ids_return_unavailable() {
     let (broker, mut wire, producer, consumer) = set_up().await;
     let mut stream = wire.receive(consumer).await.expect("opened");
-    // A consumer id nobody ever gave out: the open itself fails, so that the client counts it.
-    let refusal = wire.receive(1 << 40).await.expect_err("never given out");
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
-    // A producer id nobody ever gave out: the client makes its producer anew, and goes on.
-    let refusal = wire.send(message(TOPIC, 1 << 40, "late", b"m")).await.expect_err("unknown");
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    // For an unknown consumer id the call itself must fail, so that the client counts a retry.
+    let rejection = wire.receive(1 << 40).await.expect_err("an unknown consumer id");
+    assert_eq!(rejection.code(), Code::Unavailable, "{rejection}");
+    // For an unknown producer id, UNAVAILABLE makes the client recreate its producer and continue.
+    let rejection = wire.send(message(TOPIC, 1 << 40, "late", b"m")).await.expect_err("unknown");
+    assert_eq!(rejection.code(), Code::Unavailable, "{rejection}");
     let id = wire.create_producer(TOPIC, "late", true).await;
     wire.send(message(TOPIC, id, "late", b"m")).await.expect("sent");
     assert_eq!(next(&mut stream).await.producer_name, "late");
-    // A topic that is gone, and one that came back under its name, which is another one.
+    // Ids become invalid when their topic is deleted, even if a topic of that name is recreated.
     let mut admin = Admin::connect(&broker).await;
     admin.delete_topic(TOPIC).await;
-    let refusal = wire.send(message(TOPIC, producer, "p", b"m")).await.expect_err("deleted");
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
-    let refusal = wire.receive(consumer).await.expect_err("deleted");
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    let rejection = wire.send(message(TOPIC, producer, "p", b"m")).await.expect_err("deleted");
+    assert_eq!(rejection.code(), Code::Unavailable, "{rejection}");
+    let rejection = wire.receive(consumer).await.expect_err("deleted");
+    assert_eq!(rejection.code(), Code::Unavailable, "{rejection}");
     admin.create_topic(TOPIC, true).await;
-    let refusal = wire.send(message(TOPIC, producer, "p", b"m")).await.expect_err("another one");
-    assert_eq!(refusal.code(), Code::Unavailable, "{refusal}");
+    let rejection = wire
+        .send(message(TOPIC, producer, "p", b"m"))
+        .await
+        .expect_err("the id belongs to the old topic");
+    assert_eq!(rejection.code(), Code::Unavailable, "{rejection}");
 }
 
 #[tokio::test]
-async fn row_12_streams_end_with_unavailable_when_the_topic_goes() {
+async fn streams_end_with_unavailable_when_the_topic_is_unloaded_or_deleted() {
     for reliable in [true, false] {
         let broker = Broker::start().await;
         let mut wire = Wire::connect(&broker).await;
@@ -264,15 +268,15 @@ async fn row_12_streams_end_with_unavailable_when_the_topic_goes() {
 }
 
 #[tokio::test]
-async fn row_12_streams_end_with_unavailable_when_the_broker_stops() {
+async fn streams_end_with_unavailable_when_the_broker_stops() {
     let (mut broker, mut wire, _, consumer) = set_up().await;
     let mut stream = wire.receive(consumer).await.expect("opened");
-    broker.ask_to_stop().await;
+    broker.send_sigterm().await;
     assert_eq!(end_of(&mut stream).await, Code::Unavailable);
-    assert!(broker.ended().await.success());
+    assert!(broker.wait_for_exit().await.success());
 }
 
-/// Opens a stream as the official clients do: again and again while it is UNAVAILABLE.
+/// Opens a receive stream and retries on UNAVAILABLE, as the upstream clients do.
 async fn reopened(wire: &mut Wire, id: u64) -> Streaming<StreamMessage> {
     for _ in 0..600 {
         match wire.receive(id).await {
@@ -285,30 +289,30 @@ async fn reopened(wire: &mut Wire, id: u64) -> Streaming<StreamMessage> {
 }
 
 #[tokio::test]
-async fn row_13_close_and_the_end_of_the_stream_come_together() {
+async fn the_health_check_returns_close_when_the_stream_ends() {
     let (broker, mut wire, producer, consumer) = set_up().await;
     let mut admin = Admin::connect(&broker).await;
     let mut stream = wire.receive(consumer).await.expect("opened");
     admin.connected(TOPIC, "s", &["c"]).await;
-    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("answered"), OK);
-    assert_eq!(wire.health(ClientType::Producer, producer).await.expect("answered"), OK);
+    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("a response"), OK);
+    assert_eq!(wire.health(ClientType::Producer, producer).await.expect("a response"), OK);
 
     admin.unload_topic(TOPIC).await;
     assert_eq!(end_of(&mut stream).await, Code::Unavailable);
-    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("answered"), CLOSE);
-    // What the client does then: subscribe again. The id is the same, so its old poll is no zombie.
+    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("a response"), CLOSE);
+    // The client then subscribes again. It gets the same id, so its old health check stays valid.
     assert_eq!(wire.subscribe(exclusive("c")).await.expect("subscribed"), consumer);
     let mut stream = reopened(&mut wire, consumer).await;
-    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("answered"), OK);
+    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("a response"), OK);
 
     admin.delete_topic(TOPIC).await;
     assert_eq!(end_of(&mut stream).await, Code::Unavailable);
-    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("answered"), CLOSE);
-    assert_eq!(wire.health(ClientType::Producer, producer).await.expect("answered"), CLOSE);
+    assert_eq!(wire.health(ClientType::Consumer, consumer).await.expect("a response"), CLOSE);
+    assert_eq!(wire.health(ClientType::Producer, producer).await.expect("a response"), CLOSE);
 }
 
 #[tokio::test]
-async fn row_14_an_old_consumer_id_is_valid_after_a_restart() {
+async fn an_old_consumer_id_is_valid_after_a_restart() {
     for kind in [SubscriptionType::Exclusive, SubscriptionType::KeyShared] {
         let mut broker = Broker::start().await;
         let mut wire = Wire::connect(&broker).await;
@@ -325,15 +329,15 @@ async fn row_14_an_old_consumer_id_is_valid_after_a_restart() {
         let again = next(&mut stream).await;
         assert_eq!(again.payload, "before");
         wire.ack(&again, "s").await.expect("acknowledged");
-        // Nor CreateProducer.
+        // Likewise, publish without calling CreateProducer again.
         wire.send(message(TOPIC, producer, "p", b"after")).await.expect("sent");
         assert_eq!(next(&mut stream).await.payload, "after");
-        assert_eq!(wire.health(ClientType::Consumer, id).await.expect("answered"), OK);
+        assert_eq!(wire.health(ClientType::Consumer, id).await.expect("a response"), OK);
     }
 }
 
 #[tokio::test]
-async fn row_15_ids_fit_into_a_positive_signed_number() {
+async fn ids_fit_into_a_positive_signed_number() {
     let broker = Broker::start().await;
     let mut wire = Wire::connect(&broker).await;
     for i in 0..20 {
@@ -348,11 +352,11 @@ async fn row_15_ids_fit_into_a_positive_signed_number() {
     }
 }
 
-/// As much as decisions allow on topics that official clients can reach: 4 MiB less 64 KiB.
+/// Maximum message size on topics that upstream clients can reach: 4 MiB minus 64 KiB.
 const MESSAGE_LEN_MAX: usize = (4 << 20) - (64 << 10);
 
 #[tokio::test]
-async fn row_16_what_is_accepted_can_be_delivered() {
+async fn the_largest_accepted_message_can_be_delivered() {
     for reliable in [true, false] {
         let broker = Broker::start().await;
         let mut wire = Wire::connect(&broker).await;
@@ -369,17 +373,17 @@ async fn row_16_what_is_accepted_can_be_delivered() {
 }
 
 #[tokio::test]
-async fn row_17_every_unary_call_is_answered() {
+async fn every_unary_rpc_handles_an_empty_request() {
     let (_broker, wire, ..) = set_up().await;
-    macro_rules! answered {
+    macro_rules! assert_responds {
         ($client:path, $($method:ident: $request:expr),+ $(,)?) => {{
             $(
                 let mut client = <$client>::new(wire.channel.clone());
                 let what = stringify!($method);
-                // Whatever the answer is: an empty request must not hang, and not look like a bug.
+                // An empty request may fail, but must not hang or cause an internal error.
                 if let Err(status) = crate::clients::within(what, client.$method($request)).await {
-                    let ours = matches!(status.code(), Code::Internal | Code::Unknown);
-                    assert!(!ours, "{what}: {status}");
+                    let is_internal = matches!(status.code(), Code::Internal | Code::Unknown);
+                    assert!(!is_internal, "{what}: {status}");
                 }
             )+
         }};
@@ -392,22 +396,22 @@ async fn row_17_every_unary_call_is_answered() {
     use producer_service_client::ProducerServiceClient;
     use storage_service_client::StorageServiceClient;
     type Channel = tonic::transport::Channel;
-    answered!(ProducerServiceClient<Channel>,
+    assert_responds!(ProducerServiceClient<Channel>,
         create_producer: ProducerRequest::default(),
         send_message: StreamMessage::default());
-    answered!(ConsumerServiceClient<Channel>,
+    assert_responds!(ConsumerServiceClient<Channel>,
         subscribe: ConsumerRequest::default(),
         receive_messages: ReceiveRequest::default(),
         ack: AckRequest::default(),
         nack: NackRequest::default());
-    answered!(DiscoveryClient<Channel>,
+    assert_responds!(DiscoveryClient<Channel>,
         topic_lookup: TopicLookupRequest::default(),
         topic_partitions: TopicLookupRequest::default());
-    answered!(HealthCheckClient<Channel>,
+    assert_responds!(HealthCheckClient<Channel>,
         health_check: HealthCheckRequest::default());
-    answered!(StorageServiceClient<Channel>,
+    assert_responds!(StorageServiceClient<Channel>,
         list_segment_descriptors: ListSegmentDescriptorsRequest::default());
-    answered!(SchemaRegistryClient<Channel>,
+    assert_responds!(SchemaRegistryClient<Channel>,
         register_schema: RegisterSchemaRequest::default(),
         get_schema: GetSchemaRequest::default(),
         get_latest_schema: GetLatestSchemaRequest::default(),
@@ -418,7 +422,7 @@ async fn row_17_every_unary_call_is_answered() {
 }
 
 #[tokio::test]
-async fn row_19_many_streams_on_one_connection() {
+async fn many_streams_on_one_connection() {
     const SUBSCRIPTIONS: usize = 10;
     const CONSUMERS: usize = 50;
     let broker = Broker::start().await;
@@ -440,7 +444,7 @@ async fn row_19_many_streams_on_one_connection() {
             consumers.filter(|c| c.connected).count() == SUBSCRIPTIONS * CONSUMERS
         })
         .await;
-    // One message for each consumer of each subscription: they take turns, so each gets one.
+    // Delivery is round robin, so each consumer of each subscription receives exactly one message.
     for _ in 0..CONSUMERS {
         wire.send(message(TOPIC, producer, "p", b"m")).await.expect("sent");
     }
@@ -451,32 +455,32 @@ async fn row_19_many_streams_on_one_connection() {
 }
 
 #[tokio::test]
-async fn row_21_a_rejected_publish_is_an_invalid_argument() {
+async fn a_rejected_publish_is_an_invalid_argument() {
     for reliable in [true, false] {
         let broker = Broker::start().await;
         let mut wire = Wire::connect(&broker).await;
         let producer = wire.create_producer(TOPIC, "p", reliable).await;
         for len in [MESSAGE_LEN_MAX + 1, (4 << 20) - 1_000, (4 << 20) + 1, 6 << 20] {
             let oversize = message(TOPIC, producer, "p", &vec![b'x'; len]);
-            let refusal = wire.send(oversize).await.expect_err("too large");
-            assert_eq!(refusal.code(), Code::InvalidArgument, "{len} bytes: {refusal}");
-            let text = refusal.message();
+            let rejection = wire.send(oversize).await.expect_err("too large");
+            assert_eq!(rejection.code(), Code::InvalidArgument, "{len} bytes: {rejection}");
+            let text = rejection.message();
             assert!(text.contains(&MESSAGE_LEN_MAX.to_string()), "names the limit: {text}");
         }
-        // It harmed nothing.
+        // The producer still works after the rejections.
         wire.send(message(TOPIC, producer, "p", b"small")).await.expect("sent");
     }
 }
 
 #[tokio::test]
-async fn row_23_another_delivery_strategy_is_no_error_and_changes_nothing() {
+async fn a_mismatched_delivery_strategy_is_accepted_and_ignored() {
     let (broker, mut wire, _, consumer) = set_up().await;
     let plain = wire.create_producer(TOPIC, "unaware", false).await;
     let mut stream = wire.receive(consumer).await.expect("opened");
     wire.send(message(TOPIC, plain, "unaware", b"kept")).await.expect("sent");
     next(&mut stream).await;
     drop(stream);
-    // The topic is Reliable still: unacknowledged comes again.
+    // The topic is still Reliable, so the unacked message is redelivered.
     let mut stream = wire.receive(consumer).await.expect("opened");
     assert_eq!(next(&mut stream).await.payload, "kept");
     assert_eq!(Admin::connect(&broker).await.describe(TOPIC).await.delivery, "Reliable");

@@ -1,4 +1,4 @@
-//! What every test does with the official client, in few words.
+//! Test helpers for the producers and consumers of the upstream client.
 
 use danube_client::{Consumer, ConsumerOptions, DanubeClient, Producer, ProducerOptions, SubType};
 use danube_core::message::StreamMessage;
@@ -7,34 +7,35 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Nothing a test waits for takes this long unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long a test watches that something does not come. Too short a time can only hide a fault.
-const WATCH: Duration = Duration::from_millis(300);
+/// Timeout for anything that a test waits for. It expires only if something hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait when asserting that no message arrives. A value that is too short can miss a
+/// bug, but cannot cause a spurious failure.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 
 /// Awaits `future`; panics when it hangs.
 #[track_caller]
 pub fn within<F: Future>(what: &str, future: F) -> impl Future<Output = F::Output> {
     let caller = std::panic::Location::caller();
     async move {
-        match tokio::time::timeout(PATIENCE, future).await {
+        match tokio::time::timeout(TIMEOUT, future).await {
             Ok(output) => output,
-            Err(_) => panic!("{caller}: waited {PATIENCE:?} in vain for {what}"),
+            Err(_) => panic!("{caller}: timed out after {TIMEOUT:?} waiting for {what}"),
         }
     }
 }
 
-/// A producer of a `Reliable` topic.
+/// Creates a producer for a `Reliable` topic.
 pub async fn reliable_producer(client: &DanubeClient, topic: &str, name: &str) -> Producer {
     producer(client, topic, name, true, None).await
 }
 
-/// A producer of a `NonReliable` topic.
+/// Creates a producer for a `NonReliable` topic.
 pub async fn plain_producer(client: &DanubeClient, topic: &str, name: &str) -> Producer {
     producer(client, topic, name, false, None).await
 }
 
-/// A producer, created.
+/// Creates a producer, and with it the topic if that does not exist.
 pub async fn producer(
     client: &DanubeClient,
     topic: &str,
@@ -43,7 +44,7 @@ pub async fn producer(
     partitions: Option<usize>,
 ) -> Producer {
     let mut builder = client.new_producer().with_topic(topic).with_name(name);
-    // More patience than the default, so that a restart on a busy machine fits in.
+    // Allow more retries than the default, to cover a broker restart on a busy machine.
     builder = builder.with_options(ProducerOptions::new(200, 50, 200));
     if reliable {
         builder = builder.with_reliable_dispatch();
@@ -51,7 +52,7 @@ pub async fn producer(
     if let Some(partitions) = partitions {
         builder = builder.with_partitions(partitions);
     }
-    let mut producer = builder.build().expect("all that is required is set");
+    let mut producer = builder.build().expect("all required options are set");
     within("the producer", producer.create()).await.expect("the producer is created");
     producer
 }
@@ -74,25 +75,24 @@ pub async fn send_keyed(producer: &Producer, payload: &[u8], key: &str) {
     within("an acknowledgement", sending).await.expect("sent");
 }
 
-/// Attributes from pairs.
 pub fn attributes<const N: usize>(pairs: [(&str, &str); N]) -> HashMap<String, String> {
     pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-/// `prefix-0`, `prefix-1`, and so on.
+/// Returns `count` strings: `prefix-0`, `prefix-1`, and so on.
 pub fn numbered(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|i| format!("{prefix}-{i}")).collect()
 }
 
-/// A consumer that subscribed and whose stream is being opened.
+/// A subscribed consumer and the messages it receives. Its stream may still be opening.
 pub struct Inbox {
-    /// The official consumer.
+    /// The upstream client's consumer.
     pub consumer: Consumer,
     messages: mpsc::Receiver<StreamMessage>,
 }
 
-/// Which consumer an [`Inbox`] is.
-pub struct Who<'a> {
+/// The settings from which to build a consumer or open an [`Inbox`].
+pub struct ConsumerSpec<'a> {
     pub topic: &'a str,
     pub subscription: &'a str,
     pub kind: SubType,
@@ -100,18 +100,21 @@ pub struct Who<'a> {
     pub key_filters: &'a [&'a str],
 }
 
-impl<'a> Who<'a> {
-    /// The consumer `name` of a subscription.
-    pub fn new(topic: &'a str, subscription: &'a str, kind: SubType, name: &'a str) -> Who<'a> {
-        Who { topic, subscription, kind, name, key_filters: &[] }
+impl<'a> ConsumerSpec<'a> {
+    pub fn new(
+        topic: &'a str,
+        subscription: &'a str,
+        kind: SubType,
+        name: &'a str,
+    ) -> ConsumerSpec<'a> {
+        ConsumerSpec { topic, subscription, kind, name, key_filters: &[] }
     }
 
-    /// With key filters.
-    pub fn filtered(self, key_filters: &'a [&'a str]) -> Who<'a> {
-        Who { key_filters, ..self }
+    pub fn filtered(self, key_filters: &'a [&'a str]) -> ConsumerSpec<'a> {
+        ConsumerSpec { key_filters, ..self }
     }
 
-    /// The official consumer, not yet subscribed.
+    /// Builds the upstream consumer without subscribing it.
     pub fn build(&self, client: &DanubeClient) -> Consumer {
         client
             .new_consumer()
@@ -122,7 +125,7 @@ impl<'a> Who<'a> {
             .with_key_filters(self.key_filters.iter().map(|f| (*f).to_owned()).collect())
             .with_options(ConsumerOptions::new(200, 50, 200))
             .build()
-            .expect("all that is required is set")
+            .expect("all required options are set")
     }
 
     /// Subscribes and starts to receive.
@@ -135,31 +138,31 @@ impl<'a> Who<'a> {
 }
 
 impl Inbox {
-    /// The next message, not acknowledged.
+    /// Receives the next message without acking it.
     #[track_caller]
     pub fn next(&mut self) -> impl Future<Output = StreamMessage> + '_ {
         let waiting = within("a message", self.messages.recv());
         async move { waiting.await.expect("the client still receives") }
     }
 
-    /// The next message, not acknowledged; `None` when the client gave up receiving.
+    /// Receives the next message without acking it. Returns `None` if the client stopped receiving.
     pub async fn next_or_end(&mut self) -> Option<StreamMessage> {
         within("a message", self.messages.recv()).await
     }
 
-    /// Whether the client gave up receiving, and everything it had received was taken.
-    pub fn gave_up(&self) -> bool {
+    /// Returns whether the client has stopped receiving and its buffer is empty.
+    pub fn is_finished(&self) -> bool {
         self.messages.is_closed() && self.messages.is_empty()
     }
 
-    /// The next message, acknowledged.
+    /// Receives and acks the next message.
     pub async fn take(&mut self) -> StreamMessage {
         let message = self.next().await;
         self.ack(&message).await;
         message
     }
 
-    /// The next `count` messages, each acknowledged as it comes.
+    /// Receives `count` messages and acks each one as it arrives.
     pub async fn take_many(&mut self, count: usize) -> Vec<StreamMessage> {
         let mut messages = Vec::with_capacity(count);
         while messages.len() < count {
@@ -168,49 +171,48 @@ impl Inbox {
         messages
     }
 
-    /// What came already and was not looked at.
+    /// Returns the messages that are already buffered, without waiting or acking.
     pub fn pending(&mut self) -> Vec<StreamMessage> {
         std::iter::from_fn(|| self.messages.try_recv().ok()).collect()
     }
 
-    /// Watches that nothing comes.
-    pub async fn stays_empty(&mut self) {
-        if let Ok(Some(message)) = tokio::time::timeout(WATCH, self.messages.recv()).await {
-            panic!("came and should not have: {:?} {}", message.msg_id, text(&message));
+    /// Asserts that no message arrives within [`QUIET_PERIOD`].
+    pub async fn assert_no_message(&mut self) {
+        if let Ok(Some(message)) = tokio::time::timeout(QUIET_PERIOD, self.messages.recv()).await {
+            panic!("unexpected message: {:?} {}", message.msg_id, text(&message));
         }
     }
 
     pub async fn ack(&mut self, message: &StreamMessage) {
-        within("the answer to an ack", self.consumer.ack(message)).await.expect("acknowledged");
+        within("the ack response", self.consumer.ack(message)).await.expect("acknowledged");
     }
 
     pub async fn nack(&mut self, message: &StreamMessage, reason: Option<&str>) {
         let nack = self.consumer.nack(message, None, reason.map(str::to_owned));
-        within("the answer to a nack", nack).await.expect("nacked");
+        within("the nack response", nack).await.expect("nacked");
     }
 
-    /// Closes the stream as an application does that ends.
+    /// Closes the consumer, as an application does at shutdown.
     pub async fn close(mut self) {
         within("the close", self.consumer.close()).await;
     }
 }
 
-/// A message's payload as text.
+/// Returns a message's payload as text.
 pub fn text(message: &StreamMessage) -> String {
     String::from_utf8_lossy(&message.payload).into_owned()
 }
 
-/// The payloads of messages as text.
+/// Returns the payloads of messages as text.
 pub fn texts<'a>(messages: impl IntoIterator<Item = &'a StreamMessage>) -> Vec<String> {
     messages.into_iter().map(text).collect()
 }
 
-/// The payloads of messages as text, sorted.
+/// Returns the payloads of messages as text, sorted.
 pub fn sorted_texts<'a>(messages: impl IntoIterator<Item = &'a StreamMessage>) -> Vec<String> {
     sorted(texts(messages))
 }
 
-/// Sorted.
 pub fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
     items.sort();
     items

@@ -1,4 +1,4 @@
-//! Three brokers, and a client that knows the one without topics.
+//! Failover in a three-broker cluster, seen by a client that knows only the broker without topics.
 
 use crate::broker::{Broker, own_loopback_address};
 use crate::clients::*;
@@ -7,33 +7,33 @@ use std::collections::BTreeSet;
 
 const TOPIC: &str = "/default/jobs";
 
-async fn number(broker: &Broker) -> String {
+async fn broker_id(broker: &Broker) -> String {
     let listed = broker.ctl("brokers list").await;
     let line = listed.lines().find(|line| line.contains(broker.url()));
-    line.and_then(|line| line.split(' ').next()).expect("it is listed").to_owned()
+    line.and_then(|line| line.split(' ').next()).expect("the broker is listed").to_owned()
 }
 
-/// `KILLS=50` for as many as the design asks for.
+/// Kills the topic's owner four times. Set `KILLS=50` for a longer run.
 #[tokio::test]
-async fn owners_are_killed_one_after_the_other_and_no_call_fails() {
+async fn no_call_fails_while_owners_are_killed_in_turn() {
     let seeds = [7650, 7651, 7652].map(|port| format!("{}:{port}", own_loopback_address()));
     let start = async |at: usize| {
         Broker::start_with(&["--raft-addr", &seeds[at], "--seed-nodes", &seeds.join(",")]).await
     };
     let (gateway, mut one, mut other) = tokio::join!(start(0), start(1), start(2));
     let shared = gateway.file("../shared");
-    std::fs::create_dir(&shared).expect("made");
-    let shared = shared.canonicalize().expect("there");
-    gateway.ctl(&format!("brokers unload --broker-id {}", number(&gateway).await)).await;
+    std::fs::create_dir(&shared).expect("created");
+    let shared = shared.canonicalize().expect("the directory exists");
+    gateway.ctl(&format!("brokers unload --broker-id {}", broker_id(&gateway).await)).await;
     gateway.ctl(&format!("cluster storage shared-fs --root {}", shared.display())).await;
     gateway.ctl(&format!("topics create {TOPIC} --intent task_queue --persistence tier")).await;
 
-    // With the client's own patience, and no more.
+    // The producer uses the upstream client's default retry settings.
     let client = gateway.client().await;
     let mut producer =
-        client.new_producer().with_topic(TOPIC).with_name("p").build().expect("complete");
+        client.new_producer().with_topic(TOPIC).with_name("p").build().expect("valid options");
     within("the producer", producer.create()).await.expect("created");
-    let mut inbox = Who::new(TOPIC, "s", SubType::Shared, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Shared, "c").open(&client).await;
     let mut exchange = async |prefix: String| {
         let mut missing = BTreeSet::from_iter(numbered(&prefix, 5));
         send_all(&producer, &missing).await;
@@ -44,7 +44,7 @@ async fn owners_are_killed_one_after_the_other_and_no_call_fails() {
     exchange("first".to_owned()).await;
     for kill in 0..std::env::var("KILLS").map_or(4, |kills| kills.parse().expect("a number")) {
         let is_first =
-            gateway.ctl(&format!("topics describe {TOPIC}")).await.contains(&number(&one).await);
+            gateway.ctl(&format!("topics describe {TOPIC}")).await.contains(&broker_id(&one).await);
         let owner = if is_first { &mut one } else { &mut other };
         tokio::join!(exchange(format!("during {kill}")), owner.kill());
         exchange(format!("after {kill}")).await;

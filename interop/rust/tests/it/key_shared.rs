@@ -1,4 +1,4 @@
-//! KeyShared: a key's messages go to one consumer at a time, in order, one at a time.
+//! KeyShared subscriptions deliver each key's messages to one consumer, in order and one at a time.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const TOPIC: &str = "/default/keyed";
 const SUB: &str = "by-key";
 
-fn who<'a>(name: &'a str) -> Who<'a> {
-    Who::new(TOPIC, SUB, SubType::KeyShared, name)
+fn spec<'a>(name: &'a str) -> ConsumerSpec<'a> {
+    ConsumerSpec::new(TOPIC, SUB, SubType::KeyShared, name)
 }
 
-/// Sends `rounds` messages for each key, `key/round`, all keys of a round before the next round.
+/// Sends one message per key in each round, with the payload `key/round`.
 async fn send_rounds(producer: &Producer, keys: &[String], rounds: std::ops::Range<usize>) {
     for round in rounds {
         for key in keys {
@@ -24,7 +24,7 @@ async fn send_rounds(producer: &Producer, keys: &[String], rounds: std::ops::Ran
     }
 }
 
-/// All that `send_rounds` sends.
+/// Returns the payloads that `send_rounds` sends for the same arguments.
 fn rounds(keys: &[String], rounds: std::ops::Range<usize>) -> Vec<String> {
     rounds.flat_map(|round| keys.iter().map(move |key| format!("{key}/{round}"))).collect()
 }
@@ -33,7 +33,7 @@ fn keys_of<'a>(messages: impl IntoIterator<Item = &'a StreamMessage>) -> BTreeSe
     messages.into_iter().map(|m| m.routing_key.clone().expect("sent with a key")).collect()
 }
 
-/// Takes messages of several inboxes as they come, acknowledging each, until there are `count`.
+/// Receives and acks messages from all `inboxes` until there are `count`. Returns them per inbox.
 async fn take_from(inboxes: &mut [Inbox], count: usize) -> Vec<Vec<StreamMessage>> {
     let mut taken: Vec<Vec<StreamMessage>> = inboxes.iter().map(|_| Vec::new()).collect();
     let collecting = async {
@@ -55,16 +55,20 @@ async fn take_from(inboxes: &mut [Inbox], count: usize) -> Vec<Vec<StreamMessage
     taken
 }
 
-/// Every key is at one consumer, and its messages are in order there.
+/// Asserts that each key was delivered to a single consumer, and in order.
 fn assert_affinity(taken: &[Vec<StreamMessage>]) {
     let mut holder: BTreeMap<(String, String), usize> = BTreeMap::new();
-    for (who, messages) in taken.iter().enumerate() {
+    for (index, messages) in taken.iter().enumerate() {
         for message in messages {
             let key = (
                 message.msg_id.topic_name.clone(),
                 message.routing_key.clone().unwrap_or_default(),
             );
-            assert_eq!(*holder.entry(key.clone()).or_insert(who), who, "{key:?} at two consumers");
+            assert_eq!(
+                *holder.entry(key.clone()).or_insert(index),
+                index,
+                "{key:?} at two consumers"
+            );
         }
         for key in keys_of(messages) {
             let of_key: Vec<_> =
@@ -80,7 +84,7 @@ async fn single_consumer(reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, None).await;
-    let mut inbox = who("c").open(&client).await;
+    let mut inbox = spec("c").open(&client).await;
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["c"]).await;
     let keys = numbered("key", 5);
     send_rounds(&producer, &keys, 0..4).await;
@@ -101,7 +105,7 @@ async fn affinity(reliable: bool, partitions: Option<usize>) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, partitions).await;
-    let mut inboxes = [who("a").open(&client).await, who("b").open(&broker.client().await).await];
+    let mut inboxes = [spec("a").open(&client).await, spec("b").open(&broker.client().await).await];
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["a", "b"]).await;
     let keys = numbered("key", 20);
     send_rounds(&producer, &keys, 0..3).await;
@@ -136,7 +140,7 @@ async fn key_shared_partitioned_single_consumer() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", false, Some(3)).await;
-    let mut inbox = who("c").open(&client).await;
+    let mut inbox = spec("c").open(&client).await;
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["c"]).await;
     let keys = numbered("key", 10);
     send_rounds(&producer, &keys, 0..3).await;
@@ -151,7 +155,7 @@ async fn key_shared_reliable_out_of_order_ack() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = who("c").open(&client).await;
+    let mut inbox = spec("c").open(&client).await;
     let keys = numbered("key", 10);
     send_rounds(&producer, &keys, 0..2).await;
     let mut first = Vec::new();
@@ -159,7 +163,7 @@ async fn key_shared_reliable_out_of_order_ack() {
         first.push(inbox.next().await);
     }
     assert_eq!(sorted_texts(&first), sorted(rounds(&keys, 0..1)), "one of each key at a time");
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
     for message in first.iter().rev() {
         inbox.ack(message).await;
     }
@@ -170,16 +174,16 @@ async fn disjoint_filters(reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, None).await;
-    let mut eu = who("eu").filtered(&["eu-*"]).open(&client).await;
-    let mut us = who("us").filtered(&["us-?"]).open(&broker.client().await).await;
+    let mut eu = spec("eu").filtered(&["eu-*"]).open(&client).await;
+    let mut us = spec("us").filtered(&["us-?"]).open(&broker.client().await).await;
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["eu", "us"]).await;
     for key in ["eu-west", "us-1", "eu-east", "us-2", "eu-", "us-3"] {
         send_keyed(&producer, key.as_bytes(), key).await;
     }
     assert_eq!(sorted_texts(&eu.take_many(3).await), ["eu-", "eu-east", "eu-west"]);
     assert_eq!(sorted_texts(&us.take_many(3).await), ["us-1", "us-2", "us-3"]);
-    eu.stays_empty().await;
-    us.stays_empty().await;
+    eu.assert_no_message().await;
+    us.assert_no_message().await;
 }
 
 #[tokio::test]
@@ -197,8 +201,8 @@ async fn key_shared_filter_mixed_with_unfiltered() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut vip = who("vip").filtered(&["vip-*"]).open(&client).await;
-    let mut rest = who("rest").open(&broker.client().await).await;
+    let mut vip = spec("vip").filtered(&["vip-*"]).open(&client).await;
+    let mut rest = spec("rest").open(&broker.client().await).await;
     Admin::connect(&broker).await.connected(TOPIC, SUB, &["rest", "vip"]).await;
     let (vips, others) = (numbered("vip", 8), numbered("std", 8));
     for key in vips.iter().chain(&others) {
@@ -214,20 +218,20 @@ async fn key_shared_filter_multiple_patterns() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = who("c").filtered(&["order-*", "refund-??", "*-urgent"]).open(&client).await;
+    let mut inbox = spec("c").filtered(&["order-*", "refund-??", "*-urgent"]).open(&client).await;
     let mut admin = Admin::connect(&broker).await;
     admin.connected(TOPIC, SUB, &["c"]).await;
     for key in ["order-1", "refund-12", "refund-123", "mail-urgent", "other"] {
         send_keyed(&producer, key.as_bytes(), key).await;
     }
     assert_eq!(sorted_texts(&inbox.take_many(3).await), ["mail-urgent", "order-1", "refund-12"]);
-    // What nobody wants is skipped, counted, and does not stand in the way.
+    // Messages that match no filter are skipped and counted, and do not block the subscription.
     admin
-        .until(TOPIC, "all are finished", |d| {
+        .until(TOPIC, "the backlog is empty", |d| {
             d.subscriptions.iter().any(|s| s.backlog == 0 && s.unmatched == 2)
         })
         .await;
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
 }
 
 #[tokio::test]
@@ -236,12 +240,12 @@ async fn key_shared_consumer_churn_join() {
     let client = broker.client().await;
     let mut admin = Admin::connect(&broker).await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inboxes = vec![who("a").open(&client).await, who("b").open(&client).await];
+    let mut inboxes = vec![spec("a").open(&client).await, spec("b").open(&client).await];
     admin.connected(TOPIC, SUB, &["a", "b"]).await;
     let keys = numbered("key", 20);
     send_rounds(&producer, &keys, 0..2).await;
     let before = take_from(&mut inboxes, 40).await;
-    inboxes.push(who("c").open(&client).await);
+    inboxes.push(spec("c").open(&client).await);
     admin.connected(TOPIC, SUB, &["a", "b", "c"]).await;
     send_rounds(&producer, &keys, 2..4).await;
     let after = take_from(&mut inboxes, 40).await;
@@ -259,7 +263,7 @@ async fn key_shared_reliable_inactive_consumer_eviction() {
     let mut admin = Admin::connect(&broker).await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let mut inboxes =
-        vec![who("a").open(&client).await, who("b").open(&broker.client().await).await];
+        vec![spec("a").open(&client).await, spec("b").open(&broker.client().await).await];
     admin.connected(TOPIC, SUB, &["a", "b"]).await;
     let keys = numbered("key", 20);
     send_rounds(&producer, &keys, 0..1).await;
@@ -269,7 +273,11 @@ async fn key_shared_reliable_inactive_consumer_eviction() {
     let taken = take_from(&mut inboxes, 40).await;
     assert!(keys_of(&taken[0]).contains(held.routing_key.as_deref().expect("sent with a key")));
     assert_affinity(&taken);
-    assert_eq!(sorted_texts(&taken[0]), sorted(rounds(&keys, 0..2)), "what it held comes again");
+    assert_eq!(
+        sorted_texts(&taken[0]),
+        sorted(rounds(&keys, 0..2)),
+        "unacked messages are redelivered"
+    );
 }
 
 #[tokio::test]
@@ -279,7 +287,7 @@ async fn key_shared_reliable_nack_redelivers_same_message() {
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let policy = quick_policy(5, SubscriptionPoisonPolicy::Block, None);
     Admin::connect(&broker).await.set_failure_policy(TOPIC, SUB, policy).await;
-    let mut inbox = who("c").open(&client).await;
+    let mut inbox = spec("c").open(&client).await;
     send_keyed(&producer, b"first", "k").await;
     send_keyed(&producer, b"second", "k").await;
     let first = inbox.next().await;
@@ -289,11 +297,11 @@ async fn key_shared_reliable_nack_redelivers_same_message() {
         (text(&again), again.msg_id.topic_offset),
         (text(&first), first.msg_id.topic_offset)
     );
-    assert_eq!(text(&inbox.take().await), "second", "only then the key goes on");
+    assert_eq!(text(&inbox.take().await), "second", "the key's next message follows the ack");
 }
 
-/// A subscription with one re-delivery allowed, and on it a poison message of key `bad`, nacked
-/// twice, with another message of that key behind it.
+/// Sets up a subscription that allows one redelivery, and nacks a message with key `bad` twice.
+/// A second message with the same key is queued behind it.
 async fn poisoned(
     broker: &Broker,
     policy: SubscriptionPoisonPolicy,
@@ -309,7 +317,7 @@ async fn poisoned(
         admin.create_topic(topic, true).await;
     }
     admin.set_failure_policy(TOPIC, SUB, quick_policy(1, policy, dead_letters)).await;
-    let mut inbox = who("c").open(&client).await;
+    let mut inbox = spec("c").open(&client).await;
     send_keyed(&producer, b"poison", "bad").await;
     send_keyed(&producer, b"behind", "bad").await;
     let first = inbox.next().await;
@@ -335,7 +343,7 @@ async fn key_shared_reliable_block_poison_stalls_only_affected_key() {
         send_keyed(&producer, key.as_bytes(), key).await;
     }
     assert_eq!(sorted_texts(&inbox.take_many(2).await), ["better", "good"]);
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
     inbox.ack(&poison).await;
     assert_eq!(text(&inbox.take().await), "behind", "an ack frees the key");
 }
@@ -347,10 +355,10 @@ async fn key_shared_reliable_deadletter_routes_to_dlq_and_frees_key() {
     let (_producer, mut inbox, poison) =
         poisoned(&broker, SubscriptionPoisonPolicy::DeadLetter).await;
     assert_eq!(text(&inbox.take().await), "behind");
-    // It was there before this consumer was: a new subscription starts at the latest message, so
-    // look from the other side, through a second poison message.
+    // A new subscription starts at the latest offset and would miss the first dead letter, so
+    // subscribe now and inspect the dead letter of a second poison message.
     let failed = "/default/keyed-failed";
-    let mut dead = Who::new(failed, "watch", SubType::Exclusive, "w").open(&client).await;
+    let mut dead = ConsumerSpec::new(failed, "watch", SubType::Exclusive, "w").open(&client).await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
     send_keyed(&producer, b"more poison", "bad").await;
     for _ in 0..2 {

@@ -1,8 +1,8 @@
-//! The published official Rust client, and its generated stubs, against a broker of ours.
+//! Tests the broker with the published upstream Rust client and its generated gRPC stubs.
 //!
-//! `broker` starts the binary that `DANUBE_BIN` names; `clients` shortens what every test does;
-//! the other files hold one theme each, and `checklist` holds what clients rely on without any
-//! document saying so. Law: each test has a broker of its own, and waits for events, not for time.
+//! `broker` starts the binary named by `DANUBE_BIN`, and `clients` and `wire` hold helpers.
+//! `checklist` covers undocumented behaviour that clients rely on. Each test starts its own broker
+//! and waits for events instead of sleeping.
 
 mod active_consumer;
 mod basic;

@@ -1,4 +1,4 @@
-//! Topics in partitions: the client routes, and each partition is a topic to the broker.
+//! Partitioned topics. The client routes messages, and the broker treats each partition as a topic.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -21,7 +21,7 @@ async fn all_partitions_arrive(kind: SubType, reliable: bool) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", reliable, Some(3)).await;
-    let mut inbox = Who::new(TOPIC, "s", kind, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", kind, "c").open(&client).await;
     Admin::connect(&broker).await.connected(TOPIC, "s", &["c"]).await;
     let payloads = numbered("m", 30);
     send_all(&producer, &payloads).await;
@@ -30,7 +30,7 @@ async fn all_partitions_arrive(kind: SubType, reliable: bool) {
     assert_eq!(topics_of(&messages), partition_names(3));
     for topic in partition_names(3) {
         let of_one: Vec<_> = messages.iter().filter(|m| m.msg_id.topic_name == topic).collect();
-        assert_eq!(of_one.len(), 10, "the client deals them out in turn");
+        assert_eq!(of_one.len(), 10, "the client distributes messages round robin");
         assert!(of_one.is_sorted_by_key(|m| m.msg_id.topic_offset), "{topic} in order");
     }
 }
@@ -62,14 +62,15 @@ async fn partitioned_queue_shared_distribution_and_partition_coverage() {
     let producer = producer(&client, TOPIC, "p", false, Some(3)).await;
     let mut inboxes = Vec::new();
     for name in ["c0", "c1", "c2"] {
-        // Connections of their own, as three processes have.
-        inboxes
-            .push(Who::new(TOPIC, "s", SubType::Shared, name).open(&broker.client().await).await);
+        // Give each consumer its own connection, as separate processes would have.
+        inboxes.push(
+            ConsumerSpec::new(TOPIC, "s", SubType::Shared, name).open(&broker.client().await).await,
+        );
     }
     Admin::connect(&broker).await.connected(TOPIC, "s", &["c0", "c1", "c2"]).await;
     let payloads = numbered("m", 60);
     send_all(&producer, &payloads).await;
-    // 20 messages a partition among three: 6 or 7 each, so 18 to 21 over all of them.
+    // Each partition splits 20 messages among three consumers, so each gets 18 to 21 in total.
     let mut all = Vec::new();
     for inbox in &mut inboxes {
         let messages = inbox.take_many(18).await;
@@ -96,7 +97,9 @@ async fn partitioned_pubsub_fanout_exclusive_full_receipt() {
     let mut admin = Admin::connect(&broker).await;
     let mut inboxes = Vec::new();
     for subscription in ["s0", "s1", "s2"] {
-        inboxes.push(Who::new(TOPIC, subscription, SubType::Exclusive, "c").open(&client).await);
+        inboxes.push(
+            ConsumerSpec::new(TOPIC, subscription, SubType::Exclusive, "c").open(&client).await,
+        );
         admin.connected(TOPIC, subscription, &["c"]).await;
     }
     let payloads = numbered("m", 45);
@@ -107,12 +110,12 @@ async fn partitioned_pubsub_fanout_exclusive_full_receipt() {
 }
 
 #[tokio::test]
-async fn partitions_made_by_an_administrator_are_found_by_clients() {
+async fn partitions_created_by_an_administrator_are_found_by_clients() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     Admin::connect(&broker).await.create_partitioned(TOPIC, 12, true).await;
     let producer = producer(&client, TOPIC, "p", true, Some(12)).await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     send_all(&producer, numbered("m", 24)).await;
     assert_eq!(topics_of(&inbox.take_many(24).await), partition_names(12));
 }
@@ -122,7 +125,7 @@ async fn a_key_always_goes_to_the_same_partition() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = producer(&client, TOPIC, "p", true, Some(4)).await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     let keys = numbered("key", 8);
     for round in 0..4 {
         for key in &keys {
@@ -148,10 +151,11 @@ async fn partitioning_validation() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let plain = reliable_producer(&client, "/default/plain", "p").await;
-    let mut inbox = Who::new("/default/plain", "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox =
+        ConsumerSpec::new("/default/plain", "s", SubType::Exclusive, "c").open(&client).await;
     send(&plain, b"m").await;
     assert_eq!(inbox.take().await.msg_id.topic_name, "/default/plain");
-    // A dead-letter topic of the same beginning is no partition of it.
+    // A topic named `-part-` with a non-numeric suffix is not a partition.
     let other = reliable_producer(&client, "/default/plain-part-x", "p").await;
     send(&other, b"elsewhere").await;
     send(&plain, b"n").await;

@@ -1,4 +1,4 @@
-//! A message that fails too often: held, dropped, or moved to a dead-letter topic.
+//! Poison policies: a message that exhausts its redeliveries is blocked, dropped or dead-lettered.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -11,7 +11,7 @@ const TOPIC: &str = "/default/poison";
 const SUB: &str = "s";
 const FAILED: &str = "/default/poison-failed";
 
-/// A producer and an Exclusive consumer under a policy with two re-deliveries.
+/// Creates a producer and an Exclusive consumer under a failure policy with two redeliveries.
 async fn set_up(
     broker: &Broker,
     policy: SubscriptionPoisonPolicy,
@@ -21,10 +21,10 @@ async fn set_up(
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let mut admin = Admin::connect(broker).await;
     admin.set_failure_policy(TOPIC, SUB, quick_policy(2, policy, dead_letters)).await;
-    (producer, Who::new(TOPIC, SUB, SubType::Exclusive, "c").open(&client).await)
+    (producer, ConsumerSpec::new(TOPIC, SUB, SubType::Exclusive, "c").open(&client).await)
 }
 
-/// Nacks the next message and its two re-deliveries; the last one.
+/// Nacks the next message and its two redeliveries. Returns the last delivery.
 async fn exhaust(inbox: &mut Inbox) -> StreamMessage {
     let first = inbox.next().await;
     inbox.nack(&first, Some("try 1")).await;
@@ -44,13 +44,18 @@ async fn reliable_retry_exhausted_block_prevents_progress() {
     let mut admin = Admin::connect(&broker).await;
     send(&producer, b"poison").await;
     let poison = exhaust(&mut inbox).await;
-    admin.until(TOPIC, "it is blocked", |d| d.subscriptions[0].blocked == 1).await;
+    admin.until(TOPIC, "the message is blocked", |d| d.subscriptions[0].blocked == 1).await;
     send(&producer, b"behind").await;
-    admin.until(TOPIC, "both wait", |d| d.subscriptions[0].backlog == 2).await;
-    inbox.stays_empty().await;
+    admin
+        .until(TOPIC, "both messages are in the backlog", |d| d.subscriptions[0].backlog == 2)
+        .await;
+    inbox.assert_no_message().await;
     let why = admin.describe(TOPIC).await.subscriptions[0].why.clone();
-    assert!(why.contains(&poison.msg_id.topic_offset.to_string()), "says which offset: {why}");
-    // An ack of the message is one way out.
+    assert!(
+        why.contains(&poison.msg_id.topic_offset.to_string()),
+        "the reason names the offset: {why}"
+    );
+    // Acking the blocked message unblocks the subscription.
     inbox.ack(&poison).await;
     assert_eq!(text(&inbox.take().await), "behind");
 }
@@ -62,7 +67,7 @@ async fn a_changed_policy_releases_a_blocked_message() {
     let mut admin = Admin::connect(&broker).await;
     send(&producer, b"poison").await;
     exhaust(&mut inbox).await;
-    admin.until(TOPIC, "it is blocked", |d| d.subscriptions[0].blocked == 1).await;
+    admin.until(TOPIC, "the message is blocked", |d| d.subscriptions[0].blocked == 1).await;
     send(&producer, b"behind").await;
     let lenient = quick_policy(9, SubscriptionPoisonPolicy::Block, None);
     admin.set_failure_policy(TOPIC, SUB, lenient).await;
@@ -78,7 +83,7 @@ async fn reliable_retry_exhausted_drop_skips_poisoned_message() {
     send(&producer, b"behind").await;
     assert_eq!(text(&inbox.take().await), "behind");
     let mut admin = Admin::connect(&broker).await;
-    admin.until(TOPIC, "all are finished", |d| d.subscriptions[0].backlog == 0).await;
+    admin.until(TOPIC, "the backlog is empty", |d| d.subscriptions[0].backlog == 0).await;
 }
 
 #[tokio::test]
@@ -87,7 +92,7 @@ async fn reliable_retry_exhausted_deadletter_routes_message_to_dlq() {
     let client = broker.client().await;
     let mut admin = Admin::connect(&broker).await;
     admin.create_topic(FAILED, true).await;
-    let mut dead = Who::new(FAILED, "watch", SubType::Exclusive, "w").open(&client).await;
+    let mut dead = ConsumerSpec::new(FAILED, "watch", SubType::Exclusive, "w").open(&client).await;
     let policy = SubscriptionPoisonPolicy::DeadLetter;
     let (producer, mut inbox) = set_up(&broker, policy, Some(FAILED)).await;
 
@@ -116,7 +121,7 @@ async fn reliable_retry_exhausted_deadletter_routes_message_to_dlq() {
     ] {
         assert_eq!(copy.attributes.get(name).map(String::as_str), Some(value), "{name}");
     }
-    dead.stays_empty().await;
+    dead.assert_no_message().await;
 }
 
 #[tokio::test]
@@ -126,10 +131,10 @@ async fn with_no_redelivery_allowed_the_first_failure_is_the_last() {
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let policy = quick_policy(0, SubscriptionPoisonPolicy::Drop, None);
     Admin::connect(&broker).await.set_failure_policy(TOPIC, SUB, policy).await;
-    let mut inbox = Who::new(TOPIC, SUB, SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, SUB, SubType::Exclusive, "c").open(&client).await;
     send_all(&producer, ["poison", "behind"]).await;
     let poison = inbox.next().await;
     inbox.nack(&poison, None).await;
     assert_eq!(text(&inbox.take().await), "behind");
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
 }

@@ -1,4 +1,4 @@
-//! Reliable topics: nothing is lost, whatever comes back is the same message.
+//! Reliable topics lose no messages, and a redelivered message is identical to the original.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -8,7 +8,7 @@ use danube_core::admin_proto::{SubscriptionFailurePolicy, SubscriptionPoisonPoli
 
 const TOPIC: &str = "/default/reliable";
 
-/// About 100 KB that look like nothing else.
+/// Returns 100 KB of pseudo-random bytes that differ for each `number`.
 fn blob(number: u8) -> Vec<u8> {
     (0..100_000_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8 ^ number).collect()
 }
@@ -17,7 +17,7 @@ async fn blobs(kind: SubType) {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", kind, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", kind, "c").open(&client).await;
     for number in 0..20 {
         send(&producer, &blob(number)).await;
     }
@@ -44,7 +44,7 @@ async fn nack_redelivers(kind: SubType) {
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let policy = quick_policy(5, SubscriptionPoisonPolicy::Block, None);
     Admin::connect(&broker).await.set_failure_policy(TOPIC, "s", policy).await;
-    let mut inbox = Who::new(TOPIC, "s", kind, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", kind, "c").open(&client).await;
     send(&producer, b"again").await;
     let first = inbox.next().await;
     inbox.nack(&first, None).await;
@@ -53,7 +53,7 @@ async fn nack_redelivers(kind: SubType) {
     assert_eq!(second.payload, first.payload);
     inbox.ack(&second).await;
     send(&producer, b"next").await;
-    assert_eq!(text(&inbox.take().await), "next", "acknowledged is acknowledged");
+    assert_eq!(text(&inbox.take().await), "next", "an acked message is not redelivered");
 }
 
 #[tokio::test]
@@ -81,43 +81,43 @@ async fn reliable_exclusive_ack_timeout_redelivers_same_message() {
         ..quick_policy(100, SubscriptionPoisonPolicy::Block, None)
     };
     Admin::connect(&broker).await.set_failure_policy(TOPIC, "s", policy).await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     send(&producer, b"slow").await;
     let first = inbox.next().await;
     let second = inbox.next().await;
     assert_eq!(second.msg_id, first.msg_id);
     inbox.ack(&first).await;
     let mut admin = Admin::connect(&broker).await;
-    admin.until(TOPIC, "it is acknowledged", |d| d.subscriptions[0].backlog == 0).await;
+    admin.until(TOPIC, "the message is acked", |d| d.subscriptions[0].backlog == 0).await;
 }
 
 #[tokio::test]
-async fn a_nack_without_effect_is_answered() {
+async fn acks_and_nacks_of_a_settled_message_succeed_without_effect() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     send_all(&producer, ["one", "two"]).await;
     let one = inbox.take().await;
-    // Settled long since: neither an ack nor a nack does anything, and both are answered.
+    // The message is already acked. A second ack and a nack both succeed and change nothing.
     inbox.ack(&one).await;
     inbox.nack(&one, Some("too late")).await;
     assert_eq!(text(&inbox.take().await), "two");
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
 }
 
 #[tokio::test]
-async fn acks_and_nacks_of_a_non_reliable_topic_are_answered() {
+async fn acks_and_nacks_on_a_non_reliable_topic_succeed_without_effect() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = plain_producer(&client, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Shared, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Shared, "c").open(&client).await;
     Admin::connect(&broker).await.connected(TOPIC, "s", &["c"]).await;
     send(&producer, b"fleeting").await;
     let message = inbox.next().await;
     inbox.nack(&message, None).await;
     inbox.ack(&message).await;
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
 }
 
 #[tokio::test]
@@ -125,7 +125,7 @@ async fn notification_coalescing_recovery() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     let payloads = numbered("m", 100);
     send_all(&producer, &payloads).await;
     assert_eq!(texts(&inbox.take_many(100).await), payloads);
@@ -136,13 +136,13 @@ async fn subscription_creation_race_condition() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let who = Who::new(TOPIC, "s", SubType::Exclusive, "c");
-    let mut consumer = who.build(&client);
+    let spec = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c");
+    let mut consumer = spec.build(&client);
     within("a subscription", consumer.subscribe()).await.expect("subscribed");
-    // Nobody receives yet, but the subscription stands since Subscribe was answered.
+    // No stream is open yet, but the subscription exists as soon as Subscribe has returned.
     let payloads = numbered("m", 20);
     send_all(&producer, &payloads).await;
-    let mut inbox = who.open(&client).await;
+    let mut inbox = spec.open(&client).await;
     assert_eq!(texts(&inbox.take_many(20).await), payloads);
 }
 
@@ -151,12 +151,12 @@ async fn poll_next_returns_none_recovery() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     for round in 0..3 {
         let payloads = numbered(&format!("round-{round}"), 10);
         send_all(&producer, &payloads).await;
         assert_eq!(texts(&inbox.take_many(10).await), payloads);
-        inbox.stays_empty().await;
+        inbox.assert_no_message().await;
     }
 }
 
@@ -165,12 +165,12 @@ async fn a_consumer_that_is_far_behind_gets_everything() {
     let broker = Broker::start().await;
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
-    let who = Who::new(TOPIC, "s", SubType::Exclusive, "c");
-    who.open(&client).await.close().await;
-    // Far more than the client's queue, the window and a burst of the log hold together.
+    let spec = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c");
+    spec.open(&client).await.close().await;
+    // Publish far more than the client's queue, the window and one log read hold together.
     let payloads = numbered("m", 1_500);
     send_all(&producer, &payloads).await;
-    let mut inbox = who.open(&client).await;
+    let mut inbox = spec.open(&client).await;
     assert_eq!(texts(&inbox.take_many(1_500).await), payloads);
 }
 
@@ -185,7 +185,7 @@ async fn concurrent_publishers_lose_nothing_and_keep_their_order() {
         producers
             .push((name.clone(), reliable_producer(&broker.client().await, TOPIC, &name).await));
     }
-    let mut inbox = Who::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Exclusive, "c").open(&client).await;
     for (name, producer) in producers {
         publishing.spawn(async move { send_all(&producer, numbered(&name, 50)).await });
     }
@@ -203,8 +203,9 @@ async fn a_slow_subscription_does_not_hold_up_another() {
     let client = broker.client().await;
     let producer = reliable_producer(&client, TOPIC, "p").await;
     let slow_client = broker.client().await;
-    let mut slow = Who::new(TOPIC, "slow", SubType::Exclusive, "c").open(&slow_client).await;
-    let mut fast = Who::new(TOPIC, "fast", SubType::Exclusive, "c").open(&client).await;
+    let mut slow =
+        ConsumerSpec::new(TOPIC, "slow", SubType::Exclusive, "c").open(&slow_client).await;
+    let mut fast = ConsumerSpec::new(TOPIC, "fast", SubType::Exclusive, "c").open(&client).await;
     let payloads = numbered("m", 400);
     send_all(&producer, &payloads).await;
     assert_eq!(texts(&fast.take_many(400).await), payloads);

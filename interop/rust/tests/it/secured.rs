@@ -1,4 +1,4 @@
-//! A broker that makes its certificates and asks for tokens, and the client as its documentation has it.
+//! A broker with auto-TLS and token authentication, and a client configured as upstream documents.
 
 use crate::broker::Broker;
 use crate::clients::*;
@@ -17,21 +17,26 @@ async fn client(broker: &Broker, token: Option<&str>) -> DanubeClient {
 }
 
 #[tokio::test]
-async fn a_token_over_tls_publishes_and_receives_and_nothing_else_does() {
+async fn publishing_and_receiving_over_tls_require_a_valid_token() {
     let broker = Broker::start_with(&["--auth-mode", "auto-tls"]).await;
     let token = std::fs::read_to_string(broker.file("tls/bootstrap_admin.token"));
     let token = token.expect("made at the first start");
     let admin = client(&broker, Some(token.trim())).await;
     let producer = reliable_producer(&admin, TOPIC, "p").await;
-    let mut inbox = Who::new(TOPIC, "s", SubType::Shared, "c").open(&admin).await;
+    let mut inbox = ConsumerSpec::new(TOPIC, "s", SubType::Shared, "c").open(&admin).await;
     send_all(&producer, ["one", "two"]).await;
     assert_eq!(texts(&inbox.take_many(2).await), ["one", "two"]);
 
-    for (token, why) in [(None, "asks for a token"), (Some("x.y.z"), "malformed")] {
-        let stranger = client(&broker, token).await;
-        let mut producer =
-            stranger.new_producer().with_topic(TOPIC).with_name("q").build().expect("complete");
-        let refusal = within("an answer", producer.create()).await.expect_err("not let in");
-        assert!(format!("{refusal:?}").contains(why), "{refusal:?}");
+    for (token, reason) in [(None, "asks for a token"), (Some("x.y.z"), "malformed")] {
+        let unauthenticated = client(&broker, token).await;
+        let mut producer = unauthenticated
+            .new_producer()
+            .with_topic(TOPIC)
+            .with_name("q")
+            .build()
+            .expect("valid options");
+        let rejection =
+            within("a response", producer.create()).await.expect_err("authentication fails");
+        assert!(format!("{rejection:?}").contains(reason), "{rejection:?}");
     }
 }

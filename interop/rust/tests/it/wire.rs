@@ -1,5 +1,5 @@
-//! The wire without the client: generated stubs, the admin services, and our own description of a
-//! topic, by which a test knows that a stream is open.
+//! Raw gRPC access without the client library: the generated stubs, the admin services, and this
+//! broker's `DescribeTopic` RPC, which lets a test wait until a consumer's stream is open.
 
 use crate::broker::Broker;
 use crate::clients::within;
@@ -34,7 +34,7 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Over a connection of its own.
+    /// Opens a new connection to the client port.
     pub async fn connect(broker: &Broker) -> Wire {
         let channel = broker.channel().await;
         Wire {
@@ -46,7 +46,7 @@ impl Wire {
         }
     }
 
-    /// CreateProducer; the producer's id.
+    /// Calls CreateProducer and returns the producer id.
     pub async fn create_producer(&mut self, topic: &str, name: &str, reliable: bool) -> u64 {
         let delivery =
             if reliable { DispatchStrategy::Reliable } else { DispatchStrategy::NonReliable };
@@ -57,30 +57,30 @@ impl Wire {
             dispatch_strategy: delivery.into(),
             ..ProducerRequest::default()
         };
-        let answer = within("CreateProducer", self.producers.create_producer(request)).await;
-        answer.expect("the producer is created").into_inner().producer_id
+        let response = within("CreateProducer", self.producers.create_producer(request)).await;
+        response.expect("the producer is created").into_inner().producer_id
     }
 
-    /// SendMessage.
+    /// Calls SendMessage and returns the request id of the response.
     pub async fn send(&mut self, message: StreamMessage) -> Result<u64, Status> {
-        let answer = within("SendMessage", self.producers.send_message(message)).await;
-        Ok(answer?.into_inner().request_id)
+        let response = within("SendMessage", self.producers.send_message(message)).await;
+        Ok(response?.into_inner().request_id)
     }
 
-    /// Subscribe; the consumer's id.
+    /// Calls Subscribe and returns the consumer id.
     pub async fn subscribe(&mut self, request: ConsumerRequest) -> Result<u64, Status> {
-        let answer = within("Subscribe", self.consumers.subscribe(request)).await;
-        Ok(answer?.into_inner().consumer_id)
+        let response = within("Subscribe", self.consumers.subscribe(request)).await;
+        Ok(response?.into_inner().consumer_id)
     }
 
-    /// ReceiveMessages; returns when the answer's headers are there.
+    /// Calls ReceiveMessages and returns once the response headers have arrived.
     pub async fn receive(&mut self, consumer_id: u64) -> Result<Streaming<StreamMessage>, Status> {
         let request = ReceiveRequest { request_id: 1, consumer_id };
         let opening = self.consumers.receive_messages(request);
         Ok(within("the headers of ReceiveMessages", opening).await?.into_inner())
     }
 
-    /// Ack.
+    /// Calls Ack and returns the request id of the response.
     pub async fn ack(
         &mut self,
         message: &StreamMessage,
@@ -94,14 +94,14 @@ impl Wire {
         Ok(within("Ack", self.consumers.ack(request)).await?.into_inner().request_id)
     }
 
-    /// HealthCheck; the raw status number.
+    /// Calls HealthCheck and returns the raw `ClientStatus` value.
     pub async fn health(&mut self, client: ClientType, id: u64) -> Result<i32, Status> {
         let request = HealthCheckRequest { request_id: 1, client: client.into(), id };
         Ok(within("HealthCheck", self.health.health_check(request)).await?.into_inner().status)
     }
 }
 
-/// A message as a client builds it.
+/// Builds a message as the upstream clients do.
 pub fn message(topic: &str, producer_id: u64, producer: &str, payload: &[u8]) -> StreamMessage {
     StreamMessage {
         request_id: 7,
@@ -113,7 +113,7 @@ pub fn message(topic: &str, producer_id: u64, producer: &str, payload: &[u8]) ->
     }
 }
 
-/// A Subscribe request as a client builds it.
+/// Builds a Subscribe request as the upstream clients do.
 pub fn consumer(
     topic: &str,
     subscription: &str,
@@ -130,13 +130,13 @@ pub fn consumer(
     }
 }
 
-/// The next message of a stream.
+/// Receives the next message from a stream.
 pub async fn next(stream: &mut Streaming<StreamMessage>) -> StreamMessage {
-    let item = within("a message", stream.message()).await.expect("the stream goes on");
+    let item = within("a message", stream.message()).await.expect("the stream has not failed");
     item.expect("the stream has not ended")
 }
 
-/// How a stream ends; what comes before that is dropped.
+/// Discards messages until the stream ends, and returns its status code.
 pub async fn end_of(stream: &mut Streaming<StreamMessage>) -> Code {
     loop {
         match within("the end of the stream", stream.message()).await {
@@ -147,7 +147,7 @@ pub async fn end_of(stream: &mut Streaming<StreamMessage>) -> Code {
     }
 }
 
-/// The admin services, as far as tests need them.
+/// A client for the admin RPCs that the tests need.
 pub struct Admin {
     topics: TopicAdminClient<Channel>,
     channel: Channel,
@@ -175,9 +175,9 @@ impl Admin {
             schema_subject: None,
             dispatch_strategy: i32::from(reliable),
         };
-        let answer =
+        let response =
             within("CreatePartitionedTopic", self.topics.create_partitioned_topic(request));
-        answer.await.expect("created");
+        response.await.expect("created");
     }
 
     pub async fn delete_topic(&mut self, name: &str) {
@@ -201,38 +201,38 @@ impl Admin {
             subscription: subscription.into(),
             failure_policy: Some(policy),
         };
-        let answer = self.topics.set_subscription_failure_policy(request);
-        within("SetSubscriptionFailurePolicy", answer).await.expect("set");
+        let response = self.topics.set_subscription_failure_policy(request);
+        within("SetSubscriptionFailurePolicy", response).await.expect("set");
     }
 
-    /// Our own description of a topic.
+    /// Describes a topic through this broker's control service, which upstream does not have.
     pub async fn describe(&mut self, name: &str) -> Description {
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client.ready().await.expect("the broker serves");
-        let answer = client.unary(
+        let response = client.unary(
             tonic::Request::new(DescribeTopicRequest { name: name.into() }),
             http::uri::PathAndQuery::from_static("/danube.control.v1.Control/DescribeTopic"),
             tonic_prost::ProstCodec::<DescribeTopicRequest, Description>::default(),
         );
-        within("DescribeTopic", answer).await.expect("described").into_inner()
+        within("DescribeTopic", response).await.expect("described").into_inner()
     }
 
-    /// Waits until a description of a topic is as wanted.
+    /// Polls a topic's description until it satisfies `condition`.
     pub async fn until(
         &mut self,
         topic: &str,
         what: &str,
-        as_wanted: impl Fn(&Description) -> bool,
+        condition: impl Fn(&Description) -> bool,
     ) {
         let mut last = Description::default();
         for _ in 0..3_000 {
             last = self.describe(topic).await;
-            if as_wanted(&last) {
+            if condition(&last) {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("waited in vain until {what}: {last:#?}");
+        panic!("timed out waiting until {what}: {last:#?}");
     }
 
     /// Waits until these consumers, and no others, have a stream open on a subscription, in every
@@ -242,13 +242,13 @@ impl Admin {
         self.until(topic, &what, |d| d.connected(subscription, names)).await;
     }
 
-    /// Whether it is so now.
+    /// Returns whether exactly these consumers have a stream open on a subscription.
     pub async fn are_connected(&mut self, topic: &str, subscription: &str, names: &[&str]) -> bool {
         self.describe(topic).await.connected(subscription, names)
     }
 }
 
-/// A failure policy that is quick: these re-deliveries, 20 ms apart, no ack timeout in sight.
+/// Returns a failure policy with a 20 ms redelivery delay and an ack timeout of 30 s.
 pub fn quick_policy(
     redeliveries: u32,
     poison: SubscriptionPoisonPolicy,
@@ -265,7 +265,7 @@ pub fn quick_policy(
     }
 }
 
-// Written by hand after `danube/control.proto`, only the fields that tests look at.
+// A subset of the messages in `danube/control.proto`, with only the fields that the tests read.
 
 /// `danube.control.v1.DescribeTopicRequest`.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -287,15 +287,15 @@ impl Description {
     /// Whether these consumers, and no others, have a stream open on a subscription, in every
     /// partition that has the subscription.
     fn connected(&self, subscription: &str, names: &[&str]) -> bool {
-        let mut wanted: Vec<&str> = names.to_vec();
-        wanted.sort_unstable();
+        let mut expected: Vec<&str> = names.to_vec();
+        expected.sort_unstable();
         let mut found = self.subscriptions.iter().filter(|s| s.name == subscription).peekable();
         found.peek().is_some()
             && found.all(|s| {
                 let consumers = s.consumers.iter().filter(|c| c.connected);
                 let mut names: Vec<&str> = consumers.map(|c| c.name.as_str()).collect();
                 names.sort_unstable();
-                names == wanted
+                names == expected
             })
     }
 }

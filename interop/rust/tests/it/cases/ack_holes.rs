@@ -1,4 +1,4 @@
-//! U15: everything is acknowledged but one; that one comes again, and nothing else.
+//! When all messages but one are acked, only that message is redelivered after a restart.
 
 use super::*;
 use crate::clients::*;
@@ -7,11 +7,11 @@ use danube_client::SubType;
 const COUNT: usize = 1_000;
 const HOLE: usize = 7;
 
-async fn only_the_hole_comes_again(kill: bool) {
+async fn only_the_unacked_message_is_redelivered(kill: bool) {
     let mut broker = task_queue("--ack-timeout-ms 300000").await;
     let producer = reliable_producer(&broker.client().await, TOPIC, "p").await;
-    let who = Who::new(TOPIC, SUB, SubType::Shared, "c");
-    let mut inbox = who.open(&broker.client().await).await;
+    let spec = ConsumerSpec::new(TOPIC, SUB, SubType::Shared, "c");
+    let mut inbox = spec.open(&broker.client().await).await;
     let publishing = async {
         let sends = numbered("m", COUNT);
         send_all(&producer, &sends).await;
@@ -33,17 +33,17 @@ async fn only_the_hole_comes_again(kill: bool) {
         broker.terminate().await;
     }
     broker.restart().await;
-    let mut inbox = who.open(&broker.client().await).await;
+    let mut inbox = spec.open(&broker.client().await).await;
     assert_eq!(text(&inbox.take().await), format!("m-{HOLE}"));
-    inbox.stays_empty().await;
+    inbox.assert_no_message().await;
 }
 
 #[tokio::test]
-async fn after_a_proper_stop() {
-    only_the_hole_comes_again(false).await;
+async fn after_a_graceful_shutdown() {
+    only_the_unacked_message_is_redelivered(false).await;
 }
 
 #[tokio::test]
 async fn after_a_kill_right_after_the_last_ack() {
-    only_the_hole_comes_again(true).await;
+    only_the_unacked_message_is_redelivered(true).await;
 }

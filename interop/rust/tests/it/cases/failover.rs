@@ -1,4 +1,4 @@
-//! U11: one active consumer, also after a seek and after everybody has died.
+//! A Failover subscription has exactly one active consumer after a seek and after a broker restart.
 
 use super::*;
 use crate::clients::*;
@@ -6,14 +6,14 @@ use crate::wire::Admin;
 use danube_client::SubType;
 
 #[tokio::test]
-async fn a_seek_and_a_restart_leave_one_active() {
+async fn one_consumer_is_active_after_a_seek_and_after_a_restart() {
     let mut broker = task_queue("--ack-timeout-ms 300000").await;
     let mut admin = Admin::connect(&broker).await;
     let producer = reliable_producer(&broker.client().await, TOPIC, "p").await;
-    let who = |name: &'static str| Who::new(TOPIC, SUB, SubType::FailOver, name);
-    let mut a = who("a").open(&broker.client().await).await;
+    let spec = |name: &'static str| ConsumerSpec::new(TOPIC, SUB, SubType::FailOver, name);
+    let mut a = spec("a").open(&broker.client().await).await;
     admin.connected(TOPIC, SUB, &["a"]).await;
-    let mut b = who("b").open(&broker.client().await).await;
+    let mut b = spec("b").open(&broker.client().await).await;
     admin.connected(TOPIC, SUB, &["a", "b"]).await;
     let payloads = numbered("m", 6);
     send_all(&producer, &payloads).await;
@@ -22,8 +22,8 @@ async fn a_seek_and_a_restart_leave_one_active() {
     assert_eq!(texts(&held), payloads[4..]);
 
     broker.ctl(&format!("topics seek {TOPIC} -s {SUB} --to earliest")).await;
-    assert_eq!(texts(&a.take_many(6).await), payloads, "it stays the active one");
-    b.stays_empty().await;
+    assert_eq!(texts(&a.take_many(6).await), payloads, "`a` remains the active consumer");
+    b.assert_no_message().await;
     a.ack(&held[0]).await;
 
     a.close().await;
@@ -31,8 +31,8 @@ async fn a_seek_and_a_restart_leave_one_active() {
     broker.kill().await;
     broker.restart().await;
     let mut admin = Admin::connect(&broker).await;
-    let mut b = who("b").open(&broker.client().await).await;
-    let mut a = who("a").open(&broker.client().await).await;
+    let mut b = spec("b").open(&broker.client().await).await;
+    let mut a = spec("a").open(&broker.client().await).await;
     admin.connected(TOPIC, SUB, &["a", "b"]).await;
     let producer = reliable_producer(&broker.client().await, TOPIC, "p2").await;
     send_all(&producer, ["one", "two"]).await;
@@ -41,5 +41,5 @@ async fn a_seek_and_a_restart_leave_one_active() {
         message = b.take() => (message, &mut b, &mut a),
     };
     assert_eq!([text(&first), text(&active.take().await)], ["one", "two"]);
-    other.stays_empty().await;
+    other.assert_no_message().await;
 }
