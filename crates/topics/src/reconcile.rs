@@ -32,11 +32,14 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     let view = topics.deps.catalog.view();
     topics.deps.store.retain(&|topic| !view.was_deleted(topic));
     let node = topics.deps.catalog.node();
-    let ours = || view.topics().filter(|(_, topic)| topic.owner == node);
-    topics.deps.store.register_topics(ours().map(|(_, topic)| topic.id));
-    let later = ours().filter(|(_, topic)| topic.first_offset.0 > 0);
-    topics.deps.store.set_min_offsets(later.map(|(_, topic)| (topic.id, topic.first_offset)));
-    for (name, topic) in ours().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
+    let owned_topics = || view.topics().filter(|(_, topic)| topic.owner == node);
+    topics.deps.store.register_topics(owned_topics().map(|(_, topic)| topic.id));
+    let with_first_offset = owned_topics().filter(|(_, topic)| topic.first_offset.0 > 0);
+    topics
+        .deps
+        .store
+        .set_min_offsets(with_first_offset.map(|(_, topic)| (topic.id, topic.first_offset)));
+    for (name, topic) in owned_topics().filter(|(_, topic)| topic.delivery == Delivery::Reliable) {
         let log = topics.deps.store.topic(topic.id, topic.epoch);
         let is_subscribed = !topic.subscriptions.is_empty();
         let settings = topics.deps.catalog.settings(&view, name, topic);
@@ -48,7 +51,7 @@ pub fn start(topics: &Arc<Topics>, mover: Option<&Mover>) {
     }
     // Resume topic moves that a restart interrupted.
     if let Some(mover) = mover {
-        for (_, topic) in ours().filter(|(_, topic)| topic.moving_to.is_some()) {
+        for (_, topic) in owned_topics().filter(|(_, topic)| topic.moving_to.is_some()) {
             Arc::clone(mover).start_sending(topic.id);
         }
     }
@@ -90,36 +93,44 @@ struct ReconcilePass<'a> {
 impl ReconcilePass<'_> {
     async fn apply(&self) {
         let ReconcilePass { before, view, .. } = self;
-        let mut ending = JoinSet::new();
+        let mut stopping_topics = JoinSet::new();
         for id in view.affected_since(before) {
             match view.topic_by_id(id) {
-                Some((name, topic)) => self.follow(&mut ending, name, topic).await,
-                None => drop(ending.spawn(delete(Arc::clone(self.topics), self.mover.clone(), id))),
+                Some((name, topic)) => self.apply_to_topic(&mut stopping_topics, name, topic).await,
+                None => drop(stopping_topics.spawn(delete(
+                    Arc::clone(self.topics),
+                    self.mover.clone(),
+                    id,
+                ))),
             }
         }
         // A delete or move should complete only after the topic's actor has ended, but a stalled
         // disk must not block reconciliation forever.
-        let ended = async { while ending.join_next().await.is_some() {} };
+        let ended = async { while stopping_topics.join_next().await.is_some() {} };
         if tokio::time::timeout(CALL_TIMEOUT, ended).await.is_err() {
             tracing::warn!(
                 "the log has not confirmed the last writes of topics that are being unloaded"
             );
-            ending.detach_all();
+            stopping_topics.detach_all();
         }
     }
 
     /// Applies the catalog's changes to one topic.
-    async fn follow(&self, ending: &mut JoinSet<()>, name: &TopicName, topic: &Topic) {
+    async fn apply_to_topic(
+        &self,
+        stopping_topics: &mut JoinSet<()>,
+        name: &TopicName,
+        topic: &Topic,
+    ) {
         let ReconcilePass { topics, mover, before, view } = self;
         let node = topics.deps.catalog.node();
         if topic.owner != node {
-            let letting_go =
-                release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
+            let release = release_topic(Arc::clone(topics), mover.clone(), topic.id, topic.owner);
             // After a failover the topic's last writes may be stuck waiting for upload, so do not
             // wait for its actor.
             match view.unreplicated_suffix(node, topic.id) {
-                Some(_) => drop(tokio::spawn(letting_go)),
-                None => drop(ending.spawn(letting_go)),
+                Some(_) => drop(tokio::spawn(release)),
+                None => drop(stopping_topics.spawn(release)),
             }
             return;
         }
@@ -128,13 +139,13 @@ impl ReconcilePass<'_> {
         {
             Arc::clone(mover).start_sending(topic.id);
         }
-        let previous = before.topic_by_id(topic.id).filter(|(_, known)| known.owner == node);
+        let previous = before.topic_by_id(topic.id).filter(|(_, earlier)| earlier.owner == node);
         if previous.is_none()
             && let Some(mover) = mover
         {
             mover.finish_receiving(topic.id);
         }
-        schedules::follow(topics, topic);
+        schedules::sync_scheduler(topics, topic);
         if let Some(handle) = topics.if_served(topic.id).await {
             handle.apply_catalog(view, name, topic).await;
         } else if topic.delivery == Delivery::Reliable {
@@ -164,7 +175,7 @@ async fn release_topic(topics: Arc<Topics>, mover: Option<Mover>, id: TopicId, o
     if let Some(mover) = mover
         && let Err(fault) = mover.forget_foreign(id).await
     {
-        tracing::warn!(%id, %fault, "the log keeps a topic of another broker until the next start");
+        tracing::warn!(%id, %fault, "cannot delete the local log of a topic that another broker owns; it stays until the next start");
     }
 }
 

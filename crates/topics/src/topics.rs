@@ -7,10 +7,10 @@
 mod attach;
 mod audit_writer;
 mod copies;
+mod dormant;
 mod expiry;
 mod handover;
 mod idle;
-mod resting;
 pub mod schedules;
 mod table;
 #[cfg(test)]
@@ -42,12 +42,12 @@ use danube_store::Store;
 use danube_store::TopicBounds;
 use danube_store::TopicLog;
 use danube_wire::peer::Copies;
+use dormant::DormantConsumers;
+pub use dormant::DormantRegistration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, lazy};
 pub use handover::Suspended;
 use parking_lot::Mutex;
-use resting::DormantConsumers;
-pub use resting::DormantRegistration;
 use schedules::Schedules;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -76,7 +76,8 @@ pub struct Topics {
     /// Cache for finding uninitialized branches: the first topic id not yet scanned, and the
     /// candidates found before it.
     uninitialized_branches: Mutex<(TopicId, Vec<TopicId>)>,
-    /// Topics that may not be loaded, because the last part of their log is being sent to another broker.
+    /// Topics that may not be loaded, because the last part of their log is being sent to another
+    /// broker.
     suspended: Mutex<HashSet<TopicId>>,
     schedules: Schedules,
     access: Arc<AccessControl>,
@@ -241,17 +242,21 @@ impl Topics {
         if self.is_uninitialized_branch(topic) {
             return Err(Fault::retry(format!("topic `{name}` is being branched; try again")));
         }
-        let (handle, life) = TopicHandle::load(&self.deps, &view, name, topic);
+        let (handle, actor_future) = TopicHandle::load(&self.deps, &view, name, topic);
         let (deps, closing) = (Arc::clone(&self.deps), Arc::clone(&self.closing));
         let dormant = Arc::clone(&self.dormant);
-        let made = topic.template.clone().map(|by| (by, name.clone(), Arc::clone(&self.unused)));
-        let life = lazy(move |_| dormant.wake(id)).then(|()| life).map(move |attached| {
-            closing.lock().add(attached);
-            if let Some((template, name, unused)) = made {
-                unused.lock().mark_idle(deps.clock.now(), &template, &name);
-            }
-        });
-        Ok((handle, life))
+        let from_template = topic
+            .template
+            .clone()
+            .map(|template| (template, name.clone(), Arc::clone(&self.unused)));
+        let actor_future =
+            lazy(move |_| dormant.wake(id)).then(|()| actor_future).map(move |attached| {
+                closing.lock().add(attached);
+                if let Some((template, name, unused)) = from_template {
+                    unused.lock().mark_idle(deps.clock.now(), &template, &name);
+                }
+            });
+        Ok((handle, actor_future))
     }
 
     /// Returns the named topic, loading it if needed.
@@ -326,15 +331,17 @@ impl Topics {
     /// Returns the uninitialized branches of `source`. The scan is incremental, so removing many
     /// topics does not rescan the catalog for each.
     fn uninitialized_branches_of(&self, source: TopicId) -> Vec<TopicId> {
-        let (next, bare) = &mut *self.uninitialized_branches.lock();
+        let (next, candidates) = &mut *self.uninitialized_branches.lock();
         let view = self.deps.catalog.view();
         let topic = |id: &TopicId| view.topic_by_id(*id).map(|(_, topic)| topic);
-        bare.extend(view.topics_from(std::mem::replace(next, view.next_topic())).map(|(id, _)| id));
-        bare.retain(|id| topic(id).is_some_and(|record| self.is_uninitialized_branch(record)));
-        let is_of_it = |id: &TopicId| {
+        candidates
+            .extend(view.topics_from(std::mem::replace(next, view.next_topic())).map(|(id, _)| id));
+        candidates
+            .retain(|id| topic(id).is_some_and(|record| self.is_uninitialized_branch(record)));
+        let is_branch_of_source = |id: &TopicId| {
             topic(id).and_then(|record| record.branch_of.as_ref()).is_some_and(|of| of.id == source)
         };
-        bare.iter().copied().filter(is_of_it).collect()
+        candidates.iter().copied().filter(is_branch_of_source).collect()
     }
 
     /// Initializes a branch's log with the messages that it shares with its source topic. Does
@@ -350,7 +357,7 @@ impl Topics {
             return Ok(());
         };
         if view.topic_by_id(from).is_none() {
-            tracing::warn!(topic = %name, %source, "a topic was deleted while it was branched; what is left of it is shared");
+            tracing::warn!(topic = %name, %source, "the source topic was deleted during branching; the branch gets only the messages still in its log");
         }
         let log = self.deps.store.topic(id, topic.epoch);
         log.set_persistence(self.deps.catalog.settings(&view, name, topic).persistence.value);
@@ -364,9 +371,9 @@ impl Topics {
             let _ = tokio::task::spawn_blocking(branch).await;
             rx.await
         };
-        let unclear =
+        let timed_out =
             |_| Fault::retry(format!("topic `{name}` is still being branched; try again"));
-        let branched = timeout(CALL_TIMEOUT, branched).await.map_err(unclear)?;
+        let branched = timeout(CALL_TIMEOUT, branched).await.map_err(timed_out)?;
         branched.map_err(|_| Fault::retry("the log is closing; try again"))??;
         Ok(())
     }
@@ -434,7 +441,7 @@ impl Topics {
         };
         let create = create.or_intent(&self.deps.catalog.view(), intent);
         match self.deps.catalog.commit(create).await {
-            Ok(_) => tracing::info!(topic = %name, "created for its first use"),
+            Ok(_) => tracing::info!(topic = %name, "created a topic on first use"),
             // Either another producer created the topic first, or the name conflicts, in which case
             // `get` fails.
             Err(fault) if fault.kind == FaultKind::AlreadyExists => {
@@ -448,12 +455,12 @@ impl Topics {
     /// Stops the topic's actor, if any, and waits for its last log write. Its consumers and
     /// producers receive "close" at their next health check.
     pub async fn drain(&self, id: TopicId, why: DrainReason) {
-        self.table.tell(id, LifecycleEvent::Drain(why)).await;
+        self.table.handle_event(id, LifecycleEvent::Drain(why)).await;
     }
 
     /// Like [`drain`](Self::drain), for a topic that has been reassigned to the broker `to`.
     pub async fn assign(&self, id: TopicId, to: NodeId) {
-        self.table.tell(id, LifecycleEvent::Assigned(Some(to))).await;
+        self.table.handle_event(id, LifecycleEvent::Assigned(Some(to))).await;
     }
 
     /// Starts the schedulers and loads the topics that have a backlog or dead letters, so that
@@ -463,7 +470,7 @@ impl Topics {
         let node = self.deps.catalog.node();
         for (index, (name, topic)) in catalog.topics().enumerate() {
             if topic.owner == node {
-                schedules::follow(self, topic);
+                schedules::sync_scheduler(self, topic);
             }
             if topic.delivery == Delivery::Reliable
                 && topic.owner == node
@@ -508,7 +515,7 @@ impl Topics {
     }
 
     /// Cancels the pending "close" response for a consumer that has reattached.
-    pub(crate) fn not_closing(&self, consumer: ConsumerId) {
+    pub(crate) fn cancel_closing(&self, consumer: ConsumerId) {
         self.closing.lock().remove(consumer.0);
     }
 
@@ -517,11 +524,11 @@ impl Topics {
     pub fn has_backlog(&self, name: &TopicName, topic: &catalog::Topic) -> bool {
         let log = self.deps.store.topic(topic.id, topic.epoch);
         let bounds = log.bounds();
-        let behind = |subscription: &catalog::Subscription| {
+        let is_behind = |subscription: &catalog::Subscription| {
             log.subscription(subscription.id, subscription.start).backlog(bounds.next) > 0
         };
         bounds.next > bounds.start
-            && (name.is_dead_letter() || topic.subscriptions.values().any(behind))
+            && (name.is_dead_letter() || topic.subscriptions.values().any(is_behind))
     }
 
     /// Returns the default start offset for a new subscription, or `None` if the topic is missing

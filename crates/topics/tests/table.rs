@@ -1,13 +1,13 @@
-//! The table of topics under one order of events after the other.
+//! Tests the topic table under many thread interleavings.
 //!
-//! The table's own source runs here with locks and tasks that a scheduler switches between, at random
-//! and where it hurts. Actors are simple: they answer calls until they are told to end. Law: at most
-//! one of them per topic, and every call is answered.
+//! The table's source is compiled here against shuttle's locks and tasks, so that shuttle controls
+//! the scheduling. The mock actors respond to calls until they are stopped. The tests check that a
+//! topic has at most one actor and that every call gets a response.
 
 #[path = "../src/topics/table.rs"]
 mod table;
 
-/// What the table takes for `crate::sync` here.
+/// Replaces the `crate::sync` module that the table imports with shuttle's primitives.
 mod sync {
     use shuttle::sync::{RwLockReadGuard, RwLockWriteGuard};
     pub(crate) use tokio::sync::Notify;
@@ -20,11 +20,11 @@ mod sync {
         }
 
         pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-            self.0.read().expect("nobody panics with it")
+            self.0.read().expect("not poisoned")
         }
 
         pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-            self.0.write().expect("nobody panics with it")
+            self.0.write().expect("not poisoned")
         }
     }
 
@@ -42,25 +42,25 @@ use sync::Notify;
 use table::{Handle, Table, Unavailable};
 use tokio::sync::oneshot;
 
-/// Orders of events that are tried.
-const ORDERS: usize = 2_000;
-/// Stays there.
+/// Number of interleavings explored per scenario and scheduler.
+const INTERLEAVINGS: usize = 2_000;
+/// The topic that is never deleted.
 const KEPT: TopicId = TopicId(0);
-/// Is deleted.
+/// The topic that the scenarios delete.
 const DELETED: TopicId = TopicId(1);
 
-/// An actor's mailbox, and what there is of its topic.
+/// A mock topic actor, which also serves as its own handle.
 #[derive(Clone)]
 struct Actor {
     mailbox: Arc<Mutex<Mailbox>>,
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
     topic: Arc<Mutex<Topic>>,
 }
 
 #[derive(Default)]
 struct Mailbox {
     calls: Vec<oneshot::Sender<()>>,
-    is_told_to_end: bool,
+    is_stop_requested: bool,
     is_closed: bool,
 }
 
@@ -72,36 +72,36 @@ struct Topic {
 
 impl Handle for Actor {
     fn stop(&self, _: DrainReason) {
-        self.mailbox.lock().expect("whole").is_told_to_end = true;
-        self.bell.notify_one();
+        self.mailbox.lock().expect("not poisoned").is_stop_requested = true;
+        self.wakeup.notify_one();
     }
 }
 
 impl Actor {
-    /// Asks the actor; `None` when it takes no more calls.
-    fn ask(&self) -> Option<oneshot::Receiver<()>> {
-        let (reply, answer) = oneshot::channel();
-        let mut mailbox = self.mailbox.lock().expect("whole");
+    /// Queues a call and returns the receiver of its response, or `None` if the mailbox is closed.
+    fn send_call(&self) -> Option<oneshot::Receiver<()>> {
+        let (reply, response) = oneshot::channel();
+        let mut mailbox = self.mailbox.lock().expect("not poisoned");
         if mailbox.is_closed {
             return None;
         }
         mailbox.calls.push(reply);
-        self.bell.notify_one();
-        Some(answer)
+        self.wakeup.notify_one();
+        Some(response)
     }
 
     fn begin(&self) {
-        let mut topic = self.topic.lock().expect("whole");
+        let mut topic = self.topic.lock().expect("not poisoned");
         topic.actors += 1;
         assert_eq!(topic.actors, 1, "two actors serve one topic");
     }
 
-    /// Answers all calls; whether that was the last time.
+    /// Responds to all queued calls. Returns whether the actor must now stop.
     fn turn(&self) -> bool {
-        let mut mailbox = self.mailbox.lock().expect("whole");
-        mailbox.is_closed = mailbox.is_told_to_end;
+        let mut mailbox = self.mailbox.lock().expect("not poisoned");
+        mailbox.is_closed = mailbox.is_stop_requested;
         for call in std::mem::take(&mut mailbox.calls) {
-            call.send(()).expect("somebody waits");
+            call.send(()).expect("the caller is waiting");
         }
         mailbox.is_closed
     }
@@ -109,44 +109,47 @@ impl Actor {
     async fn run(self) {
         self.begin();
         while !self.turn() {
-            self.bell.notified().await;
+            self.wakeup.notified().await;
         }
-        // Now the log answers what was written last.
+        // Simulate waiting for the log to confirm the last write.
         future::yield_now().await;
-        self.topic.lock().expect("whole").actors -= 1;
+        self.topic.lock().expect("not poisoned").actors -= 1;
     }
 }
 
-struct World {
+struct Harness {
     table: Table<Actor>,
     topics: [Arc<Mutex<Topic>>; 2],
 }
 
-impl World {
-    fn new() -> Arc<World> {
-        Arc::new(World { table: Table::new(), topics: Default::default() })
+impl Harness {
+    fn new() -> Arc<Harness> {
+        Arc::new(Harness { table: Table::new(), topics: Default::default() })
     }
 
     fn load(&self, id: TopicId) -> Result<(Actor, impl Future<Output = ()> + Send + 'static), ()> {
         let topic = Arc::clone(&self.topics[id.0 as usize]);
-        if topic.lock().expect("whole").is_deleted {
+        if topic.lock().expect("not poisoned").is_deleted {
             return Err(());
         }
-        let actor = Actor { mailbox: Arc::default(), bell: Arc::default(), topic };
+        let actor = Actor { mailbox: Arc::default(), wakeup: Arc::default(), topic };
         Ok((actor.clone(), actor.run()))
     }
 
-    /// Asks until it is answered; whether the topic could be had.
+    /// Calls the topic's actor, retrying across reloads. Returns `false` if the topic is deleted or
+    /// the table is closed.
     async fn call(&self, id: TopicId) -> bool {
         loop {
             match self.table.get(id, || self.load(id)).await {
                 Ok(actor) => {
-                    if let Some(answer) = actor.ask() {
-                        answer.await.expect("an actor answers what it takes");
+                    if let Some(response) = actor.send_call() {
+                        response.await.expect("an actor responds to every call that it accepted");
                         return true;
                     }
                 }
-                Err(Unavailable::NotYet(_)) => panic!("`get` waits by itself"),
+                Err(Unavailable::NotYet(_)) => {
+                    panic!("`get` must wait instead of returning `NotYet`")
+                }
                 Err(
                     Unavailable::Refused(LifecycleState::Draining(_)) | Unavailable::Failed(()),
                 ) => {
@@ -157,48 +160,48 @@ impl World {
         }
     }
 
-    fn callers(self: &Arc<World>, id: TopicId) -> Vec<JoinHandle<bool>> {
+    fn callers(self: &Arc<Harness>, id: TopicId) -> Vec<JoinHandle<bool>> {
         let call = |_| {
-            let world = Arc::clone(self);
-            future::spawn(async move { world.call(id).await && world.call(id).await })
+            let harness = Arc::clone(self);
+            future::spawn(async move { harness.call(id).await && harness.call(id).await })
         };
         (0..2).map(call).collect()
     }
 
-    fn unloads(self: &Arc<World>) -> JoinHandle<()> {
-        let world = Arc::clone(self);
+    fn unloads(self: &Arc<Harness>) -> JoinHandle<()> {
+        let harness = Arc::clone(self);
         future::spawn(async move {
             for id in [KEPT, DELETED, KEPT] {
-                world.table.tell(id, LifecycleEvent::Drain(DrainReason::Unload)).await;
-                world.table.unload_idle(|_| true);
+                harness.table.handle_event(id, LifecycleEvent::Drain(DrainReason::Unload)).await;
+                harness.table.unload_idle(|_| true);
             }
         })
     }
 
-    fn deletion(self: &Arc<World>) -> JoinHandle<()> {
-        let world = Arc::clone(self);
+    fn deletion(self: &Arc<Harness>) -> JoinHandle<()> {
+        let harness = Arc::clone(self);
         future::spawn(async move {
-            world.topics[DELETED.0 as usize].lock().expect("whole").is_deleted = true;
-            world.table.tell(DELETED, LifecycleEvent::Drain(DrainReason::Delete)).await;
-            // From the end of this call on nobody serves it.
-            assert_eq!(world.topics[DELETED.0 as usize].lock().expect("whole").actors, 0);
+            harness.topics[DELETED.0 as usize].lock().expect("not poisoned").is_deleted = true;
+            harness.table.handle_event(DELETED, LifecycleEvent::Drain(DrainReason::Delete)).await;
+            // Once the drain has returned, the topic has no actor.
+            assert_eq!(harness.topics[DELETED.0 as usize].lock().expect("not poisoned").actors, 0);
         })
     }
 
-    /// Holds each topic, if nobody uses it, and deletes one of them meanwhile.
-    fn expiry(self: &Arc<World>) -> JoinHandle<()> {
-        let world = Arc::clone(self);
+    /// Simulates expiry: holds each topic that is not in use, and deletes `DELETED` while it is held.
+    fn expiry(self: &Arc<Harness>) -> JoinHandle<()> {
+        let harness = Arc::clone(self);
         future::spawn(async move {
             for id in [KEPT, DELETED] {
-                if !world.table.hold(id) {
+                if !harness.table.hold(id) {
                     continue;
                 }
                 future::yield_now().await;
-                let mut topic = world.topics[id.0 as usize].lock().expect("whole");
+                let mut topic = harness.topics[id.0 as usize].lock().expect("not poisoned");
                 assert_eq!(topic.actors, 0, "{id} is served while it is held");
                 topic.is_deleted |= id == DELETED;
                 drop(topic);
-                world.table.release(id);
+                harness.table.release(id);
             }
         })
     }
@@ -208,79 +211,84 @@ impl World {
         assert_eq!(self.table.len(), 0);
         assert!(self.table.if_served(KEPT).await.is_none());
         for topic in &self.topics {
-            assert_eq!(topic.lock().expect("whole").actors, 0, "an actor outlives the table");
+            assert_eq!(
+                topic.lock().expect("not poisoned").actors,
+                0,
+                "an actor outlives the table"
+            );
         }
-        assert!(!self.call(KEPT).await, "nothing is loaded any more");
+        assert!(!self.call(KEPT).await, "a closed table loads no topic");
     }
 }
 
-async fn ended<T>(task: JoinHandle<T>) -> T {
+async fn join<T>(task: JoinHandle<T>) -> T {
     task.await.expect("no task panics")
 }
 
-/// Tries `scenario` in many orders: evenly spread ones, and ones with few switches at bad moments.
-fn try_orders(scenario: fn()) {
-    shuttle::check_random(scenario, ORDERS);
-    shuttle::check_pct(scenario, ORDERS, 3);
+/// Runs `scenario` under shuttle's random scheduler and its PCT scheduler, which targets bugs that
+/// need only a few preemptions.
+fn explore_interleavings(scenario: fn()) {
+    shuttle::check_random(scenario, INTERLEAVINGS);
+    shuttle::check_pct(scenario, INTERLEAVINGS, 3);
 }
 
 #[test]
-fn calls_outlast_unloads_and_a_deletion_ends_them() {
-    try_orders(|| {
+fn calls_survive_unloads_and_fail_after_deletion() {
+    explore_interleavings(|| {
         future::block_on(async {
-            let world = World::new();
-            let (kept, deleted) = (world.callers(KEPT), world.callers(DELETED));
-            let (unloads, deletion) = (world.unloads(), world.deletion());
+            let harness = Harness::new();
+            let (kept, deleted) = (harness.callers(KEPT), harness.callers(DELETED));
+            let (unloads, deletion) = (harness.unloads(), harness.deletion());
             for call in kept {
-                assert!(ended(call).await, "a call is refused though its topic stays");
+                assert!(join(call).await, "a call to a topic that was not deleted failed");
             }
             for call in deleted {
-                ended(call).await;
+                join(call).await;
             }
-            ended(unloads).await;
-            ended(deletion).await;
-            assert!(!world.call(DELETED).await, "deleted is deleted");
-            world.close().await;
+            join(unloads).await;
+            join(deletion).await;
+            assert!(!harness.call(DELETED).await, "a deleted topic must not be loaded again");
+            harness.close().await;
         });
     });
 }
 
 #[test]
 fn calls_wait_while_a_topic_is_held() {
-    try_orders(|| {
+    explore_interleavings(|| {
         future::block_on(async {
-            let world = World::new();
-            let (kept, deleted) = (world.callers(KEPT), world.callers(DELETED));
-            let (unloads, expiry) = (world.unloads(), world.expiry());
+            let harness = Harness::new();
+            let (kept, deleted) = (harness.callers(KEPT), harness.callers(DELETED));
+            let (unloads, expiry) = (harness.unloads(), harness.expiry());
             for call in kept {
-                assert!(ended(call).await, "a call is refused though its topic stays");
+                assert!(join(call).await, "a call to a topic that was not deleted failed");
             }
             for call in deleted {
-                ended(call).await;
+                join(call).await;
             }
-            ended(unloads).await;
-            ended(expiry).await;
-            world.close().await;
+            join(unloads).await;
+            join(expiry).await;
+            harness.close().await;
         });
     });
 }
 
 #[test]
 fn a_shutdown_ends_every_actor_and_every_call() {
-    try_orders(|| {
+    explore_interleavings(|| {
         future::block_on(async {
-            let world = World::new();
-            let calls = [world.callers(KEPT), world.callers(DELETED)];
-            let (unloads, deletion) = (world.unloads(), world.deletion());
-            let expiry = world.expiry();
-            world.close().await;
+            let harness = Harness::new();
+            let calls = [harness.callers(KEPT), harness.callers(DELETED)];
+            let (unloads, deletion) = (harness.unloads(), harness.deletion());
+            let expiry = harness.expiry();
+            harness.close().await;
             for call in calls.into_iter().flatten() {
-                ended(call).await;
+                join(call).await;
             }
-            ended(unloads).await;
-            ended(deletion).await;
-            ended(expiry).await;
-            world.close().await;
+            join(unloads).await;
+            join(deletion).await;
+            join(expiry).await;
+            harness.close().await;
         });
     });
 }

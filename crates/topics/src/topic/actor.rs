@@ -6,17 +6,17 @@
 //!
 //! Invariant: a turn never blocks. It only starts slow work, which wakes the actor on completion.
 
+use super::admission::PublishAdmitError;
 use super::describe::{ConsumerDescription, TopicDescription};
 use super::dispatch::{AttachRefusal, Dispatch};
-use super::entrance::PublishAdmitError;
 use super::fanout::FanoutTopic;
+use super::gauges::RateBaseline;
 use super::handle::TopicShared;
 use super::message::{AccessMode, BatchFault, OpenedStream, PublishBatch, Subscribe, TopicMessage};
 use super::ownership::OwnershipCheck;
 use super::reliable::ReliableTopic;
 use super::stream::{ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
-use super::vitals::RateBaseline;
 use crate::Few;
 use danube_catalog as catalog;
 use danube_catalog::change::{Change, DeleteSubscription};
@@ -53,7 +53,7 @@ pub(super) struct TopicActor {
     shared: Arc<TopicShared>,
     dispatch: Box<dyn Dispatch>,
     consumers: SmallMap<ConsumerId, Consumer>,
-    measured: RateBaseline,
+    rate_baseline: RateBaseline,
     /// Time of the next gauge update; `None` while the gauges are current.
     measure_at: Option<Tick>,
     /// Cache lines to prefetch before a turn. Refreshed about once a second while the topic is
@@ -71,15 +71,15 @@ impl Drop for TopicActor {
 
 impl TopicActor {
     pub(super) fn load(shared: &Arc<TopicShared>, record: &catalog::Topic) -> TopicActor {
-        let TopicShared { deps, topic, metrics, signals, vitals, .. } = &**shared;
+        let TopicShared { deps, topic, metrics, signals, gauges, .. } = &**shared;
         let mut consumers = SmallMap::default();
         for (name, subscription) in &record.subscriptions {
-            for (consumer, subscription_record) in &subscription.consumers {
+            for (consumer, consumer_record) in &subscription.consumers {
                 let id = ConsumerId::derive(topic.id, name.as_str(), consumer.as_str());
                 let consumer = Consumer {
                     name: consumer.clone(),
                     subscription: name.clone(),
-                    key_filters: subscription_record.key_filters.clone(),
+                    key_filters: consumer_record.key_filters.clone(),
                     pattern: None,
                 };
                 consumers.insert(id, consumer);
@@ -95,14 +95,14 @@ impl TopicActor {
         };
         metrics.subscriptions(dispatch.subscription_count());
         let (tick, published) = (deps.clock.now(), dispatch.range().next.0);
-        let sums = dispatch.measure(tick);
-        let mut measured = RateBaseline::start(published, &sums);
-        measured.write(vitals, tick, MEASURE_DELAY_MS, published, 0, &sums);
+        let totals = dispatch.measure(tick);
+        let mut rate_baseline = RateBaseline::start(published, &totals);
+        rate_baseline.write(gauges, tick, MEASURE_DELAY_MS, published, 0, &totals);
         TopicActor {
             shared: Arc::clone(shared),
             dispatch,
             consumers,
-            measured,
+            rate_baseline,
             measure_at: None,
             footprint: Footprint::default(),
         }
@@ -118,7 +118,7 @@ impl TopicActor {
                 break why;
             }
             let deadline = self.dispatch.next_deadline().into_iter().chain(self.measure_at).min();
-            self.shared.vitals.set_idle(deadline.is_none());
+            self.shared.gauges.set_idle(deadline.is_none());
             signals.set_turn_scheduled(self.measure_at.is_some());
             signals.set_waiting(true);
             // Re-arm the timer only when the deadline moves earlier. An early wake-up is harmless;
@@ -149,7 +149,7 @@ impl TopicActor {
             }
             // Mark the topic active before replying: a caller that has its reply may drop the last
             // pinning handle.
-            self.shared.vitals.set_idle(false);
+            self.shared.gauges.set_idle(false);
             self.shared.metrics.actor_iteration(by_timer);
             self.turn(self.shared.mailbox.take());
             // Yield, so that a constantly busy topic does not starve other tasks.
@@ -178,12 +178,19 @@ impl TopicActor {
     fn measure(&mut self, now: Tick) {
         match self.measure_at {
             Some(at) if at <= now => {
-                let sums = self.dispatch.measure(now);
-                self.shared.metrics.consumers(sums.consumers);
+                let totals = self.dispatch.measure(now);
+                self.shared.metrics.consumers(totals.consumers);
                 let span_ms = MEASURE_DELAY_MS + now.0.saturating_sub(at.0);
                 let (published, producers) =
                     (self.dispatch.range().next.0, self.shared.admission.producer_count());
-                self.measured.write(&self.shared.vitals, now, span_ms, published, producers, &sums);
+                self.rate_baseline.write(
+                    &self.shared.gauges,
+                    now,
+                    span_ms,
+                    published,
+                    producers,
+                    &totals,
+                );
                 self.measure_at = None;
             }
             Some(_) => {}
@@ -230,15 +237,15 @@ impl TopicActor {
             TopicMessage::Open { consumer, wire, reply } => {
                 let _ = reply.send(self.open(now, consumer, wire));
             }
-            TopicMessage::Settle { subscription, claims, done } => {
-                self.dispatch.settle(now, &subscription, claims, done);
+            TopicMessage::Settle { subscription, settlements, done } => {
+                self.dispatch.settle(now, &subscription, settlements, done);
             }
             TopicMessage::ConsumerHealth { consumer, reply } => {
                 let _ = reply.send(self.find_consumer(consumer).map(|_| ()));
             }
             TopicMessage::ProducerHealth { producer, reply } => {
-                let lives = self.shared.admission.record_activity(now, producer);
-                let _ = reply.send(lives.then_some(()).ok_or_else(|| {
+                let is_attached = self.shared.admission.record_activity(now, producer);
+                let _ = reply.send(is_attached.then_some(()).ok_or_else(|| {
                     Fault::not_found(format!(
                         "topic `{}` has no producer {producer}",
                         self.shared.topic.name
@@ -266,9 +273,9 @@ impl TopicActor {
             // not arrived yet.
             self.apply_catalog(now);
         }
-        let name = |id| self.consumers.get(&id).map(|it| it.name.to_string());
+        let name = |id| self.consumers.get(&id).map(|consumer| consumer.name.to_string());
         self.dispatch.tasks(now, call, &|id| {
-            name(id).unwrap_or_else(|| format!("consumer {id}, which is away"))
+            name(id).unwrap_or_else(|| format!("consumer {id} (detached)"))
         });
     }
 
@@ -343,7 +350,7 @@ impl TopicActor {
             }
             AttachRefusal::InUse(kind) => format!(
                 "subscription `{subscription}` of `{topic}` is {kind:?} and has consumers; it can \
-                 take another type once they are gone"
+                 change its type once they have disconnected"
             ),
         })
     }
@@ -369,8 +376,9 @@ impl TopicActor {
         if self.consumers.contains_key(&consumer) {
             return Ok(());
         }
-        let on_same = self.consumers.values().filter(|c| c.subscription == request.subscription);
-        check(Limit::MaxConsumersPerSubscription, on_same.count())?;
+        let same_subscription =
+            self.consumers.values().filter(|c| c.subscription == request.subscription);
+        check(Limit::MaxConsumersPerSubscription, same_subscription.count())?;
         check(Limit::MaxConsumersPerTopic, self.consumers.len())
     }
 
@@ -413,10 +421,11 @@ impl TopicActor {
         let TopicShared { deps, topic, .. } = &*self.shared;
         if let Some(ownership) = OwnershipCheck::of(deps, (topic.id, topic.epoch)) {
             let view = deps.catalog.view();
-            let subscription_record =
-                view.topic_by_id(topic.id).and_then(|(_, it)| it.subscriptions.get(&subscription));
+            let subscription_record = view
+                .topic_by_id(topic.id)
+                .and_then(|(_, entry)| entry.subscriptions.get(&subscription));
             let is_ordered =
-                subscription_record.is_some_and(|it| it.kind != SubscriptionType::Shared);
+                subscription_record.is_some_and(|stored| stored.kind != SubscriptionType::Shared);
             let is_worker = matches!(wire, ConsumerProtocol::Native { concurrency: Some(_), .. });
             opened.reader.guard(ownership, is_ordered || is_worker);
         }
@@ -461,8 +470,9 @@ impl TopicActor {
         let range = self.dispatch.range();
         let mut subscriptions = self.dispatch.describe(now);
         for subscription in &mut subscriptions {
-            let own = self.consumers.iter().filter(|(_, c)| c.subscription == subscription.name);
-            subscription.consumers = own
+            let attached =
+                self.consumers.iter().filter(|(_, c)| c.subscription == subscription.name);
+            subscription.consumers = attached
                 .map(|(id, consumer)| {
                     let (connected, in_flight) = self.dispatch.consumer(&subscription.name, *id);
                     ConsumerDescription {

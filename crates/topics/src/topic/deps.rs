@@ -67,7 +67,7 @@ impl TopicDeps {
     /// reloading the topic.
     pub(super) fn volatile_offsets(&self, id: TopicId) -> VolatileOffsets {
         let route = self.route.upgrade();
-        let anew = || VolatileOffsets::starting(self.incarnation);
-        route.map_or_else(anew, |route| route.volatile_offsets(id))
+        let new_counter = || VolatileOffsets::starting(self.incarnation);
+        route.map_or_else(new_counter, |route| route.volatile_offsets(id))
     }
 }

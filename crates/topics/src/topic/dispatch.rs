@@ -6,12 +6,12 @@
 //! Invariant: no method blocks. The results of slow work are collected later by
 //! [`Dispatch::advance`].
 
-use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::SubscriptionDescription;
+use super::gauges::SubscriptionTotals;
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use super::settlement::{ClientSettlement, SettleCallback};
 use super::stream::{ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
-use super::vitals::SubscriptionTotals;
 use danube_catalog as catalog;
 use danube_core::prefetch::CacheLines;
 use danube_core::{
@@ -91,7 +91,7 @@ pub(super) trait Dispatch: Send {
         &mut self,
         now: Tick,
         subscription: &SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     );
 

@@ -6,14 +6,14 @@
 
 use super::TopicIdentity;
 use super::actor::TopicActor;
-use super::claim::{self, ClientSettlement, SettleCallback, SettlementOutcome};
+use super::admission::PublishAdmission;
 use super::deps::TopicDeps;
 use super::describe::TopicDescription;
-use super::entrance::PublishAdmission;
+use super::gauges::TopicGauges;
 use super::mailbox::Mailbox;
 use super::message::{AccessMode, OpenedProducer, OpenedStream, Reply, Subscribe, TopicMessage};
+use super::settlement::{self, ClientSettlement, SettleCallback, SettlementOutcome};
 use super::stream::{ActorSignals, ConsumerProtocol};
-use super::vitals::TopicGauges;
 use crate::Few;
 use danube_broker_node::CALL_TIMEOUT;
 use danube_broker_registry::{TaggedPayload, TopicValidator};
@@ -74,16 +74,16 @@ pub(super) struct TopicShared {
     pub(super) deps: Arc<TopicDeps>,
     pub(super) topic: Arc<TopicIdentity>,
     pub(super) admission: PublishAdmission,
-    gate: TopicValidator,
+    validator: TopicValidator,
     pub(super) metrics: Arc<TopicMetrics>,
-    pub(super) vitals: TopicGauges,
+    pub(super) gauges: TopicGauges,
     pub(super) signals: Arc<ActorSignals>,
     pub(super) mailbox: Mailbox<TopicMessage>,
     /// The topic's log; `None` for a non-reliable topic.
     pub(super) log: Option<TopicLog>,
-    /// Number of connected clients that do not keep the topic loaded (see [`TopicClientKind`]). The
-    /// next field counts the consumers among them.
+    /// Number of connected clients that do not keep the topic loaded (see [`TopicClientKind`]).
     unpinned_clients: AtomicUsize,
+    /// Number of consumers among `unpinned_clients`.
     unpinned_consumers: AtomicU64,
     /// The number of handles that keep the topic loaded.
     pins: AtomicUsize,
@@ -101,8 +101,9 @@ impl TopicShared {
     /// Returns the number of active producers, judged by open streams or by recent activity.
     pub(super) fn producers(&self, now: Tick) -> usize {
         let consumers = self.unpinned_consumers.load(Ordering::Acquire) as usize;
-        let on_streams = self.unpinned_clients.load(Ordering::Acquire).saturating_sub(consumers);
-        self.admission.active_producers(now).max(on_streams)
+        let streaming_producers =
+            self.unpinned_clients.load(Ordering::Acquire).saturating_sub(consumers);
+        self.admission.active_producers(now).max(streaming_producers)
     }
 }
 
@@ -164,7 +165,7 @@ impl TopicHandle {
 
     /// Validates a message against the topic's schema, as its validation policy demands.
     pub fn check_schema(&self, message: TaggedPayload<'_>) -> Result<(), Fault> {
-        self.0.gate.check(&self.0.deps.schemas, message)
+        self.0.validator.check(&self.0.deps.schemas, message)
     }
 
     /// Loads a topic from the catalog and the log. Returns its handle and a future that runs the
@@ -181,15 +182,15 @@ impl TopicHandle {
         let settings = deps.catalog.settings(catalog, name, topic);
         let identity = Arc::new(TopicIdentity::new(name, topic, settings));
         let metrics = deps.metrics.topic(name);
-        let gate = TopicValidator::new(name, &metrics);
-        gate.set(&deps.schemas, catalog, topic);
+        let validator = TopicValidator::new(name, &metrics);
+        validator.set(&deps.schemas, catalog, topic);
         let is_reliable = identity.delivery == Delivery::Reliable;
         let shared = Arc::new(TopicShared {
             deps: Arc::clone(deps),
             admission: PublishAdmission::new(&identity),
-            gate,
+            validator,
             metrics,
-            vitals: TopicGauges::default(),
+            gauges: TopicGauges::default(),
             signals: Arc::default(),
             mailbox: Mailbox::new(MAILBOX_LEN_MAX),
             log: is_reliable.then(|| deps.store.topic(identity.id, identity.epoch)),
@@ -200,7 +201,7 @@ impl TopicHandle {
         });
         let mut actor = TopicActor::load(&shared, topic);
         let handle = TopicHandle::pin(&shared);
-        let life = async move {
+        let actor_future = async move {
             // Catch panics, so that the topic can be loaded again after a bug in its actor.
             let ended = AssertUnwindSafe(actor.run()).catch_unwind().await;
             drop(actor);
@@ -218,7 +219,7 @@ impl TopicHandle {
                 _ => AttachedClients { consumers, producers },
             }
         };
-        (handle, life)
+        (handle, actor_future)
     }
 
     /// Signals the actor to stop after it has handled the requests already queued.
@@ -230,34 +231,37 @@ impl TopicHandle {
     /// work. The caller must prevent new handles from being created during the check.
     pub(crate) fn is_idle(&self, now: Tick) -> bool {
         let shared = &self.0;
-        // Acquire: what the holder of the last pin did is visible from here on.
+        // The acquire load makes the writes of the last pin's holder visible to this thread.
         if shared.pins.load(Ordering::Acquire) > 0 {
             return false;
         }
-        let guests = shared.unpinned_clients.load(Ordering::Acquire);
+        let unpinned_clients = shared.unpinned_clients.load(Ordering::Acquire);
         let consumers = shared.unpinned_consumers.load(Ordering::Acquire);
-        let now =
-            if guests > 0 { Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS)) } else { now };
+        let now = if unpinned_clients > 0 {
+            Tick(now.0.saturating_sub(UNPINNED_CLIENT_LINGER_MS))
+        } else {
+            now
+        };
         let dead_letter_log = shared.log.as_ref().filter(|_| shared.topic.name.is_dead_letter());
         let has_dead_letters =
             dead_letter_log.map(TopicLog::bounds).is_some_and(|log| log.next > log.start);
-        shared.vitals.is_quiescent(consumers)
+        shared.gauges.is_quiescent(consumers)
             && !has_dead_letters
             && shared.admission.all_producers_inactive(now)
     }
 
-    /// Converts this handle into one held by a connected client. `stay` decides whether it keeps
+    /// Converts this handle into one held by a connected client. `kind` decides whether it keeps
     /// the topic loaded.
-    pub fn for_client(self, stay: TopicClientKind) -> ClientHandle {
-        if stay != TopicClientKind::Pinning {
+    pub fn for_client(self, kind: TopicClientKind) -> ClientHandle {
+        if kind != TopicClientKind::Pinning {
             self.0.unpinned_clients.fetch_add(1, Ordering::Release);
         }
-        if stay == TopicClientKind::SharedConsumer {
+        if kind == TopicClientKind::SharedConsumer {
             self.0.unpinned_consumers.fetch_add(1, Ordering::Release);
         }
         ClientHandle {
-            topic: if stay == TopicClientKind::Pinning { self } else { self.unpinned() },
-            kind: stay,
+            topic: if kind == TopicClientKind::Pinning { self } else { self.unpinned() },
+            kind,
         }
     }
 
@@ -277,7 +281,7 @@ impl TopicHandle {
 
     /// Returns the topic's gauges, as last updated by its actor.
     pub fn vitals(&self) -> &TopicGauges {
-        &self.0.vitals
+        &self.0.gauges
     }
 
     /// Returns whether the producer has recently published or sent a health check.
@@ -287,7 +291,7 @@ impl TopicHandle {
 
     /// Returns the schema validator that messages must pass before they are published.
     pub fn gate(&self) -> &TopicValidator {
-        &self.0.gate
+        &self.0.validator
     }
 
     pub fn metrics(&self) -> &Arc<TopicMetrics> {
@@ -327,11 +331,11 @@ impl TopicHandle {
         sent: impl Future<Output = Result<(), Fault>>,
         response: oneshot::Receiver<Result<T, Fault>>,
     ) -> Result<T, Fault> {
-        let answered = async {
+        let completed = async {
             sent.await?;
             response.await.map_err(|_| self.actor_failed_fault())?
         };
-        tokio::time::timeout(CALL_TIMEOUT, answered).await.unwrap_or_else(|_| {
+        tokio::time::timeout(CALL_TIMEOUT, completed).await.unwrap_or_else(|_| {
             Err(Fault::retry(format!(
                 "topic `{}` did not answer within {} s; it is not known whether the request \
                  took effect",
@@ -396,12 +400,12 @@ impl TopicHandle {
     pub async fn settle(
         &self,
         subscription: SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
     ) -> Result<Few<SettlementOutcome>, Fault> {
         let (reply, response) = oneshot::channel();
         // The caller may have dropped the receiver.
         let done: SettleCallback = Box::new(move |outcomes| drop(reply.send(outcomes)));
-        self.await_response(self.settle_then(subscription, claims, done), response).await
+        self.await_response(self.settle_then(subscription, settlements, done), response).await
     }
 
     /// Submits settlements like [`settle`](Self::settle), but passes the outcomes to the callback
@@ -413,14 +417,14 @@ impl TopicHandle {
     pub async fn settle_then(
         &self,
         subscription: SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) -> Result<(), Fault> {
-        if let Err(fault) = claim::check(&claims) {
+        if let Err(fault) = settlement::check(&settlements) {
             done(Err(fault));
             return Ok(());
         }
-        self.send(TopicMessage::Settle { subscription, claims, done }).await
+        self.send(TopicMessage::Settle { subscription, settlements, done }).await
     }
 
     pub async fn consumer_health(&self, consumer: ConsumerId) -> Result<(), Fault> {
@@ -445,7 +449,7 @@ impl TopicHandle {
     ) {
         let settings = self.0.deps.catalog.settings(catalog, name, topic);
         self.0.topic.settings.store(settings);
-        self.0.gate.set(&self.0.deps.schemas, catalog, topic);
+        self.0.validator.set(&self.0.deps.schemas, catalog, topic);
         // If the actor has just stopped, its replacement reads the catalog on load.
         let _ = self.0.enqueue(TopicMessage::CatalogChanged).await;
     }

@@ -26,10 +26,10 @@ impl<T> Mailbox<T> {
     /// # Errors
     /// Returns the request if the mailbox is closed.
     pub(super) async fn put(&self, request: T) -> Result<(), T> {
-        let Ok(room) = self.capacity.acquire().await else { return Err(request) };
-        let Some(waiting) = &mut *self.queued.lock() else { return Err(request) };
-        room.forget();
-        waiting.push(request);
+        let Ok(permit) = self.capacity.acquire().await else { return Err(request) };
+        let Some(queued) = &mut *self.queued.lock() else { return Err(request) };
+        permit.forget();
+        queued.push(request);
         Ok(())
     }
 

@@ -3,8 +3,8 @@
 //! A broker has thousands of mailboxes, each with preallocated slots, so requests must stay small;
 //! large fields are boxed.
 
-use super::claim::{ClientSettlement, SettleCallback};
 use super::describe::TopicDescription;
+use super::settlement::{ClientSettlement, SettleCallback};
 use super::stream::{ConsumerProtocol, QueueReader};
 use super::tasks::TaskCall;
 use danube_catalog as catalog;
@@ -157,7 +157,7 @@ pub enum TopicMessage {
     /// journaled.
     Settle {
         subscription: SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     },
     /// Checks that a consumer is attached; fails with `NotFound` otherwise.

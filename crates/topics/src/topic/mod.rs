@@ -8,37 +8,37 @@
 //! completed.
 
 mod actor;
-mod arrivals;
-mod claim;
+mod admission;
 mod deps;
 mod describe;
 mod dispatch;
-mod entrance;
 mod fanout;
+mod feature_marks;
+mod gauges;
 mod handle;
 mod mailbox;
-mod marks;
 mod message;
 mod ownership;
 mod producers;
 mod publish;
+mod ready_queue;
 mod reliable;
+mod settlement;
 mod stream;
 mod tasks;
-mod vitals;
 
-pub(crate) use arrivals::ReadyQueue;
-pub use claim::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
 pub(crate) use deps::{TopicDeps, TopicRouter};
 pub use describe::{SubscriptionDescription, TopicDescription};
 pub(crate) use fanout::{VolatileOffsets, ephemeral};
+pub use feature_marks::{FeatureMark, retention, task_keys};
+pub use gauges::TopicGaugeSnapshot;
 pub use handle::{AttachedClients, ClientHandle, TopicClientKind, TopicHandle};
-pub use marks::{FeatureMark, retention, task_keys};
 pub use message::{AccessMode, BatchFault, OpenedProducer, OpenedStream, PublishBatch, Subscribe};
+pub(crate) use ready_queue::ReadyQueue;
+pub use settlement::{ClientDisposition, ClientSettlement, SettlementOutcome, park, shared_reason};
 pub use stream::{ConsumerProtocol, DeliveryTerms, QueueReader, StreamEndReason};
 pub use stream::{ConsumerStream, FANOUT_LEN_MAX};
 pub use tasks::{InspectedTask, TaskSelector};
-pub use vitals::TopicGaugeSnapshot;
 
 use arc_swap::ArcSwap;
 use danube_catalog as catalog;

@@ -30,14 +30,14 @@ impl OwnershipCheck {
     /// renewal of the broker's lease.
     pub(crate) fn is_confirmed(&mut self, cx: &mut Context<'_>) -> bool {
         // Read the lease first, so that the catalog view is at least as recent as the renewal.
-        let (holds, view) = (self.lease.is_held(), self.catalog.view());
-        let is_sure = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
-            topic.epoch == self.topic.1 && (holds || topic.persistence() == Persistence::Wal)
+        let (has_lease, view) = (self.lease.is_held(), self.catalog.view());
+        let is_confirmed = view.topic_by_id(self.topic.0).is_some_and(|(_, topic)| {
+            topic.epoch == self.topic.1 && (has_lease || topic.persistence() == Persistence::Wal)
         });
-        self.renewed = (!is_sure).then(|| Box::pin(self.lease.next_renewal()));
+        self.renewed = (!is_confirmed).then(|| Box::pin(self.lease.next_renewal()));
         if self.renewed.as_mut().is_some_and(|renewed| renewed.as_mut().poll(cx).is_ready()) {
             cx.waker().wake_by_ref();
         }
-        is_sure
+        is_confirmed
     }
 }

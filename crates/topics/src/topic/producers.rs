@@ -86,7 +86,7 @@ impl Producers {
                     self.limit
                 )));
             }
-            self.forget_one_if_full();
+            self.evict_one_if_full();
         }
         self.by_id.insert(id, Producer { name, exclusive, is_streaming: false, last_active: now });
         Ok(id)
@@ -108,7 +108,7 @@ impl Producers {
         }
         if ProducerId::derive(self.topic, name.as_str()) != id {
             return Err(Fault::invalid(format!(
-                "producer id {id} is not that of producer `{name}` on this topic; \
+                "producer id {id} does not belong to producer `{name}` on this topic; \
                  create the producer again"
             )));
         }
@@ -136,26 +136,28 @@ impl Producers {
 
     /// Returns the number of producers that were active within [`INACTIVITY_MAX_MS`].
     pub(super) fn active_count(&self, now: Tick) -> usize {
-        let lives = |producer: &&Producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS);
-        self.by_id.values().filter(lives).count()
+        let is_active =
+            |producer: &&Producer| now < producer.last_active.after_ms(INACTIVITY_MAX_MS);
+        self.by_id.values().filter(is_active).count()
     }
 
     /// Returns whether every producer's inactivity timeout has expired. The caller must check
     /// separately for open streams.
     pub(super) fn all_inactive(&self, now: Tick) -> bool {
         self.by_id.values().all(|producer| {
-            let short = producer.is_streaming && !producer.exclusive;
-            let silence_max_ms = if short { STREAM_INACTIVITY_MAX_MS } else { INACTIVITY_MAX_MS };
-            now >= producer.last_active.after_ms(silence_max_ms)
+            let has_short_timeout = producer.is_streaming && !producer.exclusive;
+            let timeout_ms =
+                if has_short_timeout { STREAM_INACTIVITY_MAX_MS } else { INACTIVITY_MAX_MS };
+            now >= producer.last_active.after_ms(timeout_ms)
         })
     }
 
-    fn forget_one_if_full(&mut self) {
+    fn evict_one_if_full(&mut self) {
         if self.by_id.len() < REMEMBERED_MAX {
             return;
         }
-        let silent = self.by_id.iter().min_by_key(|(_, producer)| producer.last_active);
-        if let Some(id) = silent.map(|(id, _)| *id) {
+        let least_recent = self.by_id.iter().min_by_key(|(_, producer)| producer.last_active);
+        if let Some(id) = least_recent.map(|(id, _)| *id) {
             self.by_id.remove(&id);
         }
     }
@@ -170,26 +172,28 @@ mod tests {
     }
 
     #[test]
-    fn the_same_name_is_the_same_producer() {
+    fn attaching_a_name_twice_returns_the_same_producer() {
         let mut producers = Producers::new(TopicId(3), 0);
-        let first = producers.attach(Tick(0), name("p"), AccessMode::Shared).expect("free");
-        let again = producers.attach(Tick(9), name("p"), AccessMode::Shared).expect("free");
+        let first = producers.attach(Tick(0), name("p"), AccessMode::Shared).expect("no conflict");
+        let again = producers.attach(Tick(9), name("p"), AccessMode::Shared).expect("no conflict");
         assert_eq!((first, producers.len()), (again, 1));
     }
 
     #[test]
-    fn an_exclusive_producer_keeps_others_out_until_it_is_silent() {
+    fn exclusive_producer_blocks_others_until_it_is_inactive() {
         let mut producers = Producers::new(TopicId(3), 0);
-        let id = producers.attach(Tick(0), name("a"), AccessMode::Exclusive).expect("free");
+        let id = producers.attach(Tick(0), name("a"), AccessMode::Exclusive).expect("no conflict");
         let refusal = producers.attach(Tick(10), name("b"), AccessMode::Shared);
-        assert!(refusal.expect_err("taken").message.contains("`a` is attached exclusively"));
+        assert!(
+            refusal.expect_err("`a` is exclusive").message.contains("`a` is attached exclusively")
+        );
         assert!(producers.record_activity(Tick(10_000), id));
         assert!(producers.attach(Tick(20_000), name("b"), AccessMode::Shared).is_err());
         assert!(producers.attach(Tick(25_000), name("b"), AccessMode::Shared).is_ok());
     }
 
     #[test]
-    fn an_id_from_before_a_restart_is_attached_by_its_message() {
+    fn publish_reattaches_a_producer_from_before_a_restart() {
         let mut producers = Producers::new(TopicId(3), 1);
         let id = ProducerId::derive(TopicId(3), "p");
         assert!(producers.record_publish(Tick(0), id, &name("p")).is_ok());

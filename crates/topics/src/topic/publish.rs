@@ -7,7 +7,7 @@
 //!
 //! Invariant: a publish is never acknowledged before the log has acknowledged it.
 
-use super::entrance::PublishAdmitError;
+use super::admission::PublishAdmitError;
 use super::message::{BatchFault, PublishBatch, TopicMessage};
 use super::{TopicHandle, TopicIdentity};
 use bytes::{BufMut, Bytes};
@@ -37,7 +37,7 @@ impl TopicHandle {
         let memory = Arc::clone(&self.0.deps.publish_memory);
         let permit = memory.try_acquire_many_owned(bytes).map_err(|_| {
             Fault::exhausted(format!(
-                "topic `{}`: too many publishes wait for the log; retry after 100 ms",
+                "topic `{}`: too many publishes are waiting to be written; retry after 100 ms",
                 self.0.topic.name
             ))
         })?;
@@ -93,7 +93,7 @@ impl TopicHandle {
         let sent = self.0.enqueue(TopicMessage::Publish(producer.clone(), batch.boxed())).await;
         sent.map_err(|refused| match refused {
             TopicMessage::Publish(_, batch) => batch,
-            _ => unreachable!("it comes back as it was sent"),
+            _ => unreachable!("the mailbox returns the message that it was given"),
         })
     }
 
@@ -101,17 +101,17 @@ impl TopicHandle {
     /// the topic's limits. Always fsyncs, because the source discards its messages next.
     pub(crate) async fn append_copies(&self, records: Vec<Bytes>) -> Result<(), Fault> {
         let topic = &self.0.topic;
-        let keeps_nothing =
+        let not_reliable =
             || Fault::precondition(format!("topic `{}` does not store messages", topic.name));
-        let log = self.0.log.as_ref().ok_or_else(keeps_nothing)?;
+        let log = self.0.log.as_ref().ok_or_else(not_reliable)?;
         self.0.deps.storage.check(topic.persistence())?;
-        let (held, handle, began) =
+        let (write_token, handle, began) =
             (self.write_token()?, self.clone(), self.0.deps.clock.elapsed());
         let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
         let (reply, response) = oneshot::channel();
         log.append(records, WalSyncMode::FsyncBatch, move |result| {
             let _ = reply.send(handle.on_copies_appended(result, count, len, began));
-            drop(held);
+            drop(write_token);
         });
         self.await_response(async { Ok(()) }, response).await
     }
@@ -123,22 +123,22 @@ impl TopicHandle {
     }
 
     /// Atomically appends broker-generated messages, if any, together with the progress records in
-    /// `notes`. Has no timeout, because a caller that timed out would not know whether the progress
+    /// `progress`. Has no timeout, because a caller that timed out would not know whether the progress
     /// was recorded.
     pub(crate) async fn append_with_progress(
         &self,
         records: Vec<Bytes>,
-        notes: Vec<ProgressRecord>,
+        progress: Vec<ProgressRecord>,
     ) -> Result<(), Fault> {
         let (topic, sync) = (&self.0.topic, WalSyncMode::FsyncBatch);
         let Some(log) = &self.0.log else { return Ok(()) };
         self.0.deps.storage.check(topic.persistence())?;
-        let (_held, began) = (self.write_token()?, self.0.deps.clock.elapsed());
+        let (_write_token, began) = (self.write_token()?, self.0.deps.clock.elapsed());
         let (count, len) = (records.len(), records.iter().map(Bytes::len).sum());
         let (reply, response) = oneshot::channel();
         match count {
-            0 => log.record(notes, sync, |result| drop(reply.send(result.map(|()| None)))),
-            _ => log.append_with(records, vec![(log.clone(), notes)], sync, |result| {
+            0 => log.record(progress, sync, |result| drop(reply.send(result.map(|()| None)))),
+            _ => log.append_with(records, vec![(log.clone(), progress)], sync, |result| {
                 drop(reply.send(result.map(Some)))
             }),
         }
@@ -170,14 +170,14 @@ impl TopicHandle {
     pub(super) fn write_token(&self) -> Result<TaskTrackerToken, Fault> {
         // Take the token before checking for closure; otherwise the unload might not wait for this
         // write.
-        let held = self.0.topic.writes.token();
+        let token = self.0.topic.writes.token();
         if self.0.admission.is_closed() {
             return Err(Fault::retry(format!(
                 "topic `{}` is being unloaded; try again",
                 self.0.topic.name
             )));
         }
-        Ok(held)
+        Ok(token)
     }
 
     /// Returns the cache lines to prefetch for a publish: first those of the append, then those of
@@ -185,10 +185,10 @@ impl TopicHandle {
     pub fn lines(&self) -> ([CacheLines; 3], [CacheLines; 4]) {
         let shared = &self.0;
         let log = shared.log.as_ref().map(TopicLog::lines_of_write).unwrap_or_default();
-        let [metrics, numbers] = shared.metrics.cache_lines();
-        let answer =
-            [CacheLines::shared(shared), metrics, numbers, CacheLines::of(&*shared.signals)];
-        ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], answer)
+        let [metrics, counters] = shared.metrics.cache_lines();
+        let callback_lines =
+            [CacheLines::shared(shared), metrics, counters, CacheLines::of(&*shared.signals)];
+        ([CacheLines::shared(shared), CacheLines::of(&*shared.topic), log], callback_lines)
     }
 
     /// Appends a batch to the log if it passes the topic's admission control.
@@ -227,7 +227,7 @@ impl TopicHandle {
         }
         let PublishBatch { batch, arrived, permit, done, footprint, .. } = batch;
         let (count, bytes) = (batch.len(), batch.byte_len());
-        let is_held = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
+        let waits_for_upload = shared.deps.storage.must_wait_for_upload(level, &shared.deps.store);
         let sync = shared.topic.wal_sync_mode();
         log.append_batch(batch, sync, appends, move |result| {
             let shared = &pinned.0;
@@ -239,24 +239,24 @@ impl TopicHandle {
             }
             drop(permit);
             match result {
-                Ok(appended) if is_held => {
+                Ok(appended) if waits_for_upload => {
                     let topic = Arc::clone(&shared.topic);
-                    shared.deps.store.when_uploaded(move |it| {
-                        done(to_batch_result(&topic, it.map(|()| appended)))
+                    shared.deps.store.when_uploaded(move |uploaded| {
+                        done(to_batch_result(&topic, uploaded.map(|()| appended)))
                     });
                 }
                 result => done(to_batch_result(&shared.topic, result)),
             }
             // In async mode, wake the actor only after the write: an earlier turn would find
             // nothing, and no later wake-up would follow.
-            let later = shared.log.as_ref().filter(|_| is_unwritten).cloned();
-            let offer = move || {
+            let unwritten_log = shared.log.as_ref().filter(|_| is_unwritten).cloned();
+            let wake_actor = move || {
                 pinned.0.deps.ready_queue.add(&pinned.0.signals, now);
                 drop((write, pinned));
             };
-            match later {
-                Some(log) => log.once_written(offer),
-                None => offer(),
+            match unwritten_log {
+                Some(log) => log.once_written(wake_actor),
+                None => wake_actor(),
             }
         });
         appends.set_callback_footprint(footprint);

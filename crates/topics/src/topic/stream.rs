@@ -8,8 +8,8 @@
 //! [`ConsumerProtocol::queue_len_max`], and the fan-out drops the oldest messages.
 
 use super::FeatureMark;
-use super::arrivals::ReadyQueueSlot;
 use super::ownership::OwnershipCheck;
+use super::ready_queue::ReadyQueueSlot;
 use crate::Few;
 use danube_broker_access::peer::{Connection, Role};
 use danube_core::delivery::AttemptId;
@@ -141,7 +141,7 @@ pub(super) struct ActorSignals {
     /// Why the actor must stop; set once.
     stop: OnceLock<DrainReason>,
     /// Whether any subscription needs the actor to be woken when the log grows.
-    listens: AtomicBool,
+    wakes_on_append: AtomicBool,
     /// The topic's state in the ready queue of topics with new messages.
     pub(super) ready_slot: ReadyQueueSlot,
     /// Whether the actor is between turns and must be woken when background work completes.
@@ -193,13 +193,13 @@ impl ActorSignals {
     }
 
     /// Sets whether any subscription needs the actor to be woken for new messages.
-    pub(super) fn listen(&self, listens: bool) {
-        self.listens.store(listens, Ordering::SeqCst);
+    pub(super) fn set_wakes_on_append(&self, wakes_on_append: bool) {
+        self.wakes_on_append.store(wakes_on_append, Ordering::SeqCst);
     }
 
     /// Returns whether any subscription needs the actor to be woken for new messages.
-    pub(super) fn listens(&self) -> bool {
-        self.listens.load(Ordering::SeqCst)
+    pub(super) fn wakes_on_append(&self) -> bool {
+        self.wakes_on_append.load(Ordering::SeqCst)
     }
 
     /// Signals that background work for the topic has completed. Work that completes during an
@@ -227,10 +227,10 @@ impl ActorSignals {
 
     /// Records whether the actor already has a turn scheduled, in which case drained streams need
     /// not wake it immediately.
-    pub(super) fn set_turn_scheduled(&self, is_ahead: bool) {
+    pub(super) fn set_turn_scheduled(&self, is_scheduled: bool) {
         let mut drained = self.drained.lock();
-        drained.is_turn_scheduled = is_ahead;
-        if !is_ahead && !drained.streams.is_empty() {
+        drained.is_turn_scheduled = is_scheduled;
+        if !is_scheduled && !drained.streams.is_empty() {
             self.wake();
         }
     }
@@ -343,7 +343,7 @@ impl Queue {
     }
 
     /// Removes cancelled entries from the front of the queue and returns their number.
-    fn skip_void(&mut self) -> u32 {
+    fn skip_cancelled(&mut self) -> u32 {
         let mut skipped = 0;
         while matches!(self.items.front(), Some((_, None))) {
             self.items.pop_front();
@@ -491,13 +491,13 @@ impl ConsumerQueue {
     /// again, which notifies the actor.
     pub(super) fn withdraw(&self, ticket: u64) -> bool {
         let mut queue = self.shared.queue.lock();
-        let is_left = queue.items.front().is_some_and(|first| first.0 == ticket)
+        let is_untaken = queue.items.front().is_some_and(|first| first.0 == ticket)
             && ticket <= queue.next_terms().0;
-        if is_left {
+        if is_untaken {
             queue.items.iter_mut().for_each(|entry| entry.1 = None);
             queue.bytes = 0;
         }
-        is_left
+        is_untaken
     }
 
     /// Notifies the client that a delivery was revoked, if its protocol supports that.
@@ -511,7 +511,8 @@ impl ConsumerQueue {
     pub(super) fn push_staged(&mut self) -> (usize, usize) {
         let mut staged = std::mem::take(&mut self.staged);
         let count = staged.len();
-        let bytes = staged.iter().filter_map(|(_, it)| it.as_ref()).map(queued_len).sum();
+        let bytes =
+            staged.iter().filter_map(|(_, delivery)| delivery.as_ref()).map(queued_len).sum();
         let mut queue = self.shared.queue.lock();
         queue.bytes += bytes;
         match queue.items.is_empty() {
@@ -527,14 +528,14 @@ impl ConsumerQueue {
     }
 
     /// Cancels a delivery, so that it is never sent if the connection has not taken it yet.
-    pub(super) fn void(&self, ticket: u64) {
+    pub(super) fn cancel_delivery(&self, ticket: u64) {
         let mut queue = self.shared.queue.lock();
         if let Some(entry) = queue.items.iter_mut().find(|entry| entry.0 == ticket)
-            && let Some(void) = entry.1.take()
+            && let Some(cancelled) = entry.1.take()
         {
-            queue.bytes -= queued_len(&void);
+            queue.bytes -= queued_len(&cancelled);
         }
-        let skipped = queue.skip_void();
+        let skipped = queue.skip_cancelled();
         drop(queue);
         self.shared.count_drained(skipped);
     }
@@ -604,10 +605,10 @@ impl QueueReader {
         let unconfirmed = self
             .guard
             .as_mut()
-            .and_then(|it| (!it.ownership.is_confirmed(cx)).then_some(it.is_strict));
+            .and_then(|guard| (!guard.ownership.is_confirmed(cx)).then_some(guard.is_strict));
         let shared = &self.shared;
         let mut queue = shared.queue.lock();
-        let mut drained = queue.skip_void();
+        let mut drained = queue.skip_cancelled();
         let mut took = false;
         let (last, terms) = queue.next_terms();
         while let Some((ticket, Some(next))) = queue.items.front()
@@ -618,7 +619,7 @@ impl QueueReader {
             && let Some((_, Some(delivery))) = queue.items.pop_front()
         {
             queue.bytes -= queued_len(&delivery);
-            drained += 1 + queue.skip_void();
+            drained += 1 + queue.skip_cancelled();
             took = true;
             take(delivery, queue.items.len());
         }
@@ -687,8 +688,8 @@ impl futures::Stream for ConsumerStream {
             return Poll::Ready(Some(Err(to_status(&why))));
         }
         let Some(reader) = &mut self.reader else { return Poll::Ready(None) };
-        let (mut one, mut room) = (None, true);
-        let fits = |_: &Delivered| std::mem::replace(&mut room, false);
+        let (mut one, mut has_capacity) = (None, true);
+        let fits = |_: &Delivered| std::mem::replace(&mut has_capacity, false);
         let taken = reader.poll_take(cx, fits, |delivery, _| one = Some(delivery));
         taken.map(|next| {
             let ended = next?.map_err(StreamEndReason::into_status);

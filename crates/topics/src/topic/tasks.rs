@@ -3,8 +3,8 @@
 //! Invariant: a topic is marked as reordering before the first message that can be delivered out of
 //! order reaches its log.
 
-use super::claim::ClientSettlement;
 use super::message::{Reply, TopicMessage};
+use super::settlement::ClientSettlement;
 use super::{FeatureMark, TopicHandle};
 use danube_broker_telemetry::Clock;
 use danube_catalog::time_limits::check_task;
@@ -22,7 +22,7 @@ pub(crate) enum TaskCall {
     /// journaled, with the subscriptions that it affected.
     Change {
         subscription: Option<SubscriptionName>,
-        claim: ClientSettlement,
+        settlement: ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     },
     Inspect {
@@ -70,7 +70,7 @@ impl TopicHandle {
         attributes
             .try_for_each(|(name, value)| task.apply_attribute(name, value))
             .and_then(|()| check_task(&task))
-            .map_err(|it| refuse(it.message))?;
+            .map_err(|fault| refuse(fault.message))?;
         if self.0.log.is_none() && task.deliver_at.is_some_and(|at| Clock::wall() < at) {
             return Err(refuse(format!(
                 "the topic does not store messages, so no task can wait for `{}`; use a \
@@ -79,7 +79,7 @@ impl TopicHandle {
             )));
         }
         if task.reorders && !self.0.signals.has(FeatureMark::Reorders) {
-            self.0.deps.catalog.check_tasks().map_err(|it| refuse(it.message))?;
+            self.0.deps.catalog.check_tasks().map_err(|fault| refuse(fault.message))?;
             self.0.signals.mark(FeatureMark::Reorders);
         }
         Ok(())
@@ -95,10 +95,10 @@ impl TopicHandle {
     pub async fn change_task(
         &self,
         subscription: Option<SubscriptionName>,
-        claim: ClientSettlement,
+        settlement: ClientSettlement,
     ) -> Result<Vec<SubscriptionName>, Fault> {
         self.call(|reply| {
-            TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, claim, reply }))
+            TopicMessage::Tasks(Box::new(TaskCall::Change { subscription, settlement, reply }))
         })
         .await
     }

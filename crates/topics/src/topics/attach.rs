@@ -57,9 +57,10 @@ impl Topics {
         let view = self.deps.catalog.view();
         // A Shared consumer that reconnects by name need not be stored, so it can join 10,000
         // queues without a catalog change.
-        let is_kept = request.reconnects_by_id || request.kind != SubscriptionType::Shared;
+        let must_store_consumer =
+            request.reconnects_by_id || request.kind != SubscriptionType::Shared;
         let Subscribe { subscription, kind, consumer, key_filters, .. } = &request;
-        let is_recorded = view.topic(topic).is_some_and(|topic| match is_kept {
+        let is_recorded = view.topic(topic).is_some_and(|topic| match must_store_consumer {
             true => topic.knows_consumer(subscription, *kind, consumer, key_filters),
             false => {
                 topic.subscriptions.get(subscription).is_some_and(|stored| stored.kind == *kind)
@@ -88,7 +89,7 @@ impl Topics {
                 ))
             })?;
         let consumer = handle.attach(request, record).await?;
-        self.not_closing(consumer);
+        self.cancel_closing(consumer);
         Ok((handle, consumer))
     }
 }

@@ -42,9 +42,9 @@ async fn run(topics: Weak<Topics>, mut queue: AuditQueue) {
             tracing::error!(%fault, "cannot write the audit log; admin operations are blocked until it is writable");
         }
         queue.is_failing.store(written.is_err(), Relaxed);
-        for answer in waiting {
+        for reply in waiting {
             // The send fails only if the caller has stopped waiting.
-            let _ = answer.send(written.clone());
+            let _ = reply.send(written.clone());
         }
     }
 }
@@ -113,8 +113,11 @@ async fn restore_chain(topics: &Topics, name: &TopicName) -> Result<AuditChain, 
     let from = Offset(bounds.next.0.saturating_sub(TAIL_SCAN_MAX as u64)).max(bounds.start);
     let limit = ReadLimit { records_max: TAIL_SCAN_MAX, bytes_max: usize::MAX };
     let batch = scan::read(&log, from, limit).await?;
-    let damaged = |why: String| Fault::internal(format!("topic `{name}`: its last line: {why}"));
-    let (_, stored) = batch.records.last().ok_or_else(|| damaged("it is gone".into()))?;
+    let damaged = |why: String| {
+        Fault::internal(format!("topic `{name}`: cannot read the last audit entry: {why}"))
+    };
+    let (_, stored) =
+        batch.records.last().ok_or_else(|| damaged("it is missing from the log".into()))?;
     let record = Record::parse(stored.clone()).map_err(|error| damaged(error.to_string()))?;
     AuditChain::after(&record.payload()).map_err(|error| damaged(error.to_string()))
 }

@@ -23,7 +23,7 @@ fn check(handle: &TopicHandle, record: &Record) -> Result<(), Fault> {
     let len_max = handle.limit(Limit::MaxMessageSize);
     if len_max > 0 && payload.len() > len_max as usize {
         return Err(Fault::invalid(format!(
-            "its payload has {} bytes; topic `{}` takes at most {len_max}",
+            "its payload has {} bytes; topic `{}` accepts at most {len_max}",
             payload.len(),
             handle.identity().name
         )));

@@ -35,7 +35,7 @@ impl Topics {
 
     /// Deletes the idle topics whose expiry time has passed at `now`.
     pub async fn expire(&self, now: Tick) {
-        self.follow_templates(now);
+        self.sync_template_timeouts(now);
         loop {
             // Take half the limit, because each topic's dead-letter topic is deleted with it.
             let due = self.unused.lock().take_due(now, EXPIRE_TOPICS_MAX / 2);
@@ -47,18 +47,19 @@ impl Topics {
     }
 
     /// Starts the idle timer for existing topics whose template has just gained an expiry time.
-    fn follow_templates(&self, now: Tick) {
+    fn sync_template_timeouts(&self, now: Tick) {
         let mut unused = self.unused.lock();
         let view = self.deps.catalog.view();
-        let timed = view.templates().filter_map(|(pattern, template)| {
+        let timeouts = view.templates().filter_map(|(pattern, template)| {
             Some((pattern.clone(), template.expires_after_idle_ms?))
         });
-        let new = unused.set_timeouts(timed.collect());
+        let new = unused.set_timeouts(timeouts.collect());
         if new.is_empty() {
             return;
         }
         for (name, topic) in view.topics() {
-            if let Some(template) = topic.template.as_ref().filter(|made| new.contains(made)) {
+            if let Some(template) = topic.template.as_ref().filter(|pattern| new.contains(pattern))
+            {
                 unused.mark_idle(now, template, name);
             }
         }
@@ -80,7 +81,7 @@ impl Topics {
             match self.deps.catalog.commit(ExpireTopics { topics: finished }).await {
                 Ok(Outcome::TopicDeleted { deleted }) => {
                     for topic in deleted {
-                        tracing::info!(topic = %topic.name, "expired: unused for its time, and finished");
+                        tracing::info!(topic = %topic.name, "deleted an expired topic: it was idle and had no pending messages");
                     }
                 }
                 Ok(_) => {}

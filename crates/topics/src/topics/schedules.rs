@@ -44,7 +44,7 @@ pub(crate) struct Schedules(Mutex<HashMap<TopicId, watch::Sender<()>>>);
 
 /// Notifies the scheduler task of a topic that this broker owns that its schedules may have
 /// changed. Starts the task if needed.
-pub(crate) fn follow(topics: &Arc<Topics>, topic: &Topic) {
+pub(crate) fn sync_scheduler(topics: &Arc<Topics>, topic: &Topic) {
     let mut running = topics.schedules.0.lock();
     if let Some(changed) = running.get(&topic.id) {
         changed.send_replace(());
@@ -98,32 +98,33 @@ async fn fire(
     suspended: &mut BTreeSet<String>,
 ) -> Result<Option<WallMs>, Fault> {
     let view = topics.deps.catalog.view();
-    let ours = view.topic_by_id(id).filter(|(name, topic)| {
+    let owned = view.topic_by_id(id).filter(|(name, topic)| {
         topic.owner == topics.deps.catalog.node() && !name.as_str().starts_with(AUDIT_TOPIC)
     });
-    let Some((name, topic)) = ours else { return Ok(None) };
+    let Some((name, topic)) = owned else { return Ok(None) };
     // Every partition has all schedules, and fires those whose routing key maps to it.
     let partitions = view.partitions(&name.base());
-    let is_here = |schedule: &Schedule| {
+    let is_for_this_partition = |schedule: &Schedule| {
         partitions.get(schedule.key.as_ref().map_or(0, |key| partition_of(key, partitions.len())))
             == Some(name)
     };
-    let own = topic.overrides.schedules.iter().filter(|(_, schedule)| is_here(schedule));
-    let own: BTreeMap<_, _> = own
+    let schedules =
+        topic.overrides.schedules.iter().filter(|(_, schedule)| is_for_this_partition(schedule));
+    let schedules: BTreeMap<_, _> = schedules
         .map(|(name, schedule)| {
             (KeyHash::of(&format!("{name} {}", schedule.timing_text())), (name, schedule))
         })
         .collect();
     let (now, fired) = (Clock::wall(), task_keys(&topics.deps.store.topic(id, topic.epoch)));
     let removed = fired.keys().filter(|key| {
-        !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !own.contains_key(key)
+        !FeatureMark::ALL.map(FeatureMark::key).contains(key) && !schedules.contains_key(key)
     });
-    let mut notes: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
+    let mut progress: Vec<_> = removed.map(|key| last_fired_record(*key, None)).collect();
     let (mut due, logged) = (Vec::new(), std::mem::take(suspended));
-    for (key, &(schedule_name, schedule)) in &own {
+    for (key, &(schedule_name, schedule)) in &schedules {
         let Some(last) = fired.get(key) else {
             // A new schedule starts now and does not catch up on earlier times.
-            notes.push(last_fired_record(*key, Some(now)));
+            progress.push(last_fired_record(*key, Some(now)));
             continue;
         };
         if let Some(why) = suspension(topics.access.security(), &view, name, schedule_name) {
@@ -141,8 +142,8 @@ async fn fire(
             });
         }
     }
-    let mut next = own.values().filter_map(|(_, schedule)| schedule.after(now)).min();
-    if notes.is_empty() && due.is_empty() {
+    let mut next = schedules.values().filter_map(|(_, schedule)| schedule.after(now)).min();
+    if progress.is_empty() && due.is_empty() {
         return Ok(next);
     }
     let handle = topics.get(name).await?;
@@ -166,15 +167,15 @@ async fn fire(
             })
         };
         if handle.admit_scheduled(quota) {
-            notes.push(last_fired_record(key, Some(nominal)));
+            progress.push(last_fired_record(key, Some(nominal)));
             records.extend(validate_and_encode(&handle, &message(name, schedule, nominal)));
         } else {
-            let again = WallMs(now.0 + THROTTLE_DELAY_MS);
-            next = Some(next.map_or(again, |next| next.min(again)));
+            let retry_at = WallMs(now.0 + THROTTLE_DELAY_MS);
+            next = Some(next.map_or(retry_at, |next| next.min(retry_at)));
         }
     }
-    if !notes.is_empty() {
-        handle.append_with_progress(records, notes).await?;
+    if !progress.is_empty() {
+        handle.append_with_progress(records, progress).await?;
     }
     Ok(next)
 }
@@ -190,8 +191,8 @@ struct Firing<'a> {
 }
 
 fn last_fired_record(key: KeyHash, fired: Option<WallMs>) -> ProgressRecord {
-    let keyed = fired.map(|until| DedupEntry { until, ..DedupEntry::default() });
-    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Dedup(key, keyed).into() }
+    let entry = fired.map(|until| DedupEntry { until, ..DedupEntry::default() });
+    ProgressRecord { subscription: SubscriptionId::TASKS, step: TaskStep::Dedup(key, entry).into() }
 }
 
 fn message(name: &str, schedule: &Schedule, nominal: WallMs) -> StreamMessage {

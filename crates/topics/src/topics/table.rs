@@ -29,7 +29,7 @@ pub(crate) struct Table<H> {
 
 /// The topics that are loading, loaded, held or draining on this broker.
 struct Topics<H> {
-    known: BTreeMap<TopicId, Topic<H>>,
+    by_id: BTreeMap<TopicId, Topic<H>>,
     /// Set at shutdown, after which no topic is loaded.
     is_closed: bool,
 }
@@ -55,13 +55,13 @@ pub enum Unavailable<E> {
 
 impl<H: Handle> Table<H> {
     pub(crate) fn new() -> Table<H> {
-        let topics = Topics { known: BTreeMap::new(), is_closed: false };
+        let topics = Topics { by_id: BTreeMap::new(), is_closed: false };
         Table { topics: Arc::new(RwLock::new(topics)) }
     }
 
     /// Returns the topic's handle if it is being served now.
     pub(crate) fn serving(&self, id: TopicId) -> Option<H> {
-        self.topics.read().known.get(&id)?.handle.clone()
+        self.topics.read().by_id.get(&id)?.handle.clone()
     }
 
     /// Like [`serving`](Self::serving), but waits for a load in progress, which may be using
@@ -76,7 +76,7 @@ impl<H: Handle> Table<H> {
 
     /// Returns the number of topics that are loaded, loading or unloading.
     pub(crate) fn len(&self) -> usize {
-        self.topics.read().known.len()
+        self.topics.read().by_id.len()
     }
 
     /// Returns the topic's handle, calling `load` to build the handle and the actor's future if
@@ -114,8 +114,8 @@ impl<H: Handle> Table<H> {
             return Err(Unavailable::Refused(LifecycleState::Draining(DrainReason::Shutdown)));
         }
         let (state, effect) = topics.apply(id, LifecycleEvent::Needed);
-        let known = topics.known.get(&id);
-        match (effect, known) {
+        let entry = topics.by_id.get(&id);
+        match (effect, entry) {
             (LifecycleEffect::Load, _) => {}
             (LifecycleEffect::Serve, Some(Topic { handle: Some(handle), .. })) => {
                 return Ok(handle.clone());
@@ -133,10 +133,10 @@ impl<H: Handle> Table<H> {
 
     /// Applies a lifecycle event to a topic. If the event stops its actor, waits until the actor
     /// has ended.
-    pub(crate) async fn tell(&self, id: TopicId, event: LifecycleEvent) {
-        let ending = self.topics.write().tell(id, event);
-        if let Some(life) = ending {
-            self.end_of(id, &life).await;
+    pub(crate) async fn handle_event(&self, id: TopicId, event: LifecycleEvent) {
+        let ending = self.topics.write().handle_event(id, event);
+        if let Some(load_notifier) = ending {
+            self.wait_until_ended(id, &load_notifier).await;
         }
     }
 
@@ -147,9 +147,9 @@ impl<H: Handle> Table<H> {
         for id in idle {
             let mut topics = self.topics.write();
             // Check again under the write lock: a request may have taken the handle since the scan.
-            let known = topics.known.get(&id).and_then(|topic| topic.handle.as_ref());
-            if known.is_some_and(&is_idle) {
-                topics.tell(id, LifecycleEvent::Drain(DrainReason::Idle));
+            let handle = topics.by_id.get(&id).and_then(|topic| topic.handle.as_ref());
+            if handle.is_some_and(&is_idle) {
+                topics.handle_event(id, LifecycleEvent::Drain(DrainReason::Idle));
             }
         }
         count
@@ -170,17 +170,18 @@ impl<H: Handle> Table<H> {
     pub(crate) async fn close(&self) {
         // Stop all actors first, so that they wait for their last log writes concurrently.
         let ending = self.topics.write().close();
-        for (id, life) in ending {
-            self.end_of(id, &life).await;
+        for (id, load_notifier) in ending {
+            self.wait_until_ended(id, &load_notifier).await;
         }
     }
 
-    /// Waits until the load of the topic that `life` identifies has ended.
-    async fn end_of(&self, id: TopicId, life: &Arc<Notify>) {
+    /// Waits until the actor of one load of the topic has ended. `load_notifier` identifies that
+    /// load.
+    async fn wait_until_ended(&self, id: TopicId, load_notifier: &Arc<Notify>) {
         loop {
-            let changed = match self.topics.read().known.get(&id) {
-                Some(topic) if Arc::ptr_eq(&topic.changed, life) => {
-                    Arc::clone(life).notified_owned()
+            let changed = match self.topics.read().by_id.get(&id) {
+                Some(topic) if Arc::ptr_eq(&topic.changed, load_notifier) => {
+                    Arc::clone(load_notifier).notified_owned()
                 }
                 _ => return,
             };
@@ -192,18 +193,18 @@ impl<H: Handle> Table<H> {
 impl<H: Handle> Topics<H> {
     /// Applies an event to a topic's state machine, and wakes its waiters if the state changed.
     fn apply(&mut self, id: TopicId, event: LifecycleEvent) -> (LifecycleState, LifecycleEffect) {
-        let before = self.known.get(&id).map_or(LifecycleState::Absent, |topic| topic.state);
+        let before = self.by_id.get(&id).map_or(LifecycleState::Absent, |topic| topic.state);
         let (state, effect) = ownership::step(before, event);
         if state == before {
             return (state, effect);
         }
         if let LifecycleState::Absent | LifecycleState::Elsewhere(_) = state {
-            if let Some(topic) = self.known.remove(&id) {
+            if let Some(topic) = self.by_id.remove(&id) {
                 topic.changed.notify_waiters();
             }
             return (state, effect);
         }
-        let topic = self.known.entry(id).or_insert_with(|| Topic {
+        let topic = self.by_id.entry(id).or_insert_with(|| Topic {
             state,
             handle: None,
             changed: Arc::default(),
@@ -215,30 +216,30 @@ impl<H: Handle> Topics<H> {
 
     /// Returns a future that resolves when the topic's load ends, or `None` if it is not loading.
     fn loading(&self, id: TopicId) -> Option<OwnedNotified> {
-        let loading = self.known.get(&id).filter(|topic| topic.state == LifecycleState::Loading);
+        let loading = self.by_id.get(&id).filter(|topic| topic.state == LifecycleState::Loading);
         loading.map(|topic| Arc::clone(&topic.changed).notified_owned())
     }
 
     /// Returns the loaded topics that are idle.
     fn idle(&self, is_idle: impl Fn(&H) -> bool) -> Vec<TopicId> {
-        let served = self.known.iter().filter_map(|(id, topic)| Some((id, topic.handle.as_ref()?)));
+        let served = self.by_id.iter().filter_map(|(id, topic)| Some((id, topic.handle.as_ref()?)));
         served.filter(|(_, handle)| is_idle(handle)).map(|(id, _)| *id).collect()
     }
 
     /// Asks all actors to stop. Returns each draining topic with its state-change notifier.
     fn close(&mut self) -> Vec<(TopicId, Arc<Notify>)> {
         self.is_closed = true;
-        let ids: Vec<TopicId> = self.known.keys().copied().collect();
+        let ids: Vec<TopicId> = self.by_id.keys().copied().collect();
         let shutdown = LifecycleEvent::Drain(DrainReason::Shutdown);
-        ids.into_iter().filter_map(|id| Some((id, self.tell(id, shutdown)?))).collect()
+        ids.into_iter().filter_map(|id| Some((id, self.handle_event(id, shutdown)?))).collect()
     }
 
     /// Like [`apply`](Self::apply), but also stops the actor if required. Returns the topic's
     /// state-change notifier if it is draining.
-    fn tell(&mut self, id: TopicId, event: LifecycleEvent) -> Option<Arc<Notify>> {
+    fn handle_event(&mut self, id: TopicId, event: LifecycleEvent) -> Option<Arc<Notify>> {
         let (state, effect) = self.apply(id, event);
         let LifecycleState::Draining(why) = state else { return None };
-        let topic = self.known.get_mut(&id)?;
+        let topic = self.by_id.get_mut(&id)?;
         if effect == LifecycleEffect::Stop
             && let Some(handle) = topic.handle.take()
         {
@@ -266,7 +267,7 @@ impl<H: Handle> Loading<'_, H> {
         std::mem::forget(self);
         let mut topics = table.topics.write();
         let (_, effect) = topics.apply(id, LifecycleEvent::Loaded);
-        let Some(topic) = topics.known.get_mut(&id).filter(|_| effect == LifecycleEffect::Start)
+        let Some(topic) = topics.by_id.get_mut(&id).filter(|_| effect == LifecycleEffect::Start)
         else {
             // The topic was drained during the load, so make the caller retry immediately.
             let changed = Arc::new(Notify::new());

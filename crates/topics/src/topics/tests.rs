@@ -51,7 +51,7 @@ async fn only_a_pinning_handle_keeps_a_topic_loaded() {
     let dir = tempfile::tempdir().expect("a directory");
     let (topics, name) =
         (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
-    let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
+    let handle = topics.get_or_create(&name, Delivery::Reliable).await.expect("created");
     let (unpinned, later) = (handle.unpinned(), danube_core::Tick(3_600_000));
     // Wait for the actor's first turn, after which only pins keep the topic from being idle.
     while !handle.vitals().is_quiescent(0) {
@@ -71,9 +71,13 @@ async fn the_actor_future_stays_small() {
     let dir = tempfile::tempdir().expect("a directory");
     let (topics, name) =
         (standalone(dir.path()).await, TopicName::parse("/default/t").expect("a name"));
-    let served = topics.get_or_create(&name, Delivery::Reliable).await.expect("made");
-    let (_, life) = topics.build_actor(served.identity().id).expect("loads");
-    assert!(size_of_val(&life) < 1_000, "{} bytes for each topic", size_of_val(&life));
+    let served = topics.get_or_create(&name, Delivery::Reliable).await.expect("created");
+    let (_, actor_future) = topics.build_actor(served.identity().id).expect("loads");
+    assert!(
+        size_of_val(&actor_future) < 1_000,
+        "{} bytes for each topic",
+        size_of_val(&actor_future)
+    );
 }
 
 #[test]

@@ -10,13 +10,13 @@ pub(crate) use offsets::VolatileOffsets;
 pub(crate) use replies::ephemeral;
 
 use super::TopicIdentity;
-use super::claim::{ClientSettlement, SettleCallback, SettlementOutcome};
 use super::describe::SubscriptionDescription;
 use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
+use super::gauges::SubscriptionTotals;
 use super::message::{BatchFault, OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
+use super::settlement::{ClientSettlement, SettleCallback, SettlementOutcome};
 use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
 use super::tasks::{TaskCall, TaskInspection};
-use super::vitals::SubscriptionTotals;
 use crate::topic::TopicDeps;
 use bytes::Bytes;
 use danube_broker_telemetry::metrics::TopicMetrics;
@@ -97,8 +97,11 @@ impl FanoutTopic {
         // Advance the offset counter only after parsing, so that an invalid batch uses no offsets.
         self.offsets.take(batch.len() as u64);
         if !self.cancelled.is_empty() {
-            batch.retain(|it| {
-                it.record.attribute(ROOT).is_none_or(|root| self.cancelled.get(root).is_none())
+            batch.retain(|delivery| {
+                delivery
+                    .record
+                    .attribute(ROOT)
+                    .is_none_or(|root| self.cancelled.get(root).is_none())
             });
         }
         for subscription in self.subscriptions.values_mut() {
@@ -202,10 +205,10 @@ impl Dispatch for FanoutTopic {
         &mut self,
         _: Tick,
         _: &SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) {
-        done(Ok(claims.iter().map(|_| SettlementOutcome::default()).collect()));
+        done(Ok(settlements.iter().map(|_| SettlementOutcome::default()).collect()));
     }
 
     /// Rejects the seek, because a non-reliable topic stores no messages.
@@ -225,7 +228,7 @@ impl Dispatch for FanoutTopic {
 
     fn purge(&mut self, _: Tick, _: Offset, reply: Reply<()>) {
         let _ = reply.send(Err(Fault::precondition(format!(
-            "topic `{}` is NonReliable: it keeps nothing that could be purged",
+            "topic `{}` is NonReliable: it stores no messages, so there is nothing to purge",
             self.topic.name
         ))));
     }
@@ -256,8 +259,8 @@ impl Dispatch for FanoutTopic {
         // Discard drain notifications: there are no ack timers to start and no credit to return.
         self.signals.take_drained();
         for key in self.signals.take_closed() {
-            let mut each = self.subscriptions.values_mut();
-            if let Some(sub) = each.find(|known| known.id == key.subscription) {
+            let mut subscriptions = self.subscriptions.values_mut();
+            if let Some(sub) = subscriptions.find(|candidate| candidate.id == key.subscription) {
                 sub.closed(now, key);
             }
         }

@@ -250,9 +250,11 @@ impl FanoutSubscription {
     /// use.
     pub(super) fn expires_at(&self) -> Option<Tick> {
         if is_ephemeral(self.id) && self.connected() == 0 {
-            let expected =
-                self.consumers.values().map(|it| it.attached_at.after_ms(OPENING_MAX_MS));
-            return expected.max().or(Some(self.idle_since));
+            let open_deadlines = self
+                .consumers
+                .values()
+                .map(|consumer| consumer.attached_at.after_ms(OPENING_MAX_MS));
+            return open_deadlines.max().or(Some(self.idle_since));
         }
         self.consumers.is_empty().then(|| self.idle_since.after_ms(IDLE_MAX_MS))
     }
@@ -291,7 +293,7 @@ impl FanoutSubscription {
             dropped: self.metrics.dropped_total(),
             why_code: "",
             failing: Vec::new(),
-            why: "the topic is NonReliable: messages go to whoever listens, and none is kept"
+            why: "the topic is NonReliable: messages go to connected consumers and are not stored"
                 .to_owned(),
         }
     }

@@ -67,11 +67,8 @@ impl PendingDeadLetter {
             return;
         }
         let target_handle = self.target_handle(deps, topic);
-        match (
-            target_handle.and_then(|letters| Ok((letters.write_token()?, letters))),
-            &self.target,
-        ) {
-            (Ok(held), _) => self.append(deps, topic, log, held, complete),
+        match (target_handle.and_then(|handle| Ok((handle.write_token()?, handle))), &self.target) {
+            (Ok(token), _) => self.append(deps, topic, log, token, complete),
             (Err(fault), Some(target)) if fault.kind == FaultKind::NotFound => {
                 let (deps, target) = (Arc::clone(deps), target.clone());
                 tokio::spawn(async move { complete(Err(create(&deps, &target).await)) });
@@ -108,7 +105,7 @@ impl PendingDeadLetter {
         match target_handle.identity().delivery {
             Delivery::Reliable => Ok(target_handle),
             Delivery::NonReliable => Err(Fault::precondition(format!(
-                "dead-letter topic `{target}` is NonReliable and keeps nothing; set another with \
+                "dead-letter topic `{target}` is NonReliable and stores no messages; set another with \
                  set-failure-policy"
             ))),
         }
@@ -119,7 +116,7 @@ impl PendingDeadLetter {
         deps: &Arc<TopicDeps>,
         topic: &Arc<TopicIdentity>,
         log: &TopicLog,
-        (held, target_handle): (TaskTrackerToken, TopicHandle),
+        (token, target_handle): (TaskTrackerToken, TopicHandle),
         complete: impl FnOnce(Result<(), Fault>) + Send + 'static,
     ) {
         let target = target_handle.identity();
@@ -135,10 +132,10 @@ impl PendingDeadLetter {
         let (began, topic) = (deps.clock.elapsed(), Arc::clone(topic));
         let write = topic.writes.token();
         target.append_with(vec![copy], vec![(log.clone(), vec![end])], sync, move |result| {
-            let taken = target_handle.on_copies_appended(result, 1, len, began);
-            tracing::debug!(topic = %topic.name, offset = %self.offset, taken = taken.is_ok(), "dead-letter copy");
-            complete(taken);
-            drop((held, write));
+            let stored = target_handle.on_copies_appended(result, 1, len, began);
+            tracing::debug!(topic = %topic.name, offset = %self.offset, stored = stored.is_ok(), "dead-letter copy");
+            complete(stored);
+            drop((token, write));
         });
     }
 
@@ -187,11 +184,12 @@ async fn create(deps: &TopicDeps, target: &TopicName) -> Fault {
     }
 }
 
-/// Refuses an audit log as the target of copies. Earlier versions could store one as a dead-letter topic.
+/// Rejects an audit log as the target of dead letters or replays. A catalog written by an earlier
+/// version may name one as a dead-letter topic.
 pub fn check_target(name: &TopicName) -> Result<(), Fault> {
     if is_audit_topic(name) {
         return Err(Fault::precondition(format!(
-            "`{name}` is an audit log and takes no dead letters or replays; name another topic"
+            "`{name}` is an audit log and does not accept dead letters or replays; choose another topic"
         )));
     }
     Ok(())

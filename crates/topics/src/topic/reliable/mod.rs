@@ -7,21 +7,21 @@
 mod bodies;
 mod dead_letter;
 mod progress;
-mod roster;
+mod stall_detector;
 mod subscription;
+mod subscription_set;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod watch;
 
-use super::claim::{ClientSettlement, JournalWaiter, SettleCallback};
 use super::describe::SubscriptionDescription;
 use super::dispatch::{AttachRefusal, Dispatch, ReadableRange};
+use super::gauges::SubscriptionTotals;
 use super::message::{OpenedProducer, OpenedStream, PublishBatch, Reply, Subscribe};
 use super::publish::append_fault;
+use super::settlement::{ClientSettlement, JournalWaiter, SettleCallback};
 use super::stream::{ActorSignals, ConsumerProtocol, StreamEndReason};
 use super::tasks::TaskCall;
-use super::vitals::SubscriptionTotals;
 use super::{FeatureMark, TopicIdentity};
 use crate::topic::TopicDeps;
 use danube_broker_telemetry::Clock;
@@ -38,10 +38,10 @@ use dead_letter::PendingDeadLetter;
 pub use dead_letter::check_target;
 use parking_lot::Mutex;
 use progress::ProgressJournal;
-use roster::SubscriptionSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use subscription::{ReliableSubscription, Turn};
+use subscription_set::SubscriptionSet;
 
 /// The result of asynchronous work, sent back to the topic actor. The queue is bounded by the work
 /// in progress: one progress rewrite per topic and, per subscription, one fetch, one read of the
@@ -120,7 +120,7 @@ pub(super) struct ReliableTopic {
     /// Number of deliveries that recent cancellations revoked, by task tree. Kept until the
     /// cancelling call collects it.
     interrupted: VecDeque<(Arc<str>, u32)>,
-    /// For each task feature flag ([`Mark`]), whether it has been written to the log.
+    /// For each task feature flag ([`FeatureMark`]), whether it has been written to the log.
     marks: [bool; FeatureMark::ALL.len()],
 }
 
@@ -179,9 +179,9 @@ impl ReliableTopic {
         self.sync_log_retention();
         // Enable append notifications before the log end is read again, so that no append is
         // missed.
-        self.signals.listen(!self.subscriptions.all().is_empty());
-        let sub = self.subscriptions.all().iter();
-        self.log.set_subscriptions(sub.map(|sub| (sub.id, sub.start)));
+        self.signals.set_wakes_on_append(!self.subscriptions.all().is_empty());
+        let subscriptions = self.subscriptions.all().iter();
+        self.log.set_subscriptions(subscriptions.map(|sub| (sub.id, sub.start)));
     }
 
     fn sync_log_retention(&self) {
@@ -320,8 +320,8 @@ impl ReliableTopic {
 }
 
 impl Dispatch for ReliableTopic {
-    /// Never called: publishes to a reliable topic go directly to the log. Dropping the batch sends
-    /// the publisher a response.
+    /// Drops the batch, which fails the publish. Unreachable in practice, because publishes to a
+    /// reliable topic go directly to the log.
     fn publish(&mut self, batch: PublishBatch) {
         drop(batch);
     }
@@ -367,7 +367,7 @@ impl Dispatch for ReliableTopic {
         if !self.has_subscription(name) {
             self.add_subscription(now, name, record);
         }
-        self.with_subscription(now, name, |sub, turn| sub.follow(turn, record));
+        self.with_subscription(now, name, |sub, turn| sub.apply_catalog(turn, record));
     }
 
     fn subscriptions(&self) -> Vec<(SubscriptionName, SubscriptionId)> {
@@ -417,17 +417,17 @@ impl Dispatch for ReliableTopic {
         &mut self,
         now: Tick,
         subscription: &SubscriptionName,
-        claims: Vec<ClientSettlement>,
+        settlements: Vec<ClientSettlement>,
         done: SettleCallback,
     ) {
-        if let Err(fault) = self.check_saved(subscription, &claims) {
+        if let Err(fault) = self.check_saved(subscription, &settlements) {
             return done(Err(fault));
         }
         // First record which deliveries the clients have received, since a settlement refers to one
         // of them.
         self.on_drained(now);
         let outcomes = self.with_subscription(now, subscription, |sub, turn| {
-            claims.iter().map(|claim| sub.settle(turn, claim)).collect()
+            settlements.iter().map(|settlement| sub.settle(turn, settlement)).collect()
         });
         match outcomes {
             Some(outcomes) => self.progress.waiting.push(JournalWaiter::Settled(done, outcomes)),
@@ -504,18 +504,19 @@ impl Dispatch for ReliableTopic {
     fn flush(&mut self, now: Tick) {
         let (topic, log) = (&self.topic, &self.log);
         let restate = || {
-            let each = self.subscriptions.all().iter();
-            each.flat_map(ReliableSubscription::restate).collect()
+            let subscriptions = self.subscriptions.all().iter();
+            subscriptions.flat_map(ReliableSubscription::restate).collect()
         };
         self.progress.flush(now, topic, log, &self.completions, restate);
-        for letter in self.dead_letters.drain(..) {
-            letter.send(&self.deps, topic, log, &self.completions);
+        for pending in self.dead_letters.drain(..) {
+            pending.send(&self.deps, topic, log, &self.completions);
         }
     }
 
     fn next_deadline(&self) -> Option<Tick> {
-        let own = self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
-        own.chain(self.progress.next_deadline()).min()
+        let deadlines =
+            self.subscriptions.all().iter().filter_map(ReliableSubscription::next_deadline);
+        deadlines.chain(self.progress.next_deadline()).min()
     }
 
     fn lines(&self) -> Vec<CacheLines> {
@@ -536,19 +537,19 @@ impl Dispatch for ReliableTopic {
     }
 
     fn measure(&mut self, now: Tick) -> SubscriptionTotals {
-        let mut sums = SubscriptionTotals::default();
+        let mut totals = SubscriptionTotals::default();
         let tail = self.tail;
         self.with_each(now, |sub, turn| {
             let stats = sub.measure(turn);
-            sums.subscriptions += 1;
-            sums.consumers += stats.consumers;
-            sums.backlog += stats.backlog;
-            sums.unattended += u64::from(stats.backlog > 0 && stats.consumers == 0);
-            sums.in_flight += stats.queued + stats.in_flight;
-            sums.waiting += stats.waiting_redelivery;
-            sums.blocked += stats.blocked;
-            sums.dead_lettering += stats.dead_lettering;
-            sums.finished += tail.0.saturating_sub(stats.backlog);
+            totals.subscriptions += 1;
+            totals.consumers += stats.consumers;
+            totals.backlog += stats.backlog;
+            totals.unattended += u64::from(stats.backlog > 0 && stats.consumers == 0);
+            totals.in_flight += stats.queued + stats.in_flight;
+            totals.waiting += stats.waiting_redelivery;
+            totals.blocked += stats.blocked;
+            totals.dead_lettering += stats.dead_lettering;
+            totals.finished += tail.0.saturating_sub(stats.backlog);
         });
         if self.topic.name.is_dead_letter() {
             let bounds = self.log.bounds();
@@ -556,7 +557,7 @@ impl Dispatch for ReliableTopic {
             let waiting = replayed.backlog(bounds.next) - replayed.backlog(bounds.start);
             self.metrics.dead_letters(waiting);
         }
-        sums
+        totals
     }
 
     fn describe(&mut self, now: Tick) -> Vec<SubscriptionDescription> {

@@ -7,8 +7,8 @@
 //! Invariant: an ack is confirmed only when it is as durable as the topic's sync mode promises.
 
 use super::super::TopicIdentity;
-use super::super::claim::JournalWaiter;
 use super::super::publish::append_fault;
+use super::super::settlement::JournalWaiter;
 use super::{Completion, Completions};
 use crate::Few;
 use danube_core::delivery::{ProgressRecord, ProgressStep};
@@ -88,7 +88,7 @@ impl ProgressJournal {
     /// Resumes normal journaling after a successful rewrite of all progress.
     pub(super) fn on_restated(&mut self, topic: &TopicIdentity) {
         if let ProgressJournalState::Restating = self.journaled {
-            tracing::info!(topic = %topic.name, "the progress of subscriptions is journaled again");
+            tracing::info!(topic = %topic.name, "subscription progress was rewritten to the journal; acks are accepted again");
             self.journaled = ProgressJournalState::InSync;
         }
     }
@@ -139,9 +139,9 @@ fn end_run(
 ) {
     let Some(subscription) = run_owner else { return };
     run.sort_unstable();
-    let begun = out.len();
+    let run_start = out.len();
     for (first, end) in run.drain(..) {
-        let last = out.get_mut(begun..).and_then(<[ProgressRecord]>::last_mut);
+        let last = out.get_mut(run_start..).and_then(<[ProgressRecord]>::last_mut);
         match last.map(|last| &mut last.step) {
             Some(ProgressStep::Finished { end: last, .. }) if *last >= first => {
                 *last = end.max(*last)
@@ -165,11 +165,11 @@ fn record(
     let (topic, completions) = (Arc::clone(topic), completions.clone());
     let (sync, write) = (topic.wal_sync_mode(), topic.writes.token());
     let wakeup = log.record_soon(steps, sync, move |result| {
-        let answer = result.map_err(|error| append_fault(&topic, &error));
-        if answer.is_err() {
+        let outcome = result.map_err(|error| append_fault(&topic, &error));
+        if outcome.is_err() {
             completions.send(Completion::ProgressWriteFailed);
         }
-        waiting.into_iter().for_each(|waiting| waiting.complete(answer.clone()));
+        waiting.into_iter().for_each(|waiting| waiting.complete(outcome.clone()));
         drop(write);
     });
     // One client frame can carry acks for many topics. Yield first, so that their actors share this
@@ -184,7 +184,7 @@ fn record(
 
 fn journal_behind_fault(topic: &TopicIdentity) -> Fault {
     Fault::retry(format!(
-        "topic `{}`: the journal could not take earlier acks; they are being written again, \
+        "topic `{}`: writing earlier acks to the journal failed; they are being written again, \
          retry after {RESTATE_DELAY_MS} ms",
         topic.name
     ))

@@ -7,16 +7,18 @@
 mod tasks;
 
 use super::super::TopicIdentity;
-use super::super::claim::{ClientDisposition, ClientSettlement, JournalWaiter, SettlementOutcome};
 use super::super::describe::SubscriptionDescription;
 use super::super::dispatch::AttachRefusal;
+use super::super::settlement::{
+    ClientDisposition, ClientSettlement, JournalWaiter, SettlementOutcome,
+};
 use super::super::stream::{
     ActorSignals, ConsumerProtocol, ConsumerQueue, DeliveryTerms, QueueReader, StreamEndReason,
     StreamKey,
 };
 use super::bodies::MessageBodies;
 use super::dead_letter::PendingDeadLetter;
-use super::watch::StallDetector;
+use super::stall_detector::StallDetector;
 use super::{Completion, Completions};
 use crate::Few;
 use crate::topic::{FeatureMark, TopicDeps};
@@ -199,11 +201,10 @@ impl ReliableSubscription {
     fn change_kind(&mut self, turn: &mut Turn<'_>, kind: SubscriptionType) {
         self.kind = kind;
         self.bodies.clear();
-        let EngineConfig { queue, records_end_reasons: records_endings, .. } =
-            self.engine.config().clone();
+        let EngineConfig { queue, records_end_reasons, .. } = self.engine.config().clone();
         let config = EngineConfig {
             queue,
-            records_end_reasons: records_endings,
+            records_end_reasons,
             ..EngineConfig::new(kind, self.policy.clone(), self.window_max)
         };
         let progress = self.engine.progress().clone();
@@ -297,31 +298,31 @@ impl ReliableSubscription {
     pub(super) fn settle(
         &mut self,
         turn: &mut Turn<'_>,
-        claim: &ClientSettlement,
+        settlement: &ClientSettlement,
     ) -> SettlementOutcome {
-        if claim.attempt.is_none() && !self.accepts_settlement(turn, claim) {
-            return SettlementOutcome { stale: vec![claim.first], held_ms: None };
+        if settlement.attempt.is_none() && !self.accepts_settlement(turn, settlement) {
+            return SettlementOutcome { stale: vec![settlement.first], held_ms: None };
         }
         let mut outcome = SettlementOutcome::default();
-        let mut offset = claim.first;
+        let mut offset = settlement.first;
         let mut effects = EFFECTS.take();
         let (mut acked, mut extended, traced) = (0, 0, &mut self.traced);
-        let on_result = |answer: EventOutcome| {
-            match (&claim.verdict, &answer) {
+        let on_result = |event_outcome: EventOutcome| {
+            match (&settlement.verdict, &event_outcome) {
                 (_, EventOutcome::Extended { .. }) => extended += 1,
                 (_, EventOutcome::Stale) => {}
                 (ClientDisposition::Ack, _) => {
-                    acked += u64::from(matches!(answer, EventOutcome::Applied));
+                    acked += u64::from(matches!(event_outcome, EventOutcome::Applied));
                     traced.end(offset, "ack");
                 }
                 // A nacked message may already be redelivered; its trace span was ended by the
                 // nack's `Note`.
                 _ => {}
             }
-            outcome.add(offset, answer);
+            outcome.add(offset, event_outcome);
             offset = offset.next();
         };
-        self.engine.step_all(turn.now, claim.events(), on_result, &mut effects);
+        self.engine.step_all(turn.now, settlement.events(), on_result, &mut effects);
         self.metrics.settled(acked, extended);
         self.perform_all(turn, effects);
         outcome
@@ -386,9 +387,9 @@ impl ReliableSubscription {
                 Ok(record) => {
                     let len = u32::try_from(record.bytes().len()).unwrap_or(u32::MAX);
                     if by_key || is_fair {
-                        let own = if by_key { record.key() } else { record.fairness_key() };
-                        if own != &*key {
-                            key = own.into();
+                        let record_key = if by_key { record.key() } else { record.fairness_key() };
+                        if record_key != &*key {
+                            key = record_key.into();
                         }
                     }
                     let task = self.task(&record);
@@ -435,7 +436,11 @@ impl ReliableSubscription {
     }
 
     /// Applies the failure policy and the in-flight limit from the catalog record.
-    pub(super) fn follow(&mut self, turn: &mut Turn<'_>, record: &danube_catalog::Subscription) {
+    pub(super) fn apply_catalog(
+        &mut self,
+        turn: &mut Turn<'_>,
+        record: &danube_catalog::Subscription,
+    ) {
         if let Some(policy) = &record.failure_policy
             && *policy != self.policy
         {
@@ -485,9 +490,10 @@ impl ReliableSubscription {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Tick> {
-        let watch = self.stall_detector.next_deadline(self.engine.overdue_at());
-        let own = self.engine.next_deadline().into_iter().chain(watch);
-        own.chain(self.stranded.as_ref().map(|stranded| stranded.0))
+        let stall_check = self.stall_detector.next_deadline(self.engine.overdue_at());
+        let deadlines = self.engine.next_deadline().into_iter().chain(stall_check);
+        deadlines
+            .chain(self.stranded.as_ref().map(|stranded| stranded.0))
             .chain(self.absent.values().copied())
             .min()
     }
@@ -509,8 +515,8 @@ impl ReliableSubscription {
         self.engine.set_clock(now, wall);
         self.move_stranded(turn);
         if !self.absent.is_empty() {
-            let gone = self.absent.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id);
-            for consumer in gone.collect::<Vec<_>>() {
+            let expired = self.absent.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id);
+            for consumer in expired.collect::<Vec<_>>() {
                 self.absent.remove(&consumer);
                 self.step(turn, EngineEvent::Detached { consumer });
             }
@@ -619,9 +625,9 @@ impl ReliableSubscription {
     /// Passes one event to the engine and performs the resulting effects.
     pub(super) fn step(&mut self, turn: &mut Turn<'_>, event: EngineEvent) -> EventOutcome {
         let mut effects = EFFECTS.take();
-        let answer = self.engine.step(turn.now, event, &mut effects);
+        let outcome = self.engine.step(turn.now, event, &mut effects);
         self.perform_all(turn, effects);
-        answer
+        outcome
     }
 
     /// Passes several events to the engine, with no deliveries between them, and performs the
@@ -668,7 +674,7 @@ impl ReliableSubscription {
                 // The delivery to cancel may still be staged.
                 self.push_filled(turn);
                 if let Some(queue) = self.streams.get(&consumer) {
-                    queue.void(ticket);
+                    queue.cancel_delivery(ticket);
                 }
             }
             EngineEffect::Revoke { offset, attempt } => {

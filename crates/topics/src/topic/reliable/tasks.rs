@@ -4,9 +4,9 @@
 //! Invariant: all checkpoints of a topic fit into one journal frame, because moving a topic
 //! transfers them that way.
 
-use super::super::claim::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::dispatch::Dispatch;
 use super::super::message::Reply;
+use super::super::settlement::{ClientDisposition, ClientSettlement, JournalWaiter};
 use super::super::tasks::{InspectedTask, TaskCall, TaskInspection, TaskSelector};
 use super::ReliableTopic;
 use super::subscription::ReliableSubscription;
@@ -66,15 +66,15 @@ impl ReliableTopic {
         self.on_drained(now);
         match call {
             TaskCall::Interrupted { root, reply } => {
-                let own = self.interrupted.iter().filter(|(of, _)| **of == root);
-                let _ = reply.send(Ok(own.map(|(_, count)| count).sum()));
-                self.interrupted.retain(|(of, _)| **of != root);
+                let matching = self.interrupted.iter().filter(|(tree, _)| **tree == root);
+                let _ = reply.send(Ok(matching.map(|(_, count)| count).sum()));
+                self.interrupted.retain(|(tree, _)| **tree != root);
             }
-            TaskCall::Change { subscription, claim, reply } => {
-                self.change_task(now, subscription, &claim, reply)
+            TaskCall::Change { subscription, settlement, reply } => {
+                self.change_task(now, subscription, &settlement, reply)
             }
-            TaskCall::Inspect { selector: wanted, reply } => {
-                drop(reply.send(Ok(self.inspect_tasks(now, &wanted, name))))
+            TaskCall::Inspect { selector, reply } => {
+                drop(reply.send(Ok(self.inspect_tasks(now, &selector, name))))
             }
         }
     }
@@ -83,20 +83,21 @@ impl ReliableTopic {
         &mut self,
         now: Tick,
         only: Option<SubscriptionName>,
-        claim: &ClientSettlement,
+        settlement: &ClientSettlement,
         reply: Reply<Vec<SubscriptionName>>,
     ) {
         let mut names = only.map_or_else(
             || self.subscriptions.by_name().map(|sub| sub.name.clone()).collect(),
             |name| vec![name],
         );
-        if let Err(fault) =
-            names.iter().try_for_each(|name| self.check_saved(name, std::slice::from_ref(claim)))
+        if let Err(fault) = names
+            .iter()
+            .try_for_each(|name| self.check_saved(name, std::slice::from_ref(settlement)))
         {
             return drop(reply.send(Err(fault)));
         }
         names.retain(|name| {
-            self.with_subscription(now, name, |sub, turn| sub.settle(turn, claim))
+            self.with_subscription(now, name, |sub, turn| sub.settle(turn, settlement))
                 .is_some_and(|outcome| outcome.stale.is_empty())
         });
         let done = move |result: Result<_, _>| drop(reply.send(result.map(|_| names)));
@@ -106,49 +107,45 @@ impl ReliableTopic {
     fn inspect_tasks(
         &self,
         now: Tick,
-        wanted: &TaskSelector,
+        selector: &TaskSelector,
         name: &dyn Fn(ConsumerId) -> String,
     ) -> TaskInspection {
-        let mut seen = TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
+        let mut inspection =
+            TaskInspection { consumers: self.connected(), ..TaskInspection::default() };
         for ReliableSubscription { name: subscription, engine, .. } in self.subscriptions.by_name()
         {
-            seen.backlog += engine.progress().backlog(self.tail);
-            let offsets: BTreeSet<Offset> = match wanted {
+            inspection.backlog += engine.progress().backlog(self.tail);
+            let offsets: BTreeSet<Offset> = match selector {
                 TaskSelector::At(offsets) => offsets.iter().copied().collect(),
                 TaskSelector::Unfinished(len_max) => engine.unfinished(*len_max).collect(),
             };
-            seen.tasks.extend(offsets.into_iter().map(|offset| {
-                let standing = engine.task_status(now, offset);
-                let worker = if let TaskPhase::Running { consumer, .. } = standing.phase {
+            inspection.tasks.extend(offsets.into_iter().map(|offset| {
+                let status = engine.task_status(now, offset);
+                let worker = if let TaskPhase::Running { consumer, .. } = status.phase {
                     Some(name(consumer))
                 } else {
                     None
                 };
-                InspectedTask {
-                    offset,
-                    subscription: Some(subscription.clone()),
-                    status: standing,
-                    worker,
-                }
+                InspectedTask { offset, subscription: Some(subscription.clone()), status, worker }
             }));
         }
         if self.subscriptions.all().is_empty() {
-            seen.backlog = self.log.count();
-            let offsets = match wanted {
+            inspection.backlog = self.log.count();
+            let offsets = match selector {
                 TaskSelector::At(offsets) => offsets.clone(),
                 TaskSelector::Unfinished(len_max) => {
                     (self.range().start.0..self.tail.0).take(*len_max).map(Offset).collect()
                 }
             };
-            let unheard = |offset| InspectedTask {
+            let without_subscription = |offset| InspectedTask {
                 offset,
                 subscription: None,
                 status: TaskDeliveryStatus::default(),
                 worker: None,
             };
-            seen.tasks.extend(offsets.into_iter().map(unheard));
+            inspection.tasks.extend(offsets.into_iter().map(without_subscription));
         }
-        seen
+        inspection
     }
 
     /// Rejects settlements that would exceed the limits on saved task state. Replacing a checkpoint
@@ -157,11 +154,11 @@ impl ReliableTopic {
     pub(super) fn check_saved(
         &self,
         subscription: &SubscriptionName,
-        claims: &[ClientSettlement],
+        settlements: &[ClientSettlement],
     ) -> Result<(), Fault> {
-        let (topic, mut more) = (&self.topic.name, 0);
-        for claim in claims {
-            let (bytes, status_text) = match &claim.verdict {
+        let (topic, mut added_bytes) = (&self.topic.name, 0);
+        for settlement in settlements {
+            let (bytes, status_text) = match &settlement.verdict {
                 ClientDisposition::Report(report) => {
                     (report.checkpoint.as_deref(), report.status.as_deref())
                 }
@@ -183,7 +180,10 @@ impl ReliableTopic {
                 .get(subscription)
                 .ok_or_else(|| self.topic.no_subscription(subscription))?;
             let empty = SavedTaskState::default().bytes();
-            more += match (&claim.verdict, sub.engine.progress().tasks().saved.get(&claim.first)) {
+            added_bytes += match (
+                &settlement.verdict,
+                sub.engine.progress().tasks().saved.get(&settlement.first),
+            ) {
                 (ClientDisposition::Report(_), _) if bytes.is_none() && status_text.is_none() => 0,
                 (ClientDisposition::Report(_), Some(before)) => {
                     len.saturating_sub(before.checkpoint.len())
@@ -192,12 +192,12 @@ impl ReliableTopic {
                 _ => empty + len + status_text.map_or(0, str::len),
             };
         }
-        let kept =
+        let saved_bytes =
             self.subscriptions.all().iter().map(|sub| sub.engine.progress().tasks().saved_bytes);
-        if more > 0 && kept.sum::<usize>() + more > SAVED_BYTES_MAX {
+        if added_bytes > 0 && saved_bytes.sum::<usize>() + added_bytes > SAVED_BYTES_MAX {
             return Err(Fault::exhausted(format!(
-                "topic `{topic}`: its unfinished tasks have {} MiB of checkpoints and answers, which is all that a topic \
-                 keeps; make them smaller, or resume or cancel parked tasks",
+                "topic `{topic}`: its unfinished tasks have reached the limit of {} MiB of \
+                 checkpoints and answers; make them smaller, or resume or cancel parked tasks",
                 SAVED_BYTES_MAX >> 20
             )));
         }

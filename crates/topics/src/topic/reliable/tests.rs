@@ -15,8 +15,10 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
     let topics = standalone(dir.path()).await;
     let (deps, topic) = (&topics.deps, TopicName::parse("/default/jobs").expect("well formed"));
     let subscription = SubscriptionName::parse(SUBSCRIPTION).expect("well formed");
-    let handle =
-        topics.create(&topic, Delivery::Reliable, Some(Intent::EventStream)).await.expect("made");
+    let handle = topics
+        .create(&topic, Delivery::Reliable, Some(Intent::EventStream))
+        .await
+        .expect("created");
     let request = Subscribe {
         subscription: subscription.clone(),
         kind: SubscriptionType::Shared,
@@ -41,8 +43,8 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
     let mut sub = ReliableSubscription::load(deps, identity, &log, &subscription, record);
     let signals = Arc::<ActorSignals>::default();
     let completions = Completions::new(&signals);
-    let (mut steps, mut letters) = (Vec::new(), Vec::new());
-    let mut at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
+    let (mut steps, mut dead_letters) = (Vec::new(), Vec::new());
+    let mut turn_at = |ms: u64, act: &mut dyn FnMut(&mut ReliableSubscription, &mut Turn<'_>)| {
         let turn = &mut Turn {
             now: Tick(ms),
             topic: identity,
@@ -51,22 +53,27 @@ async fn an_overdue_log_read_is_reported_as_a_stall() {
             completions: &completions,
             steps: &mut steps,
             waiting: &mut crate::Few::new(),
-            dead_letters: &mut letters,
+            dead_letters: &mut dead_letters,
         };
         act(&mut sub, turn);
         sub.check_stall(turn);
         sub.next_deadline()
     };
     let consumer = ConsumerId::derive(identity.id, SUBSCRIPTION, "c");
-    let opened =
-        at(0, &mut |sub, turn| drop(sub.open(turn, consumer, ConsumerProtocol::Compatible(None))));
-    assert_eq!(opened, Some(Tick(10_001)), "it looks again when an answer would be late");
-    at(10_000, &mut |_, _| {});
+    let opened = turn_at(0, &mut |sub, turn| {
+        drop(sub.open(turn, consumer, ConsumerProtocol::Compatible(None)))
+    });
+    assert_eq!(opened, Some(Tick(10_001)), "the next check is when the read becomes overdue");
+    turn_at(10_000, &mut |_, _| {});
     assert!(!scrape().contains(STALLED));
-    assert_eq!(at(10_001, &mut |_, _| {}), Some(Tick(70_001)), "and a minute after that");
+    assert_eq!(
+        turn_at(10_001, &mut |_, _| {}),
+        Some(Tick(70_001)),
+        "the next report is due a minute later"
+    );
     assert!(scrape().contains(STALLED));
-    at(10_002, &mut |_, _| {});
-    assert!(scrape().contains(STALLED), "not at every turn");
+    turn_at(10_002, &mut |_, _| {});
+    assert!(scrape().contains(STALLED), "the stall is counted once, not on every turn");
     topics.stop_all().await;
 }
 

@@ -20,13 +20,13 @@ impl ReliableSubscription {
     /// Applies the topic's task queue policy and feature flags to the engine.
     pub(in crate::topic::reliable) fn apply_queue_policy(&mut self, turn: &mut Turn<'_>) {
         let policy = Arc::clone(&turn.topic.settings.load().queue);
-        let begins =
+        let starts_reordering =
             !self.reorders && (policy.reorders() || turn.signals.has(FeatureMark::Reorders));
-        self.reorders |= begins;
+        self.reorders |= starts_reordering;
         let uses_leases = policy.uses_leases || turn.signals.has(FeatureMark::Leases);
         let events = [
             Some(EngineEvent::QueueChanged(policy)),
-            begins.then_some(EngineEvent::Reorders),
+            starts_reordering.then_some(EngineEvent::Reorders),
             uses_leases.then_some(EngineEvent::UsesLeases),
         ];
         self.step_all(turn, events.into_iter().flatten());
@@ -37,16 +37,19 @@ impl ReliableSubscription {
     pub(super) fn accepts_settlement(
         &mut self,
         turn: &mut Turn<'_>,
-        claim: &ClientSettlement,
+        settlement: &ClientSettlement,
     ) -> bool {
-        if matches!(claim.verdict, ClientDisposition::Report(_)) {
+        if matches!(settlement.verdict, ClientDisposition::Report(_)) {
             turn.signals.mark(FeatureMark::Leases);
             self.step(turn, EngineEvent::UsesLeases);
         }
-        let is_own = |consumer| {
-            self.streams.get(&consumer).is_some_and(|queue| queue.connection == claim.connection)
+        let is_on_same_connection = |consumer| {
+            self.streams
+                .get(&consumer)
+                .is_some_and(|queue| queue.connection == settlement.connection)
         };
-        claim.connection.is_none() || !self.engine.is_superseded(claim.first, is_own)
+        settlement.connection.is_none()
+            || !self.engine.is_superseded(settlement.first, is_on_same_connection)
     }
 
     /// Applies new task cancellations. Calls `on_revoked` with the root of each cancelled task tree
@@ -68,7 +71,8 @@ impl ReliableSubscription {
         }
     }
 
-    /// Returns the task options in a message's attributes. Those of a dead letter are ignored.
+    /// Returns the task options in a message's attributes. Returns `None` for a dead letter, whose
+    /// task options no longer apply.
     pub(super) fn task(&self, record: &Record) -> Option<Box<TaskOptions>> {
         let mut task = record.task().filter(|_| record.attribute(POISON_POLICY).is_none())?;
         task.is_cancelled =
@@ -76,6 +80,8 @@ impl ReliableSubscription {
         Some(task)
     }
 
+    /// Starts the timer for reassigning tasks that are queued for a busy worker while another is
+    /// free.
     pub(super) fn note_stranded(&mut self, now: Tick) {
         if self.stranded.is_none() {
             let stranded = self.engine.stranded();
@@ -83,6 +89,8 @@ impl ReliableSubscription {
         }
     }
 
+    /// Withdraws the tasks that a busy worker has not taken within [`STRANDED_MS`], so that the
+    /// engine can assign them to another worker.
     pub(super) fn move_stranded(&mut self, turn: &mut Turn<'_>) {
         let Some((_, stranded)) = self.stranded.take_if(|(at, _)| *at <= turn.now) else { return };
         for (consumer, ticket) in stranded {
@@ -96,8 +104,8 @@ impl ReliableSubscription {
 /// Builds the event that cancels a task tree. If `root` is the id of a task in this topic, that
 /// task is cancelled too.
 fn cancellation(topic: &TopicIdentity, root: &Arc<str>) -> EngineEvent {
-    let itself = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
-    EngineEvent::Cancelled { root: Arc::clone(root), offset: itself.map(|id| id.offset) }
+    let root_task = root.parse::<TaskId>().ok().filter(|id| id.topic == topic.name);
+    EngineEvent::Cancelled { root: Arc::clone(root), offset: root_task.map(|id| id.offset) }
 }
 
 /// Returns the message with its saved checkpoint and resume answer attached. Omits them if the

@@ -83,26 +83,30 @@ mod tests {
 
     #[test]
     fn an_alarm_states_its_cause() {
-        let owed = OverdueOperation::Read { from: Offset(7) };
+        let operation = OverdueOperation::Read { from: Offset(7) };
         let alarm =
-            StallAlarm { why: WaitReason::Overdue { operation: owed, for_ms: 12_000 }, for_ms: 0 };
+            StallAlarm { why: WaitReason::Overdue { operation, for_ms: 12_000 }, for_ms: 0 };
         expect!["the subscription is stalled although a consumer is free: stalled: the read of the log from offset 7 is overdue for 12.0 s, which is a defect of the broker; please report it, and restart the broker to resume delivery"].assert_eq(&alarm.to_string());
     }
 
     #[test]
     fn a_stall_is_reported_at_once_and_then_every_minute() {
-        let mut watch = StallDetector::default();
-        assert_eq!(watch.observe(Tick(5), None), None);
-        assert_eq!(watch.next_deadline(Some(Tick(7))), Some(Tick(7)));
+        let mut detector = StallDetector::default();
+        assert_eq!(detector.observe(Tick(5), None), None);
+        assert_eq!(detector.next_deadline(Some(Tick(7))), Some(Tick(7)));
         let stalled = || Some(WaitReason::Stalled);
         let alarm = |for_ms| Some(StallAlarm { why: WaitReason::Stalled, for_ms });
-        assert_eq!(watch.observe(Tick(10), stalled()), alarm(0));
-        assert_eq!(watch.next_deadline(Some(Tick(7))), Some(Tick(60_010)), "no busy waiting");
-        assert_eq!(watch.observe(Tick(60_009), stalled()), None);
-        assert_eq!(watch.observe(Tick(60_010), stalled()), alarm(60_000));
-        assert_eq!(watch.observe(Tick(60_020), None), None);
-        assert_eq!(watch.next_deadline(None), None);
-        assert_eq!(watch.observe(Tick(60_030), stalled()), None, "it comes and goes");
-        assert_eq!(watch.observe(Tick(120_010), stalled()), alarm(59_980));
+        assert_eq!(detector.observe(Tick(10), stalled()), alarm(0));
+        assert_eq!(detector.next_deadline(Some(Tick(7))), Some(Tick(60_010)), "no busy waiting");
+        assert_eq!(detector.observe(Tick(60_009), stalled()), None);
+        assert_eq!(detector.observe(Tick(60_010), stalled()), alarm(60_000));
+        assert_eq!(detector.observe(Tick(60_020), None), None);
+        assert_eq!(detector.next_deadline(None), None);
+        assert_eq!(
+            detector.observe(Tick(60_030), stalled()),
+            None,
+            "an intermittent stall is rate-limited too"
+        );
+        assert_eq!(detector.observe(Tick(120_010), stalled()), alarm(59_980));
     }
 }

@@ -35,6 +35,7 @@ impl FeatureMark {
         KeyHash([self as u8; 16])
     }
 
+    /// Returns whether this flag is set in the topic's log.
     pub fn is_in(self, log: &TopicLog) -> bool {
         task_keys(log).contains_key(&self.key())
     }

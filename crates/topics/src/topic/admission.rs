@@ -166,7 +166,7 @@ mod tests {
     struct Fixture {
         catalog: Catalog,
         name: TopicName,
-        entrance: PublishAdmission,
+        admission: PublishAdmission,
     }
 
     impl Fixture {
@@ -185,25 +185,25 @@ mod tests {
             let create = Command::new(Change::CreateTopic(create), WallMs(1));
             catalog.apply(&create).expect("created");
             let topic = catalog.topic(&name).expect("created");
-            let held = resolve(&catalog, &name, limits);
-            let entrance =
-                PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, held.into())));
-            Fixture { catalog, name, entrance }
+            let settings = resolve(&catalog, &name, limits);
+            let admission =
+                PublishAdmission::new(&Arc::new(TopicIdentity::new(&name, topic, settings.into())));
+            Fixture { catalog, name, admission }
         }
 
         /// Replaces all of the topic's limits with `limits`.
         fn change(&self, limits: &[(Limit, u32)]) {
-            let held = resolve(&self.catalog, &self.name, limits);
-            self.entrance.topic.settings.store(Arc::new(held));
-            self.entrance.settings_changed();
+            let settings = resolve(&self.catalog, &self.name, limits);
+            self.admission.topic.settings.store(Arc::new(settings));
+            self.admission.settings_changed();
         }
 
         fn id(&self, producer: &str) -> ProducerId {
-            ProducerId::derive(self.entrance.topic.id, producer)
+            ProducerId::derive(self.admission.topic.id, producer)
         }
 
         fn admit(&self, now: u64, producer: &str, count: u64) -> Result<(), PublishAdmitError> {
-            self.entrance.admit(Tick(now), self.id(producer), &name(producer), count)
+            self.admission.admit(Tick(now), self.id(producer), &name(producer), count)
         }
 
         /// Attempts a publish. Returns the rejection, or `None` if the publish was admitted.
@@ -226,20 +226,20 @@ mod tests {
         ProducerName::parse(text).expect("well formed")
     }
 
-    fn expect_rejected(turned: PublishAdmitError) -> Fault {
-        match turned {
+    fn expect_rejected(error: PublishAdmitError) -> Fault {
+        match error {
             PublishAdmitError::Rejected(fault) => fault,
-            PublishAdmitError::Closed => panic!("the topic is served"),
+            PublishAdmitError::Closed => panic!("expected a rejection, but the topic is closed"),
         }
     }
 
     #[test]
     fn closed_topic_admits_no_publish() {
         let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
-        let (attached, count) = fixture.entrance.attach(Tick(0), name("p"), AccessMode::Shared);
+        let (attached, count) = fixture.admission.attach(Tick(0), name("p"), AccessMode::Shared);
         assert_eq!((attached, count), (Ok(fixture.id("p")), 1));
         assert_eq!(fixture.rejection(0, "p", 1), None);
-        assert_eq!(fixture.entrance.close(), [fixture.id("p")]);
+        assert_eq!(fixture.admission.close(), [fixture.id("p")]);
         // The closed error takes precedence: over the rate limit, for an unknown producer, and much
         // later.
         for (now, producer) in [(0, "p"), (0, "q"), (60_000, "p")] {
@@ -248,39 +248,47 @@ mod tests {
                 "{producer}"
             );
         }
-        assert_eq!(fixture.entrance.producer_count(), 1, "nobody is attached any more");
+        assert_eq!(
+            fixture.admission.producer_count(),
+            1,
+            "a closed topic attaches no new producer"
+        );
     }
 
     #[test]
     fn mismatched_producer_id_is_rejected_and_id_from_before_restart_is_accepted() {
         let fixture = Fixture::new(&[(Limit::MaxPublishRate, 1)]);
-        let forged = fixture.entrance.admit(Tick(0), fixture.id("q"), &name("p"), 1);
+        let forged = fixture.admission.admit(Tick(0), fixture.id("q"), &name("p"), 1);
         let fault = expect_rejected(forged.expect_err("not the id of `p`"));
         assert_eq!(fault.kind, FaultKind::Invalid);
         assert!(fault.message.contains("`p`"), "{fault}");
-        assert_eq!(fixture.entrance.producer_count(), 0);
+        assert_eq!(fixture.admission.producer_count(), 0);
         assert_eq!(
             fixture.rejection(0, "p", 1),
             None,
-            "what was turned down takes nothing of the rate"
+            "a rejected publish is not charged to the rate limit"
         );
-        assert!(fixture.entrance.record_activity(Tick(0), fixture.id("p")));
-        assert!(!fixture.entrance.record_activity(Tick(0), fixture.id("q")));
+        assert!(fixture.admission.record_activity(Tick(0), fixture.id("p")));
+        assert!(!fixture.admission.record_activity(Tick(0), fixture.id("q")));
     }
 
     #[test]
     fn rate_limit_error_gives_an_accurate_retry_delay() {
         let fixture = Fixture::new(&[(Limit::MaxPublishRate, 10)]);
-        assert_eq!(fixture.rejection(5, "p", 10), None, "a second's worth at once");
+        assert_eq!(
+            fixture.rejection(5, "p", 10),
+            None,
+            "a burst of one second's quota is admitted"
+        );
         assert_eq!(fixture.rejection(6, "p", 1), None);
         let fault = fixture.rejection(6, "p", 1).expect("the rate is reached");
         assert_eq!(fault.kind, FaultKind::Exhausted);
-        let told = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
+        let expected = "topic `/default/t` is at its max_publish_rate of 10 messages per second; retry \
                     after 100 ms";
-        assert_eq!(fault.message, told);
+        assert_eq!(fault.message, expected);
         assert!(
             fixture.rejection(105, "q", 1).is_some(),
-            "the rate is the topic's, and 1 ms is missing"
+            "the limit covers all producers and applies for 1 ms more"
         );
         assert_eq!(fixture.rejection(106, "q", 1), None);
     }
@@ -294,18 +302,23 @@ mod tests {
         assert_eq!(
             fixture.rejection(0, "p", 2),
             None,
-            "a limit that is new begins with a second's worth"
+            "a new limit starts with one second's quota"
         );
         let fault = fixture.rejection(0, "p", 1).expect("the rate is reached");
         assert!(fault.message.contains("max_publish_rate of 2 messages"), "{fault}");
         let fault = fixture.rejection(2_000, "r", 1).expect("a third producer");
         assert_eq!(fault.kind, FaultKind::Exhausted);
         assert!(fault.message.contains("max_producers_per_topic"), "{fault}");
-        let (attached, count) = fixture.entrance.attach(Tick(2_000), name("r"), AccessMode::Shared);
+        let (attached, count) =
+            fixture.admission.attach(Tick(2_000), name("r"), AccessMode::Shared);
         assert!(attached.is_err());
-        assert_eq!(count, 2, "those who are here stay");
+        assert_eq!(count, 2, "attached producers stay attached");
         fixture.change(&[(Limit::MaxProducersPerTopic, 3)]);
         assert_eq!(fixture.rejection(2_000, "r", 1_000_000), None);
-        assert_eq!(fixture.rejection(2_000, "r", 1), None, "neither limit is left");
+        assert_eq!(
+            fixture.rejection(2_000, "r", 1),
+            None,
+            "the rate limit is gone and the producer limit is raised"
+        );
     }
 }

@@ -67,11 +67,11 @@ impl TopicGauges {
         self.is_idle.store(is_idle, Release);
     }
 
-    /// Returns whether the actor is idle, the backlog is empty, and the only connected consumers
-    /// are the `guests` non-pinning ones.
-    pub fn is_quiescent(&self, guests: u64) -> bool {
+    /// Returns whether the actor is idle, the backlog is empty, and exactly `unpinned_consumers`
+    /// consumers are connected. Pass the number of consumers that do not keep the topic loaded.
+    pub fn is_quiescent(&self, unpinned_consumers: u64) -> bool {
         self.is_idle.load(Acquire)
-            && self.consumers.load(Relaxed) == guests
+            && self.consumers.load(Relaxed) == unpinned_consumers
             && self.backlog.load(Relaxed) == 0
     }
 
@@ -116,7 +116,7 @@ impl RateBaseline {
     /// divided by `span_ms`.
     pub(super) fn write(
         &mut self,
-        vitals: &TopicGauges,
+        gauges: &TopicGauges,
         now: Tick,
         span_ms: u64,
         published: u64,
@@ -135,18 +135,18 @@ impl RateBaseline {
         };
         *self = RateBaseline::start(published, sums);
         for (to, value) in [
-            (&vitals.subscriptions, sums.subscriptions),
-            (&vitals.consumers, sums.consumers),
-            (&vitals.backlog, sums.backlog),
-            (&vitals.unattended, sums.unattended),
-            (&vitals.in_flight, sums.in_flight),
-            (&vitals.waiting, sums.waiting),
-            (&vitals.blocked, sums.blocked),
-            (&vitals.dead_lettering, sums.dead_lettering),
-            (&vitals.producers, producers),
-            (&vitals.published_rate, published_rate),
-            (&vitals.finished_rate, finished_rate),
-            (&vitals.measured_at, now.0),
+            (&gauges.subscriptions, sums.subscriptions),
+            (&gauges.consumers, sums.consumers),
+            (&gauges.backlog, sums.backlog),
+            (&gauges.unattended, sums.unattended),
+            (&gauges.in_flight, sums.in_flight),
+            (&gauges.waiting, sums.waiting),
+            (&gauges.blocked, sums.blocked),
+            (&gauges.dead_lettering, sums.dead_lettering),
+            (&gauges.producers, producers),
+            (&gauges.published_rate, published_rate),
+            (&gauges.finished_rate, finished_rate),
+            (&gauges.measured_at, now.0),
         ] {
             to.store(value, Relaxed);
         }
@@ -159,23 +159,23 @@ mod tests {
 
     #[test]
     fn rates_cover_the_last_interval_and_expire() {
-        let vitals = TopicGauges::default();
+        let gauges = TopicGauges::default();
         let sums = |finished, subscriptions| SubscriptionTotals {
             finished,
             subscriptions,
             ..SubscriptionTotals::default()
         };
-        let mut measured = RateBaseline::start(100, &sums(10, 1));
-        measured.write(&vitals, Tick(5_000), 1_000, 600, 2, &sums(30, 1));
-        let read = vitals.read(Tick(5_000));
+        let mut baseline = RateBaseline::start(100, &sums(10, 1));
+        baseline.write(&gauges, Tick(5_000), 1_000, 600, 2, &sums(30, 1));
+        let read = gauges.read(Tick(5_000));
         assert_eq!((read.published_rate, read.finished_rate, read.producers), (500_000, 20_000, 2));
-        let later = vitals.read(Tick(8_000));
+        let later = gauges.read(Tick(8_000));
         assert_eq!((later.published_rate, later.finished_rate), (0, 0));
         // A new subscription at the end of the log counts all earlier messages as finished.
-        measured.write(&vitals, Tick(9_000), 1_000, 600, 2, &sums(630, 2));
-        assert_eq!(vitals.read(Tick(9_000)).finished_rate, 0);
+        baseline.write(&gauges, Tick(9_000), 1_000, 600, 2, &sums(630, 2));
+        assert_eq!(gauges.read(Tick(9_000)).finished_rate, 0);
         // Rewinding a cursor does not count as finishing messages.
-        measured.write(&vitals, Tick(9_500), 1_000, 600, 2, &sums(40, 2));
-        assert_eq!(vitals.read(Tick(9_500)).finished_rate, 0);
+        baseline.write(&gauges, Tick(9_500), 1_000, 600, 2, &sums(40, 2));
+        assert_eq!(gauges.read(Tick(9_500)).finished_rate, 0);
     }
 }

@@ -30,7 +30,7 @@ const BUSY_MS_MAX: u64 = 500;
 /// batched.
 pub(crate) struct ReadyQueue {
     queue: Arc<ReadyTopics>,
-    _waking: AbortOnDropHandle<()>,
+    _waker_task: AbortOnDropHandle<()>,
 }
 
 /// Per-topic state of the ready queue.
@@ -52,15 +52,15 @@ struct ReadyTopics {
 impl ReadyQueue {
     /// Creates an empty ready queue and spawns the task that drains it.
     pub(crate) fn start(clock: Clock) -> ReadyQueue {
-        let line = Arc::<ReadyTopics>::default();
-        let waking = tokio::spawn(Arc::clone(&line).run(clock));
-        ReadyQueue { queue: line, _waking: AbortOnDropHandle::new(waking) }
+        let queue = Arc::<ReadyTopics>::default();
+        let task = tokio::spawn(Arc::clone(&queue).run(clock));
+        ReadyQueue { queue, _waker_task: AbortOnDropHandle::new(task) }
     }
 
     /// Schedules a wake-up for a topic whose log has grown. `arrived` is when the messages reached
     /// the broker.
     pub(super) fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) {
-        if topic.listens() && self.queue.add(topic, arrived) {
+        if topic.wakes_on_append() && self.queue.add(topic, arrived) {
             self.queue.non_empty.notify_one();
         }
     }
@@ -69,7 +69,7 @@ impl ReadyQueue {
 impl ReadyTopics {
     /// Wakes a quiet topic or enqueues a busy one. Returns whether this made the queue non-empty.
     fn add(&self, topic: &Arc<ActorSignals>, arrived: Tick) -> bool {
-        let (ReadyQueueSlot { quiet_at, is_queued: is_taken }, until) =
+        let (ReadyQueueSlot { quiet_at, is_queued }, wake_by) =
             (&topic.ready_slot, arrived.after_ms(WAIT_MS_MAX));
         let busy_ms = quiet_at.load(Ordering::Relaxed).saturating_sub(arrived.0);
         quiet_at.store(arrived.0 + (busy_ms + WAIT_MS_MAX).min(BUSY_MS_MAX), Ordering::Relaxed);
@@ -77,19 +77,20 @@ impl ReadyTopics {
             topic.wake();
             return false;
         }
-        if is_taken.swap(true, Ordering::SeqCst) {
+        if is_queued.swap(true, Ordering::SeqCst) {
             return false;
         }
         let mut topics = self.topics.lock();
-        topics.push_back((Arc::clone(topic), until));
+        topics.push_back((Arc::clone(topic), wake_by));
         topics.len() == 1
     }
 
     async fn run(self: Arc<ReadyTopics>, clock: Clock) {
-        let at_once = WAKES_PER_WORKER * tokio::runtime::Handle::current().metrics().num_workers();
+        let wakes_per_round =
+            WAKES_PER_WORKER * tokio::runtime::Handle::current().metrics().num_workers();
         loop {
             self.non_empty.notified().await;
-            while self.wake(at_once, clock.now()) {
+            while self.wake(wakes_per_round, clock.now()) {
                 tokio::task::yield_now().await;
             }
         }
@@ -99,7 +100,7 @@ impl ReadyTopics {
     /// remain queued.
     fn wake(&self, count: usize, now: Tick) -> bool {
         let mut topics = self.topics.lock();
-        let overdue = topics.iter().take_while(|(_, until)| *until <= now).count();
+        let overdue = topics.iter().take_while(|(_, wake_by)| *wake_by <= now).count();
         let count = count.max(overdue).min(topics.len());
         let due: Vec<_> = topics.drain(..count).collect();
         let has_more = !topics.is_empty();
@@ -128,57 +129,58 @@ mod tests {
 
     #[test]
     fn busy_topics_wake_once_in_order_and_quiet_topics_skip_the_queue() {
-        let (line, topics) =
+        let (queue, topics) =
             (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip([0, 30, 30, 30]) {
-            assert!(!line.add(topic, Tick(arrived)));
+            assert!(!queue.add(topic, Tick(arrived)));
         }
         assert_eq!(woken(&topics), [0, 1, 2, 3], "all were quiet");
-        let first = [3, 1, 3, 2, 0].map(|at| line.add(&topics[at], Tick(WAIT_MS_MAX)));
+        let first = [3, 1, 3, 2, 0].map(|at| queue.add(&topics[at], Tick(WAIT_MS_MAX)));
         assert_eq!((first, woken(&topics)), ([true, false, false, false, false], vec![0]));
-        assert!(line.wake(2, Tick(WAIT_MS_MAX)));
+        assert!(queue.wake(2, Tick(WAIT_MS_MAX)));
         assert_eq!(woken(&topics), [1, 3]);
-        line.add(&topics[3], Tick(WAIT_MS_MAX));
-        assert!(!line.wake(2, Tick(WAIT_MS_MAX)));
-        assert_eq!(woken(&topics), [2, 3], "its turn may have missed that message");
+        queue.add(&topics[3], Tick(WAIT_MS_MAX));
+        assert!(!queue.wake(2, Tick(WAIT_MS_MAX)));
+        assert_eq!(woken(&topics), [2, 3], "a topic that was just woken can be queued again");
     }
 
     #[test]
-    fn after_a_burst_a_topic_is_busy_for_a_while_and_not_for_ever() {
+    fn topic_counts_as_busy_for_a_bounded_time_after_a_burst() {
         for (pause_ms, is_quiet) in [(BUSY_MS_MAX - 1, false), (BUSY_MS_MAX, true)] {
-            let (line, topics) = (ReadyTopics::default(), [Arc::<ActorSignals>::default()]);
-            (0..1_000).for_each(|_| _ = line.add(&topics[0], Tick(0)));
-            line.wake(1, Tick(0));
+            let (queue, topics) = (ReadyTopics::default(), [Arc::<ActorSignals>::default()]);
+            (0..1_000).for_each(|_| _ = queue.add(&topics[0], Tick(0)));
+            queue.wake(1, Tick(0));
             woken(&topics);
-            line.add(&topics[0], Tick(pause_ms));
+            queue.add(&topics[0], Tick(pause_ms));
             assert_eq!(woken(&topics) == [0], is_quiet);
         }
     }
 
     #[test]
-    fn all_that_have_waited_long_enough_are_woken_in_one_round() {
-        let (line, topics) =
+    fn all_overdue_topics_are_woken_in_one_round() {
+        let (queue, topics) =
             (ReadyTopics::default(), [(); 4].map(|()| Arc::<ActorSignals>::default()));
         for (topic, arrived) in topics.iter().zip(0..) {
-            line.add(topic, Tick(0));
-            line.add(topic, Tick(arrived));
+            queue.add(topic, Tick(0));
+            queue.add(topic, Tick(arrived));
         }
         woken(&topics);
-        assert!(line.wake(1, Tick(2 + WAIT_MS_MAX)));
+        assert!(queue.wake(1, Tick(2 + WAIT_MS_MAX)));
         assert_eq!(woken(&topics), [0, 1, 2]);
     }
 
     #[tokio::test]
     async fn queue_longer_than_one_round_drains_without_new_messages() {
-        let arrivals = ReadyQueue::start(Clock::start());
+        let queue = ReadyQueue::start(Clock::start());
         let topics = [(); 3 * WAKES_PER_WORKER].map(|()| Arc::<ActorSignals>::default());
         for topic in &topics {
-            topic.listen(true);
-            (0..2).for_each(|_| arrivals.add(topic, Tick(1 << 40)));
+            topic.set_wakes_on_append(true);
+            (0..2).for_each(|_| queue.add(topic, Tick(1 << 40)));
         }
         woken(&topics);
-        let all =
-            futures::future::join_all(topics.iter().map(|it| poll_fn(|cx| it.poll_woken(cx))));
+        let all = futures::future::join_all(
+            topics.iter().map(|topic| poll_fn(|cx| topic.poll_woken(cx))),
+        );
         tokio::time::timeout(danube_broker_node::CALL_TIMEOUT, all).await.expect("all are woken");
     }
 }

@@ -129,8 +129,9 @@ impl ClientSettlement {
 
 /// Rejects a request that settles more than [`SETTLED_LEN_MAX`] messages, which would occupy the
 /// topic's actor for too long.
-pub(super) fn check(claims: &[ClientSettlement]) -> Result<(), Fault> {
-    let lens = claims.iter().map(|claim| claim.end.0.saturating_sub(claim.first.0));
+pub(super) fn check(settlements: &[ClientSettlement]) -> Result<(), Fault> {
+    let lens =
+        settlements.iter().map(|settlement| settlement.end.0.saturating_sub(settlement.first.0));
     let len = lens.fold(0_u64, u64::saturating_add);
     if len <= SETTLED_LEN_MAX {
         return Ok(());
@@ -141,8 +142,8 @@ pub(super) fn check(claims: &[ClientSettlement]) -> Result<(), Fault> {
 }
 
 impl SettlementOutcome {
-    pub(super) fn add(&mut self, offset: Offset, answer: EventOutcome) {
-        match answer {
+    pub(super) fn add(&mut self, offset: Offset, outcome: EventOutcome) {
+        match outcome {
             EventOutcome::Applied | EventOutcome::Unchanged => {}
             EventOutcome::Stale => self.stale.push(offset),
             EventOutcome::Extended { for_ms } => {
