@@ -1,4 +1,4 @@
-//! The one client for calls to other brokers: the RPCs of `peer.proto`, and forwarded client calls.
+//! The client for all calls to other brokers: the RPCs of `peer.proto`, and forwarded client calls.
 
 mod links;
 pub(crate) mod tunnel;
@@ -42,7 +42,7 @@ impl Peers {
         Peers { catalog, links, tunnels: Mutex::default() }
     }
 
-    /// Makes an RPC to the broker `to`. It fails as soon as the catalog marks that broker unreachable.
+    /// Makes an RPC to the broker `to`, failing as soon as the catalog marks that broker unreachable.
     ///
     /// # Errors
     /// `Retry`, with that broker's error or the reason why it did not respond.
@@ -74,7 +74,8 @@ impl Peers {
         Err(Fault::retry(format!("broker {to} {why}")))
     }
 
-    /// Forwards a client's unary call to the broker at `url`, through the tunnel if the method uses it.
+    /// Forwards a client's unary call to the broker at `url`. Publishes and acks are multiplexed
+    /// over a shared stream (a tunnel).
     pub(crate) async fn forward(
         &self,
         url: &str,

@@ -67,8 +67,8 @@ pub async fn run(
 ) -> Vec<TopicName> {
     let deadline = Instant::now() + wait_limit;
     let moving = futures::stream::iter(moves).map(|assign| move_one(catalog, assign, deadline));
-    let stayed: Vec<_> = moving.buffer_unordered(parallel.clamp(1, MOVES_MAX)).collect().await;
-    stayed.into_iter().flatten().collect()
+    let unmoved: Vec<_> = moving.buffer_unordered(parallel.clamp(1, MOVES_MAX)).collect().await;
+    unmoved.into_iter().flatten().collect()
 }
 
 /// Requests one move and waits for it until the deadline. Returns the topic's name if it has not
@@ -91,8 +91,8 @@ async fn move_one(
         let _ = timeout_at(deadline, moved).await;
     }
     let view = catalog.view();
-    let stays = view.topic_by_id(assign.topic).filter(|(_, topic)| topic.epoch == assign.epoch);
-    stays.map(|(name, _)| name.clone())
+    let unmoved = view.topic_by_id(assign.topic).filter(|(_, topic)| topic.epoch == assign.epoch);
+    unmoved.map(|(name, _)| name.clone())
 }
 
 /// Moves this broker's topics away before shutdown. The broker accepts no topics until its next
@@ -136,7 +136,7 @@ async fn drain_self(catalog: &CatalogClient, reason: &str) {
 /// An operator must reactivate the broker. Otherwise the space freed by draining would make topics
 /// move back and forth.
 pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
-    let (mut failing_s, mut refusals) = (0, 0);
+    let (mut failing_secs, mut refusals) = (0, 0);
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if store.disk_failure().is_some() {
@@ -145,9 +145,9 @@ pub async fn when_failing(catalog: CatalogClient, store: Arc<Store>) {
         }
         let is_failing = store.disk_failure().is_some();
         let has_refused = std::mem::replace(&mut refusals, store.out_of_space_count()) != refusals;
-        failing_s = if is_failing || store.is_full() { failing_s + 1 } else { 0 };
-        if failing_s >= DISK_FAILURE_SECS && (is_failing || has_refused) {
-            failing_s = 0;
+        failing_secs = if is_failing || store.is_full() { failing_secs + 1 } else { 0 };
+        if failing_secs >= DISK_FAILURE_SECS && (is_failing || has_refused) {
+            failing_secs = 0;
             drain_self(&catalog, "its disk refuses writes").await;
         }
     }
@@ -170,10 +170,10 @@ pub async fn when_stalled(
         store.when_synced(move || drop(tx));
         // Count one-second waits, so that time during which the process was frozen is not blamed on
         // the disk.
-        let mut waited_s = 0;
+        let mut waited_secs = 0;
         while timeout(Duration::from_secs(1), &mut rx).await.is_err() {
-            waited_s += 1;
-            if waited_s == DISK_FAILURE_SECS {
+            waited_secs += 1;
+            if waited_secs == DISK_FAILURE_SECS {
                 tracing::error!(
                     "the log's disk has not responded for {DISK_FAILURE_SECS} s; this broker's \
                      topics fail over to other brokers where possible"

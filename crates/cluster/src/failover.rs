@@ -69,12 +69,12 @@ struct FailoverTopic {
 }
 
 impl FailoverTopic {
-    fn is_pending(&self, now: &Topic) -> bool {
-        (now.epoch, now.failover) == (self.topic.epoch, Some(self.failover))
+    fn is_pending(&self, current: &Topic) -> bool {
+        (current.epoch, current.failover) == (self.topic.epoch, Some(self.failover))
     }
 
     fn is_pending_in(&self, view: &Catalog) -> bool {
-        view.topic_by_id(self.topic.id).is_some_and(|(_, now)| self.is_pending(now))
+        view.topic_by_id(self.topic.id).is_some_and(|(_, current)| self.is_pending(current))
     }
 }
 
@@ -116,7 +116,7 @@ impl RestoredLog {
     fn open(
         failovers: &Failovers,
         owner: NodeId,
-        orphans: &[FailoverTopic],
+        topics: &[FailoverTopic],
         dir: &Path,
     ) -> Result<RestoredLog, Fault> {
         let scratch = &failovers.scratch_dir;
@@ -125,20 +125,22 @@ impl RestoredLog {
         })?;
         let disk = TieredDisk::new(Arc::new(ScratchDisk), Handle::current());
         let cancelled =
-            failovers.catalog.until(|view| !orphans.iter().any(|it| it.is_pending_in(view)));
+            failovers.catalog.until(|view| !topics.iter().any(|topic| topic.is_pending_in(view)));
         let was_uploaded = Handle::current().block_on(async {
             tokio::select! {
                 biased;
                 () = failovers.stopping.cancelled() => Err(Fault::retry("the broker is stopping")),
                 () = cancelled => Err(Fault::retry("the failover was cancelled")),
-                found = failovers.restore( owner, orphans, &disk, dir) => found,
+                found = failovers.restore(owner, topics, &disk, dir) => found,
             }
         })?;
         let options =
             StoreOptions { background: false, ..StoreOptions::new(dir, failovers.incarnation) };
         let mut journal_bytes = 0;
-        let log = Store::open_on(Arc::new(disk), options, &mut |it| journal_bytes = it.bytes_total);
-        let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / orphans.len().clamp(1, COPIES_MAX));
+        let log = Store::open_on(Arc::new(disk), options, &mut |progress| {
+            journal_bytes = progress.bytes_total
+        });
+        let part_bytes = PART_BYTES_MAX.min(COPIED_BYTES_MAX / topics.len().clamp(1, COPIES_MAX));
         Ok(RestoredLog {
             log: log.map_err(|error| Fault::retry(error.to_string()))?,
             was_uploaded,
@@ -147,68 +149,77 @@ impl RestoredLog {
         })
     }
 
-    /// Takes over all `orphans`. Copying and segment adoption run concurrently, so that small
-    /// topics do not wait for large ones.
+    /// Takes over all topics in `groups`. Copying and segment adoption run concurrently, so that
+    /// small topics do not wait for large ones.
     async fn take_all(
         self: &Arc<Self>,
         failovers: &Arc<Failovers>,
         owner: NodeId,
-        orphans: &FailoverGroups,
+        groups: &FailoverGroups,
     ) -> Result<(), Fault> {
         let adoptable_bytes = |group: &Vec<FailoverTopic>| -> u64 {
-            group.iter().map(|it| self.source_log(it).adoptable_bytes()).sum()
+            group.iter().map(|topic| self.source_log(topic).adoptable_bytes()).sum()
         };
         let threshold = failovers.journal_file_bytes / ADOPT_THRESHOLD_DIVISOR;
         let should_adopt = failovers.catalog.view().level() >= ADOPTION_LEVEL;
-        let unsealed = |it| {
-            self.source_log(it)
-                .unsealed_bytes(failovers.transfers.first_needed(&self.source_log(it)))
+        let unsealed = |topic| {
+            self.source_log(topic)
+                .unsealed_bytes(failovers.transfers.first_needed(&self.source_log(topic)))
         };
-        let unsealed: u64 = orphans.values().flatten().map(unsealed).sum();
+        let unsealed: u64 = groups.values().flatten().map(unsealed).sum();
         if should_adopt && unsealed >= threshold.max(self.journal_bytes / SEAL_THRESHOLD_DIVISOR) {
             let this = Arc::clone(self);
-            blocking(move || this.log.seal()).await?.map_err(|it| Fault::retry(it.to_string()))?;
+            blocking(move || this.log.seal())
+                .await?
+                .map_err(|error| Fault::retry(error.to_string()))?;
         }
         let should_adopt =
-            should_adopt && orphans.values().map(adoptable_bytes).sum::<u64>() >= threshold;
-        let (long, short): (Vec<_>, Vec<_>) =
-            orphans.values().partition(|it| should_adopt && adoptable_bytes(it) > 0);
-        let (short, long) =
-            tokio::join!(self.copy_all(failovers, &short), self.adopt_all(failovers, owner, &long));
-        short.and(long)
+            should_adopt && groups.values().map(adoptable_bytes).sum::<u64>() >= threshold;
+        let (to_adopt, to_copy): (Vec<_>, Vec<_>) =
+            groups.values().partition(|group| should_adopt && adoptable_bytes(group) > 0);
+        let (copied, adopted) = tokio::join!(
+            self.copy_all(failovers, &to_copy),
+            self.adopt_all(failovers, owner, &to_adopt)
+        );
+        copied.and(adopted)
     }
 
-    fn source_log(&self, orphan: &FailoverTopic) -> TopicLog {
-        self.log.topic(orphan.topic.id, orphan.topic.epoch)
+    fn source_log(&self, pending: &FailoverTopic) -> TopicLog {
+        self.log.topic(pending.topic.id, pending.topic.epoch)
     }
 
     async fn adopt_all(
         self: &Arc<Self>,
         failovers: &Arc<Failovers>,
         owner: NodeId,
-        orphans: &[&Vec<FailoverTopic>],
+        groups: &[&Vec<FailoverTopic>],
     ) -> Result<(), Fault> {
-        if orphans.is_empty() {
+        if groups.is_empty() {
             return Ok(());
         }
-        let unshipped = || {
+        let not_uploading = || {
             Fault::retry(
                 "this broker's own log is not being uploaded; see danube ctl cluster storage \
                  status",
             )
         };
-        let inheritance = failovers.storage.states().ok_or_else(unshipped)?.begin_adoption().await;
-        let prepared: Vec<_> = orphans.iter().map(|it| self.prepare_group(failovers, it)).collect();
-        let logs =
-            prepared.iter().flatten().flatten().map(|(it, to)| (self.source_log(it), to.clone()));
-        let (logs, this, node): (Vec<_>, _, _) =
+        let adoption = failovers.storage.states().ok_or_else(not_uploading)?.begin_adoption().await;
+        let prepared: Vec<_> =
+            groups.iter().map(|group| self.prepare_group(failovers, group)).collect();
+        let logs = prepared
+            .iter()
+            .flatten()
+            .flatten()
+            .map(|(topic, to)| (self.source_log(topic), to.clone()));
+        let (logs, this, owned_failovers): (Vec<_>, _, _) =
             (logs.collect(), Arc::clone(self), Arc::clone(failovers));
-        let inherit =
-            move || this.adopt_segments(&node, owner, &logs, &inheritance).map(|()| inheritance);
+        let adopt = move || {
+            this.adopt_segments(&owned_failovers, owner, &logs, &adoption).map(|()| adoption)
+        };
         // Publish a remote checkpoint now, because a later failover starts from this broker's
         // newest one.
-        if !blocking(inherit).await??.publish().await {
-            return Err(unshipped());
+        if !blocking(adopt).await??.publish().await {
+            return Err(not_uploading());
         }
         self.finish_all(failovers, prepared).await
     }
@@ -220,39 +231,39 @@ impl RestoredLog {
         failovers: &Failovers,
         owner: NodeId,
         logs: &[(TopicLog, TopicLog)],
-        inheritance: &SegmentAdoption,
+        adoption: &SegmentAdoption,
     ) -> Result<(), Fault> {
         let view = failovers.catalog.view();
         let storage =
             view.storage().ok_or_else(|| Fault::retry("remote storage is no longer configured"))?;
-        let root = storage.backend.parse().and_then(|it| {
-            StorageLocation::new(it, &storage.root, storage.options.clone())?.open()
+        let root = storage.backend.parse().and_then(|backend| {
+            StorageLocation::new(backend, &storage.root, storage.options.clone())?.open()
         });
         let root = root.map_err(|error| Fault::retry(error.to_string()))?;
         let [former, own] = [owner, failovers.catalog.node()].map(storage::prefix);
-        let inherited = failovers.store.adopt_segments(&self.log, logs, |files| {
+        let adopted = failovers.store.adopt_segments(&self.log, logs, |files| {
             tracing::info!(broker = %owner, files = files.len(), "adopted sealed segments of the failed broker");
-            let brought = failovers.stopping.run_until_cancelled(inheritance.copy_segments(
+            let copied = failovers.stopping.run_until_cancelled(adoption.copy_segments(
                 &root,
                 [&former, &own],
                 files,
             ));
             Handle::current()
-                .block_on(brought)
+                .block_on(copied)
                 .ok_or(io::ErrorKind::Interrupted)?
                 .map_err(io::Error::other)
         });
-        inherited.map_err(|error| Fault::retry(error.to_string()))
+        adopted.map_err(|error| Fault::retry(error.to_string()))
     }
 
     async fn copy_all(
         &self,
         failovers: &Failovers,
-        orphans: &[&Vec<FailoverTopic>],
+        groups: &[&Vec<FailoverTopic>],
     ) -> Result<(), Fault> {
         self.finish_all(
             failovers,
-            orphans.iter().map(|it| self.prepare_group(failovers, it)).collect(),
+            groups.iter().map(|group| self.prepare_group(failovers, group)).collect(),
         )
         .await
     }
@@ -265,14 +276,14 @@ impl RestoredLog {
         prepared: Vec<PreparedGroup<'_>>,
     ) -> Result<(), Fault> {
         let copies: Vec<_> =
-            prepared.into_iter().map(|it| self.copy_group(failovers, it)).collect();
+            prepared.into_iter().map(|group| self.copy_group(failovers, group)).collect();
         let copies = futures::stream::iter(copies).buffer_unordered(COPIES_MAX);
         let mut ready = copies.ready_chunks(COPIES_MAX);
         let mut outcome = Ok(());
         while let Some(ready) = ready.next().await {
             let mut copied = Vec::new();
-            for one in ready {
-                outcome = one.map(|group| copied.extend(group)).and(outcome);
+            for result in ready {
+                outcome = result.map(|group| copied.extend(group)).and(outcome);
             }
             if !copied.is_empty() {
                 failovers.claim(copied).await?;
@@ -286,23 +297,24 @@ impl RestoredLog {
         failovers: &Failovers,
         group: &'a [FailoverTopic],
     ) -> PreparedGroup<'a> {
-        let one = |orphan: &'a FailoverTopic| {
-            if !self.was_uploaded && !orphan.failover.accepts_loss {
+        let prepare = |pending: &'a FailoverTopic| {
+            if !self.was_uploaded && !pending.failover.accepts_loss {
                 return Err(Fault::precondition(
-                    "the shared store has no log of it; bring it back, or see danube ctl topics force-move",
+                    "remote storage has no log of the failed broker; restart that broker, or \
+                     see danube ctl topics force-move",
                 ));
             }
-            if let Some(damage) = self.source_log(orphan).damage() {
+            if let Some(damage) = self.source_log(pending).damage() {
                 return Err(Fault::internal(damage.to_string()));
             }
             Ok((
-                orphan,
+                pending,
                 failovers
                     .transfers
-                    .begin_receiving(orphan.topic.id, 0, |now| orphan.is_pending(now))?,
+                    .begin_receiving(pending.topic.id, 0, |current| pending.is_pending(current))?,
             ))
         };
-        group.iter().map(one).collect()
+        group.iter().map(prepare).collect()
     }
 
     async fn copy_group(
@@ -311,8 +323,8 @@ impl RestoredLog {
         group: PreparedGroup<'_>,
     ) -> Result<Vec<CopiedTopic>, Fault> {
         let mut copied = Vec::new();
-        for (orphan, to) in group? {
-            copied.push(self.copy(failovers, orphan, to).await?);
+        for (pending, to) in group? {
+            copied.push(self.copy(failovers, pending, to).await?);
         }
         Ok(copied)
     }
@@ -321,10 +333,10 @@ impl RestoredLog {
     async fn copy(
         &self,
         failovers: &Failovers,
-        orphan: &FailoverTopic,
+        pending: &FailoverTopic,
         to: TopicLog,
     ) -> Result<CopiedTopic, Fault> {
-        let (FailoverTopic { topic, failover }, from) = (orphan, self.source_log(orphan));
+        let (FailoverTopic { topic, failover }, from) = (pending, self.source_log(pending));
         let (mut at, end) =
             (failovers.transfers.first_needed(&from).max(to.bounds().next), from.bounds().next);
         let mut last = Vec::new();
@@ -348,19 +360,19 @@ impl Failovers {
     /// Runs the failovers that the catalog assigns to this broker. Never returns.
     pub async fn run(self: Arc<Self>) {
         // Remove scratch files left by a previous run.
-        let left = self.scratch_dir.clone();
-        let _ = blocking(move || std::fs::remove_dir_all(left)).await;
+        let leftover_dir = self.scratch_dir.clone();
+        let _ = blocking(move || std::fs::remove_dir_all(leftover_dir)).await;
         let node = self.catalog.node();
         loop {
             self.catalog.until(|view| !pending_failovers(view, node).is_empty()).await;
             let found = pending_failovers(&self.catalog.view(), node);
-            let taken = found.iter().map(|(owner, orphans)| self.take_over(*owner, orphans));
+            let taken = found.iter().map(|(owner, groups)| self.take_over(*owner, groups));
             for (owner, outcome) in found.keys().zip(join_all(taken).await) {
                 let is_unreachable = self
                     .catalog
                     .view()
                     .broker(*owner)
-                    .and_then(|it| it.unreachable_since)
+                    .and_then(|entry| entry.unreachable_since)
                     .is_some();
                 if let (Err(fault), true) = (outcome, is_unreachable) {
                     tracing::warn!(broker = %owner, %fault, "cannot fail over the topics of an unreachable broker yet");
@@ -373,10 +385,10 @@ impl Failovers {
     async fn take_over(
         self: &Arc<Self>,
         owner: NodeId,
-        orphans: &FailoverGroups,
+        groups: &FailoverGroups,
     ) -> Result<(), Fault> {
         let dir = self.scratch_dir.join(owner.to_string());
-        let all: Vec<FailoverTopic> = orphans.values().flatten().cloned().collect();
+        let all: Vec<FailoverTopic> = groups.values().flatten().cloned().collect();
         let (failovers, into) = (Arc::clone(self), dir.clone());
         let restored =
             blocking(move || RestoredLog::open(&failovers, owner, &all, &into).map(Arc::new))
@@ -398,7 +410,7 @@ impl Failovers {
     async fn restore(
         &self,
         owner: NodeId,
-        orphans: &[FailoverTopic],
+        topics: &[FailoverTopic],
         disk: &TieredDisk,
         dir: &Path,
     ) -> Result<bool, Fault> {
@@ -410,7 +422,7 @@ impl Failovers {
         disk.set_remote_store(Arc::clone(&object_store));
         // Read the write buffer only if a topic's durability depends on it, so that an unreachable
         // buffer does not block other failovers.
-        let is_buffered = orphans.iter().any(|FailoverTopic { topic, failover }| {
+        let is_buffered = topics.iter().any(|FailoverTopic { topic, failover }| {
             topic.persistence() == Persistence::WalBuffered && !failover.accepts_loss
         });
         let buffer = |_: &[u8]| view.write_buffer().filter(|_| is_buffered).map(storage::buffer);

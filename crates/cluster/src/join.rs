@@ -3,7 +3,7 @@
 use crate::client::PeerConnections;
 use crate::options::ClusterOptions;
 use crate::peer_guard::PeerGuard;
-use crate::{drain, lobby, raft_transport};
+use crate::{drain, raft_transport, startup_endpoint};
 use danube_broker_access::SecurityOptions;
 use danube_broker_telemetry::Clock;
 use danube_catalog::BrokerAddresses;
@@ -15,7 +15,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
-use tokio::sync::watch as watched;
+use tokio::sync::watch;
 
 /// Broker ids have 53 bits, so that clients that store numbers as doubles represent them exactly.
 const NODE_BITS: u32 = 53;
@@ -59,9 +59,9 @@ impl ClusterJoin<'_> {
             links,
             guard,
             listener,
-            client_listeners: doors,
+            client_listeners,
         } = self;
-        let (status_tx, mut status_rx) = watched::channel(None::<StartupWait>);
+        let (status_tx, mut status_rx) = watch::channel(None::<StartupWait>);
         let serve = raft_transport::serve(listener, security.tls.clone(), guard)?;
         let joining = danube_meta::ClusterOptions {
             new_node: new_node_id(),
@@ -77,22 +77,22 @@ impl ClusterJoin<'_> {
         let meta = MetaOptions::new(catalog_dir);
         let opening = Meta::open_in_cluster(meta, joining);
         tokio::pin!(opening);
-        let lobby = lobby::serve(
-            doors,
+        let endpoint = startup_endpoint::serve(
+            client_listeners,
             security.tls.as_ref(),
             &public_urls,
             &raft_address,
             status_rx.clone(),
         );
-        tokio::pin!(lobby);
+        tokio::pin!(endpoint);
         loop {
             tokio::select! {
                 opened = &mut opening => return Ok(opened?),
-                never = &mut lobby => match never? {},
+                never = &mut endpoint => match never? {},
                 Ok(()) = status_rx.changed() => {
                     let waiting = status_rx.borrow_and_update().clone();
-                    waiting.into_iter().for_each(|StartupWait { node, reason: what }| {
-                        progress(format!("broker {node} waits: {what}"));
+                    waiting.into_iter().for_each(|StartupWait { node, reason }| {
+                        progress(format!("broker {node} waits: {reason}"));
                     });
                 }
             }

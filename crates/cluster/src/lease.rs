@@ -69,7 +69,7 @@ async fn request_lease(meta: &Meta) -> Option<u64> {
 impl Lease {
     /// Renews the lease periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
-        let mut held = true;
+        let mut was_held = true;
         loop {
             let (tick, wall) = (self.clock.now(), Clock::wall());
             if let Some(ms) = request_lease(self.catalog.meta()).await {
@@ -77,8 +77,8 @@ impl Lease {
                 self.until_wall.store(wall.0.saturating_add(ms), Release);
             }
             self.renewed.notify_waiters();
-            let holds = self.is_held();
-            match (std::mem::replace(&mut held, holds), holds) {
+            let is_held = self.is_held();
+            match (std::mem::replace(&mut was_held, is_held), is_held) {
                 (true, false) => tracing::warn!(
                     "this broker's lease expired because no leader renewed it; ordered \
                      subscriptions and workers are paused on topics that could fail over; see \

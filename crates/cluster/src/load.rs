@@ -47,11 +47,11 @@ const RATE_WINDOW_MIN_SECS: f64 = 5.0;
 struct LoadRateMeter(Mutex<(f64, [f64; 2], [f64; 2])>);
 
 impl LoadRateMeter {
-    fn rates(&self, now: f64, sums: [f64; 2]) -> [f64; 2] {
+    fn rates(&self, now: f64, counters: [f64; 2]) -> [f64; 2] {
         let (at, before, rates) = &mut *self.0.lock();
         if now - *at >= RATE_WINDOW_MIN_SECS {
-            *rates = [0, 1].map(|of| (sums[of] - before[of]) / (now - *at));
-            (*at, *before) = (now, sums);
+            *rates = [0, 1].map(|counter| (counters[counter] - before[counter]) / (now - *at));
+            (*at, *before) = (now, counters);
         }
         *rates
     }
@@ -93,20 +93,20 @@ impl LoadManager {
             return BrokerLoadReport::default();
         }
         let process = ProcessUsage::read();
-        let sums = [process.cpu_seconds, self.store.stats().bytes as f64];
-        let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), sums);
+        let counters = [process.cpu_seconds, self.store.stats().bytes as f64];
+        let [cpu, bytes] = self.meter.rates(self.clock.elapsed().as_secs_f64(), counters);
         let activity = |topic: &Topic| {
-            let vital = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
+            let gauges = self.topics.if_loaded(topic.id)?.vitals().read(self.clock.now());
             let activity = TopicTraffic {
-                messages_per_s: (vital.published_rate + vital.finished_rate) as f64 / 1_000.0,
-                clients: vital.producers + vital.sums.consumers,
-                backlog: vital.sums.backlog,
+                messages_per_s: (gauges.published_rate + gauges.finished_rate) as f64 / 1_000.0,
+                clients: gauges.producers + gauges.sums.consumers,
+                backlog: gauges.sums.backlog,
             };
             (activity != TopicTraffic::default()).then_some((topic.id, activity))
         };
         BrokerLoadReport {
             cpu: 100.0 * cpu
-                / std::thread::available_parallelism().map_or(1.0, |it| it.get() as f64),
+                / std::thread::available_parallelism().map_or(1.0, |cpus| cpus.get() as f64),
             memory: memory_max()
                 .map_or(0.0, |max| 100.0 * process.resident_bytes as f64 / max as f64),
             megabytes_per_s: bytes / 1e6,
@@ -118,7 +118,7 @@ impl LoadManager {
     /// respond in time.
     pub async fn reports(&self) -> BTreeMap<NodeId, BrokerLoadReport> {
         let view = self.catalog.view();
-        let eligible = view.brokers().filter(|(_, it)| it.accepts_topics());
+        let eligible = view.brokers().filter(|(_, broker)| broker.accepts_topics());
         let requests: Vec<_> = eligible.map(|(node, _)| self.report(node)).collect();
         join_all(requests).await.into_iter().flatten().collect()
     }
@@ -135,8 +135,8 @@ impl LoadManager {
     /// Starts the given topic moves and returns how many the catalog accepted. Topics that were
     /// deleted or moved meanwhile are skipped.
     pub async fn start_moves(&self, moves: &[PlannedMove]) -> usize {
-        let assign = moves.iter().flat_map(|it| &it.topics);
-        let requests: Vec<_> = assign.map(|(_, it)| self.catalog.commit(*it)).collect();
+        let assign = moves.iter().flat_map(|planned| &planned.topics);
+        let requests: Vec<_> = assign.map(|(_, change)| self.catalog.commit(*change)).collect();
         let results: Vec<_> =
             futures::stream::iter(requests).buffer_unordered(drain::MOVES_MAX).collect().await;
         results.iter().flatten().count()
@@ -145,9 +145,9 @@ impl LoadManager {
     /// Returns the catalog view used for balancing, with the rules from this broker's recovery file
     /// applied if there is one.
     pub fn view(&self) -> Arc<Catalog> {
-        let own = self.local_rules.clone();
+        let rules = self.local_rules.clone();
         let view = self.catalog.view();
-        own.map_or(Arc::clone(&view), |own| Arc::new(view.with_load_manager(own)))
+        rules.map_or(Arc::clone(&view), |rules| Arc::new(view.with_load_manager(rules)))
     }
 
     /// Rebalances topics periodically while this broker is the leader. Never returns.
@@ -165,16 +165,16 @@ impl LoadManager {
                 continue;
             }
             let (reports, view) = (self.reports().await, self.view());
-            let scales = LoadModel::new(&view, &reports);
-            for change in scales.busy_flag_changes() {
+            let model = LoadModel::new(&view, &reports);
+            for change in model.busy_flag_changes() {
                 if self.catalog.commit(change).await.is_ok() {
-                    tracing::info!(broker = %change.broker, busy = change.is_busy, "new topics go to brokers that are not busy");
+                    tracing::info!(broker = %change.broker, busy = change.is_busy, "a broker's busy flag changed; new topics go to brokers that are not busy");
                 }
             }
-            let moves = balancer.decide(scales, Clock::wall());
+            let moves = balancer.decide(model, Clock::wall());
             for PlannedMove { topics, from, reason, .. } in &moves {
                 for (topic, assign) in topics {
-                    tracing::info!(%topic, %from, to = %assign.to, reason, "the load manager moves a topic");
+                    tracing::info!(%topic, %from, to = %assign.to, reason, "moving a topic to balance load");
                 }
             }
             self.start_moves(&moves).await;

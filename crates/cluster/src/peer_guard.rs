@@ -15,7 +15,8 @@ use tonic::body::Body;
 #[derive(Clone)]
 pub struct PeerGuard {
     auth: Arc<BrokerAuth>,
-    /// Unset until the catalog is open: the Raft port is served before there is an audit log.
+    /// Provides the audit log. Unset until the catalog is open, because the Raft port is served
+    /// before there is an audit log.
     access: Arc<OnceLock<Weak<AccessControl>>>,
 }
 

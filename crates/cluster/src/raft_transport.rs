@@ -110,7 +110,8 @@ async fn run(
     }
 }
 
-/// The peer service of the Raft port, which has only `Ask`.
+/// The peer service on the Raft port. It implements only the `Ask` RPC, which carries Raft and
+/// catalog messages.
 struct RaftService(PeerRpcHandler);
 
 #[tonic::async_trait]

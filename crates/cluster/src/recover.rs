@@ -43,17 +43,20 @@ fn unreplicated_suffixes(
     view.broker(node)
         .into_iter()
         .flat_map(|me| &me.unreplicated_suffixes)
-        .map(|(id, tail)| (*id, *tail))
+        .map(|(id, suffix)| (*id, *suffix))
 }
 
 /// Returns whether recovery also restores the topic's dead letters. It does not if writes to one of
 /// its dead-letter topics wait for remote storage, because such topics are not recovered.
 fn recovers_dead_letters(view: &Catalog, topic: &Topic) -> bool {
-    let policies = topic.subscriptions.values().filter_map(|it| it.failure_policy.as_ref());
+    let policies = topic
+        .subscriptions
+        .values()
+        .filter_map(|subscription| subscription.failure_policy.as_ref());
     let mut dead_letter_topics =
-        policies.filter_map(|it| view.topic(it.dead_letter_topic.as_ref()?));
+        policies.filter_map(|policy| view.topic(policy.dead_letter_topic.as_ref()?));
     dead_letter_topics
-        .all(|it| matches!(it.persistence(), Persistence::Wal | Persistence::WalShipped))
+        .all(|target| matches!(target.persistence(), Persistence::Wal | Persistence::WalShipped))
 }
 
 impl SuffixRecovery {
@@ -78,9 +81,10 @@ impl SuffixRecovery {
     }
 
     async fn recover_all(&self, progress: &mut BTreeMap<TopicId, Offset>) -> Result<(), Fault> {
-        let each: Vec<_> = progress.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
+        let recoveries: Vec<_> =
+            progress.iter_mut().map(|(id, next)| self.recover(*id, next)).collect();
         let outcomes: Vec<_> =
-            futures::stream::iter(each).buffer_unordered(TOPICS_MAX).collect().await;
+            futures::stream::iter(recoveries).buffer_unordered(TOPICS_MAX).collect().await;
         let done: Vec<TopicId> = outcomes.iter().flatten().copied().collect();
         if !done.is_empty() {
             self.catalog.commit(ForgetTails { topics: done.clone() }).await?;

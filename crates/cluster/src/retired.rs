@@ -29,8 +29,11 @@ pub async fn mark(catalog: &CatalogClient, broker: NodeId) -> Option<String> {
         Ok::<_, BoxError>(danube_tier::retire(&object_store_of(&storage, broker)?).await?)
     };
     let marked = tokio::time::timeout(MARK_TIMEOUT, marked).await;
-    let why = marked.unwrap_or_else(|late| Err(late.into())).err()?;
-    Some(format!("what it has in the shared store stays until somebody deletes it: {why}"))
+    let why = marked.unwrap_or_else(|elapsed| Err(elapsed.into())).err()?;
+    Some(format!(
+        "the broker's log in remote storage could not be marked for deletion; delete it \
+         manually: {why}"
+    ))
 }
 
 /// Periodically deletes the logs of removed brokers while this broker is the leader. Never returns.
@@ -40,7 +43,7 @@ pub async fn run(catalog: CatalogClient) {
         if catalog.meta().stats().is_leader
             && let Err(why) = delete(&catalog).await
         {
-            tracing::warn!(%why, "the logs of brokers that were removed cannot be deleted yet");
+            tracing::warn!(%why, "cannot delete the logs of removed brokers; the next scan will retry");
         }
     }
 }

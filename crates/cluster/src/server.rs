@@ -30,7 +30,7 @@ pub struct PeerService<S> {
     pub storage_checks: Arc<StorageChecks>,
     /// Serves the client calls that arrive through a tunnel.
     pub clients: S,
-    /// Ends the tunnels when it is cancelled.
+    /// Cancelled at shutdown, which closes the streams of forwarded calls (tunnels).
     pub stopping: CancellationToken,
 }
 

@@ -1,4 +1,4 @@
-//! Checks of remote storage that need an answer from every broker.
+//! Checks of remote storage that every broker must run and report on.
 
 mod folders;
 mod offloaded;

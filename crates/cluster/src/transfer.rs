@@ -105,9 +105,11 @@ impl OutgoingTransfer<'_> {
     /// Returns whether the catalog still schedules this move, with the same epoch, assignment time
     /// and target.
     fn is_pending(&self) -> bool {
-        let identity = |it: &OutgoingTransfer<'_>| (it.topic.epoch, it.topic.assigned_at, it.to);
+        let identity = |transfer: &OutgoingTransfer<'_>| {
+            (transfer.topic.epoch, transfer.topic.assigned_at, transfer.to)
+        };
         OutgoingTransfer::for_topic(self.transfers, self.topic.id)
-            .is_some_and(|now| identity(&now) == identity(self))
+            .is_some_and(|current| identity(&current) == identity(self))
     }
 
     async fn send(&mut self) -> Result<(), Fault> {
@@ -124,7 +126,7 @@ impl OutgoingTransfer<'_> {
         if !self.is_pending() {
             return Ok(());
         }
-        let stopped = transfers.topics.suspend(id);
+        let suspended = transfers.topics.suspend(id);
         transfers.topics.assign(id, self.to).await;
         if is_reliable {
             self.send_remaining(&log, false).await?;
@@ -132,7 +134,7 @@ impl OutgoingTransfer<'_> {
             self.send_part(LogPart { frames, is_last: true, ..LogPart::default() }).await?;
         }
         self.release().await;
-        drop(stopped);
+        drop(suspended);
         transfers.topics.notify_moved(id);
         Ok(())
     }
@@ -303,10 +305,13 @@ impl Transfers {
     pub(crate) fn first_needed(&self, log: &TopicLog) -> Offset {
         let (view, start) = (self.catalog.view(), log.bounds().start);
         let Some((name, topic)) = view.topic_by_id(log.id()) else { return start };
-        let cursors =
-            topic.subscriptions.values().map(|it| log.subscription(it.id, it.start).cursor());
-        let drops = retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
-        cursors.min().filter(|_| drops).map_or(start, |cursor| cursor.max(start))
+        let cursors = topic
+            .subscriptions
+            .values()
+            .map(|subscription| log.subscription(subscription.id, subscription.start).cursor());
+        let drops_finished =
+            retention(&self.catalog.settings(&view, name, topic), log, true).drop_finished;
+        cursors.min().filter(|_| drops_finished).map_or(start, |cursor| cursor.max(start))
     }
 
     /// Stores one part of a topic that another broker is moving here.
@@ -322,10 +327,10 @@ impl Transfers {
             };
             return self.begin_receiving(id, part.attempt, is_expected).map(|log| taken(&log));
         }
-        let incoming = self.incoming.lock().get(&id).and_then(|it| {
-            let is_current = (it.epoch.0, it.attempt) == (part.epoch, part.attempt);
-            let writing = is_current.then(|| Arc::clone(&it.resumable).try_lock_owned());
-            Some((it.log.clone(), writing?.ok()?))
+        let incoming = self.incoming.lock().get(&id).and_then(|transfer| {
+            let is_current = (transfer.epoch.0, transfer.attempt) == (part.epoch, part.attempt);
+            let writing = is_current.then(|| Arc::clone(&transfer.resumable).try_lock_owned());
+            Some((transfer.log.clone(), writing?.ok()?))
         });
         let view = self.catalog.view();
         // Reject parts once the move is no longer scheduled: during a failover the incoming log is
@@ -376,10 +381,12 @@ impl Transfers {
             )));
         }
         let epoch = Epoch(topic.epoch.0.saturating_add(1));
-        if let Some(earlier) = incoming.get_mut(&id).filter(|it| attempt > 0 && it.epoch == epoch) {
-            let is_written =
+        if let Some(earlier) =
+            incoming.get_mut(&id).filter(|transfer| attempt > 0 && transfer.epoch == epoch)
+        {
+            let idle_guard =
                 earlier.resumable.try_lock().ok().filter(|_| attempt > earlier.attempt);
-            let Some(resumable) = is_written.map(|it| *it) else {
+            let Some(resumable) = idle_guard.map(|guard| *guard) else {
                 return Err(Fault::retry(format!("another attempt to send `{name}` is under way")));
             };
             if resumable && earlier.attempt >> 32 == attempt >> 32 {

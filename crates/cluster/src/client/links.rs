@@ -88,7 +88,7 @@ impl PeerConnections {
         })
     }
 
-    /// Returns the check for calls from other brokers.
+    /// Returns the authenticator for incoming calls from other brokers.
     pub fn auth(&self) -> &Arc<BrokerAuth> {
         &self.auth
     }
@@ -97,11 +97,11 @@ impl PeerConnections {
     /// runtime of the first caller.
     pub(crate) async fn channel_to(&self, address: &str) -> Result<Channel, PeerConnectError> {
         let certificate = self.tls.as_ref().map(TlsServer::certificate);
-        let is_current = |link: &&CachedChannel| {
-            link.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr)
+        let is_current = |cached: &&CachedChannel| {
+            cached.certificate.as_ref().map(Arc::as_ptr) == certificate.as_ref().map(Arc::as_ptr)
         };
-        if let Some(link) = self.channels.lock().get(address).filter(is_current) {
-            return Ok(link.channel.clone());
+        if let Some(cached) = self.channels.lock().get(address).filter(is_current) {
+            return Ok(cached.channel.clone());
         }
         let mut connector = self.connector.clone();
         connector.credentials.identity = certificate.as_deref().map(Certificate::identity);

@@ -62,9 +62,9 @@ impl Tunnel {
         let mut tunnels = peers.tunnels.lock();
         tunnels.retain(|_, tunnel| !tunnel.ended.is_cancelled());
         Ok(Arc::clone(tunnels.entry(url.to_owned()).or_insert_with(|| {
-            let ((calls, queued), (count, waiting, ended)) =
+            let ((calls, queued), (next_call_id, pending, ended)) =
                 (mpsc::channel(QUEUED_MAX), Default::default());
-            let tunnel = Arc::new(Tunnel { calls, next_call_id: count, pending: waiting, ended });
+            let tunnel = Arc::new(Tunnel { calls, next_call_id, pending, ended });
             tokio::spawn(Arc::clone(&tunnel).run(client, queued));
             tunnel
         })))
@@ -75,7 +75,7 @@ impl Tunnel {
         mut client: PeerClient,
         mut queued: mpsc::Receiver<Tunnelled>,
     ) -> Result<(), Status> {
-        let _ends = self.ended.drop_guard_ref();
+        let _cancel_on_exit = self.ended.drop_guard_ref();
         let calls = futures::stream::poll_fn(move |cx| queued.poll_recv(cx));
         let calls = Request::new(calls.take_until(self.ended.clone().cancelled_owned()));
         let mut responses = client.tunnel(calls).await?.into_inner();
@@ -94,7 +94,7 @@ impl Tunnel {
         let (number, (tx, rx)) = (self.next_call_id.fetch_add(1, Relaxed), oneshot::channel());
         let (metadata, body) = (pack_metadata(request.metadata()), request.get_ref().encoded());
         self.pending.lock().insert(number, tx);
-        let _waiting = PendingCallGuard(self, number);
+        let _pending_guard = PendingCallGuard(self, number);
         let response = self.ended.run_until_cancelled(async {
             self.calls
                 .send(Tunnelled { number, text: path.to_owned(), code: 0, metadata, body })
@@ -116,11 +116,11 @@ impl Tunnel {
 }
 
 pub(crate) fn pack_metadata(metadata: &MetadataMap) -> Vec<Bytes> {
-    let each = metadata
+    let parts = metadata
         .as_ref()
         .iter()
         .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-    each.map(Bytes::copy_from_slice).collect()
+    parts.map(Bytes::copy_from_slice).collect()
 }
 
 pub(crate) fn unpack_metadata(packed: &[Bytes]) -> MetadataMap {

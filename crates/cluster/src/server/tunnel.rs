@@ -1,4 +1,5 @@
-//! The owner's end of a tunnel: runs each multiplexed call as if the client had made it here.
+//! The receiving end of a tunnel, the stream over which another broker forwards client calls. Each
+//! call runs as if the client had made it to this broker.
 
 use crate::client::tunnel::{ACK, SEND, pack_metadata, unpack_metadata};
 use crate::gateway::ResponseFuture;
@@ -19,16 +20,16 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
     stopping: CancellationToken,
     calls: Request<Streaming<Tunnelled>>,
 ) -> impl Stream<Item = Result<Tunnelled, Status>> + use<S> {
-    let (opened, extensions, calls) = calls.into_parts();
-    let introduction = opened
+    let (stream_metadata, extensions, calls) = calls.into_parts();
+    let forwarded_by = stream_metadata
         .get(HANDED_ON)
-        .map(|it| [HANDED_ON.as_bytes(), it.as_bytes()].map(Bytes::copy_from_slice));
-    let each = calls.take_until(stopping.cancelled_owned()).map(move |call| {
-        let (rpc, extensions, introduction) =
-            (rpc.clone(), extensions.clone(), introduction.clone());
+        .map(|value| [HANDED_ON.as_bytes(), value.as_bytes()].map(Bytes::copy_from_slice));
+    let responses = calls.take_until(stopping.cancelled_owned()).map(move |call| {
+        let (rpc, extensions, forwarded_by) =
+            (rpc.clone(), extensions.clone(), forwarded_by.clone());
         async move {
             let Tunnelled { number, text, mut metadata, body, .. } = call?;
-            metadata.extend(introduction.into_iter().flatten());
+            metadata.extend(forwarded_by.into_iter().flatten());
             let request = Request::from_parts(unpack_metadata(&metadata), extensions, body);
             let result = match text.as_str() {
                 SEND => dispatch(request, |request| rpc.send_message(request)).await,
@@ -51,7 +52,7 @@ pub(super) fn serve_calls<S: ProducerService + ConsumerService + Clone>(
             })
         }
     });
-    each.buffer_unordered(SERVED_MAX)
+    responses.buffer_unordered(SERVED_MAX)
 }
 
 async fn dispatch<'a, R: Message + Default, T: Message>(

@@ -1,4 +1,5 @@
-//! Whether every broker can use every broker's folder in a shared directory, as failover requires.
+//! Checks that every broker can use every broker's folder in a shared directory, as failover
+//! requires.
 //!
 //! Each broker checks for itself when the cluster status is requested: uid, mounts and sandbox
 //! differ from one machine to the next. An idle cluster therefore writes nothing.
@@ -29,15 +30,15 @@ type Folders = BTreeMap<NodeId, PathBuf>;
 /// The cause for each folder that a broker cannot use, by the folder's owner.
 type Unusable = BTreeMap<NodeId, String>;
 
-/// The last check, if it passed. Locked by the thread that checks, so a hung mount blocks one
-/// thread at most.
+/// The folders and time of the last check, if it passed. The lock is held during a check, so a hung
+/// mount blocks at most one thread.
 pub(super) type LastPass = Arc<Mutex<Option<(Folders, Instant)>>>;
 
-/// Returns no folders unless the storage is a directory.
+/// Returns each broker's folder, or nothing if remote storage is not a shared directory.
 fn folders(view: &Catalog) -> Folders {
     let folder = |node| {
-        let place = storage::log_location(view.storage()?, node).ok()?;
-        (place.backend() == RemoteBackend::Filesystem).then(|| (node, place.root().into()))
+        let location = storage::log_location(view.storage()?, node).ok()?;
+        (location.backend() == RemoteBackend::Filesystem).then(|| (node, location.root().into()))
     };
     view.brokers().filter_map(|(node, _)| folder(node)).collect()
 }
@@ -67,11 +68,11 @@ impl StorageChecks {
         (node, timeout(CHECK_TIMEOUT, unusable).await.ok().flatten())
     }
 
-    /// Runs this broker's check.
+    /// Checks this broker's access to every broker's folder, and returns the failures.
     pub(crate) async fn unusable_folders(&self) -> Result<Unusable, Fault> {
         let folders = folders(&self.catalog.view());
         let Some(own) = folders.get(&self.catalog.node()).cloned() else {
-            return Err(Fault::retry("this broker knows of no shared directory yet"));
+            return Err(Fault::retry("this broker's catalog has no shared directory yet"));
         };
         let mut last_pass = Arc::clone(&self.folders_passed).lock_owned().await;
         blocking(move || {

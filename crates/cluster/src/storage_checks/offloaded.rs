@@ -26,7 +26,8 @@ impl StorageChecks {
             false => {
                 let response = self.peers.call(node, |mut peer| async move { peer.away(Empty {}).await }).await.map_err(|fault| {
             Fault::precondition(format!(
-                "{}, and may have older messages in the present store only; bring it back, or remove it from the cluster",
+                "{}, and may have older messages that exist only in the current object store; \
+                 restart it, or remove it from the cluster",
                 fault.message
             ))
         })?;

@@ -25,8 +25,8 @@ pub struct ClientCall {
 }
 
 impl ClientCall {
-    /// Returns the URL of the other broker that serves `topic`. `None` means that this broker answers: it
-    /// serves the topic, or it refuses the client.
+    /// Returns the URL of the other broker that serves `topic`. Returns `None` if this broker must
+    /// handle the call itself, for example because it owns the topic or the client is not authorized.
     pub fn remote_owner(
         &self,
         gateway: &Gateway,
@@ -47,7 +47,7 @@ impl ClientCall {
     /// Opens a session at `url` that sends `frames`.
     ///
     /// # Errors
-    /// Why that broker is unreachable or refuses.
+    /// The reason, if that broker is unreachable or rejects the session.
     pub async fn open_session(
         &self,
         gateway: &Gateway,

@@ -38,18 +38,21 @@ pub(crate) async fn serve(
     status_rx: watch::Receiver<Option<StartupWait>>,
 ) -> std::io::Result<Infallible> {
     let shutdown = CancellationToken::new();
-    let _ends_connections = shutdown.clone().drop_guard();
+    let _shutdown_on_drop = shutdown.clone().drop_guard();
     for listener in listeners {
         let copy = rustix::io::dup(listener)?;
         let copy = TcpListener::from_std(copy.into())?;
-        let (ready, rest, raft) = (status_rx.clone(), status_rx.clone(), raft_addr.to_owned());
+        let (ready_rx, fallback_rx, raft) =
+            (status_rx.clone(), status_rx.clone(), raft_addr.to_owned());
         let (is_ready, services) = (Arc::new(|| false), Arc::new([]));
         let health = Readiness { is_ready, services, stopping: shutdown.clone() }.into_server();
         let router = Routes::new(health)
             .into_axum_router()
             .route("/healthz", get(|| async { "ok\n" }))
-            .route("/readyz", get(move || async move { refuse_http(&ready) }))
-            .fallback(move |request: Request| handle_request(rest.clone(), raft.clone(), request));
+            .route("/readyz", get(move || async move { refuse_http(&ready_rx) }))
+            .fallback(move |request: Request| {
+                handle_request(fallback_rx.clone(), raft.clone(), request)
+            });
         let guard = BrowserGuard::new(listener.local_addr()?).allowing(public_urls);
         let router = guard.protect_grpc(router);
         let tls = tls.map(TlsServer::config);
@@ -69,8 +72,8 @@ pub(crate) async fn serve(
 
 fn startup_message(status_rx: &watch::Receiver<Option<StartupWait>>) -> String {
     let waiting = status_rx.borrow();
-    let what = waiting.as_ref().map_or("the catalog is being opened", |waiting| &waiting.reason);
-    format!("this broker is starting: {what}")
+    let reason = waiting.as_ref().map_or("the catalog is being opened", |waiting| &waiting.reason);
+    format!("this broker is starting: {reason}")
 }
 
 fn refuse_http(status_rx: &watch::Receiver<Option<StartupWait>>) -> Response {
