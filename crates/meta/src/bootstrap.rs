@@ -26,18 +26,18 @@ pub(crate) fn next_step(
     seeds: &[String],
     responses: &[Option<NodeInfo>],
 ) -> BootstrapStep {
-    let at = || seeds.iter().zip(responses);
-    let found = at().find_map(|(seed, info)| info.as_ref()?.cluster.as_ref().map(|_| seed));
+    let by_seed = || seeds.iter().zip(responses);
+    let found = by_seed().find_map(|(seed, info)| info.as_ref()?.cluster.as_ref().map(|_| seed));
     if let Some(seed) = found {
         return BootstrapStep::Join(seed.clone());
     }
-    let silent: Vec<&str> =
-        at().filter(|(_, info)| info.is_none()).map(|(seed, _)| &**seed).collect();
-    if !silent.is_empty() {
-        return BootstrapStep::Wait(format!("no response yet from {}", silent.join(" and ")));
+    let unresponsive: Vec<&str> =
+        by_seed().filter(|(_, info)| info.is_none()).map(|(seed, _)| &**seed).collect();
+    if !unresponsive.is_empty() {
+        return BootstrapStep::Wait(format!("no response yet from {}", unresponsive.join(" and ")));
     }
     let as_set = |seeds: &[String]| seeds.iter().cloned().collect::<BTreeSet<_>>();
-    let other = at()
+    let other = by_seed()
         .find(|(_, info)| info.as_ref().is_some_and(|info| as_set(&info.seeds) != as_set(seeds)));
     if let Some((seed, Some(info))) = other {
         let other_seeds =
@@ -48,7 +48,7 @@ pub(crate) fn next_step(
         ));
     }
     let members: BTreeMap<u64, String> =
-        at().filter_map(|(seed, info)| Some((info.as_ref()?.node, seed.clone()))).collect();
+        by_seed().filter_map(|(seed, info)| Some((info.as_ref()?.node, seed.clone()))).collect();
     if members.len() < seeds.len() {
         return BootstrapStep::Wait(
             "two of the seed addresses lead to the same broker; list each broker once".to_owned(),
@@ -97,7 +97,7 @@ mod tests {
                 .contains("at c was started with")
         );
         assert!(waits(5, &[new(7), new(5), new(5)]).contains("the same broker"));
-        let begun = [None, new(5), node_info(9, Some("x"), &[])];
-        assert_eq!(next_step(5, &seeds, &begun), BootstrapStep::Join("c".into()));
+        let one_in_cluster = [None, new(5), node_info(9, Some("x"), &[])];
+        assert_eq!(next_step(5, &seeds, &one_in_cluster), BootstrapStep::Join("c".into()));
     }
 }

@@ -114,8 +114,8 @@ impl RaftCluster {
     /// Returns an error if Raft has stopped or failed. A failed instance never gets a leader again
     /// and would log an error for every call.
     fn check_raft_running(&self) -> RpcResult<()> {
-        let failed = self.metrics()?.borrow().running_state.clone();
-        match failed {
+        let running_state = self.metrics()?.borrow().running_state.clone();
+        match running_state {
             Ok(()) => Ok(()),
             Err(Fatal::Stopped) => {
                 Err(RpcRejection::Fault(Fault::retry("the catalog is closing; try another broker")))
@@ -174,10 +174,12 @@ impl RaftCluster {
         let cluster = self.identity().cluster.clone();
         let is_raft_rpc = rpc.is_raft_rpc();
         let envelope = encode_message(&RpcEnvelope { cluster, from: self.node, to, rpc }, payload);
-        let damaged =
+        let malformed =
             |why| transport_error(false, format!("malformed response from {address}: {why}"));
         let response = peers.send(address, envelope).await.and_then(|response| {
-            decode_message::<RpcResult<T>>(&response).map(|(response, _)| response).map_err(damaged)
+            decode_message::<RpcResult<T>>(&response)
+                .map(|(response, _)| response)
+                .map_err(malformed)
         });
         if let Some(to) = to {
             let mut contacts = self.contacts();
@@ -211,8 +213,8 @@ impl RaftCluster {
                 self.leader_heartbeat.send_replace(());
                 encode_message(&self.with_raft(|raft| raft.append_entries(*request)).await, &[])
             }
-            PeerRpc::Snapshot(part) => {
-                encode_message(&self.install_snapshot_chunk(*part, payload).await, &[])
+            PeerRpc::Snapshot(chunk) => {
+                encode_message(&self.install_snapshot_chunk(*chunk, payload).await, &[])
             }
             PeerRpc::Propose(batch) => encode_message(&self.write_as_leader(batch).await, &[]),
             PeerRpc::ReadIndex => encode_message(&self.read_index_as_leader().await, &[]),
@@ -336,14 +338,16 @@ impl RaftCluster {
         }
     }
 
+    /// Grants broker `node` a liveness lease, as the leader. Returns its duration in milliseconds
+    /// (0 for a suspected or unknown broker) and the log index that the broker must apply first.
     async fn grant_lease(&self, node: u64) -> RpcResult<(u64, u64)> {
         let committed = self.read_index_as_leader().await?;
         let member = self
             .members()
             .into_iter()
             .find(|member| member.node.0 == node && !self.suspects().contains(&node));
-        // An uncommitted entry may declare the broker dead, so it must apply the whole log before
-        // it trusts the lease.
+        // An uncommitted entry may declare the requesting broker dead, so that broker must apply the
+        // leader's whole log before it relies on the lease.
         let written = self.metrics()?.borrow().last_log_index.unwrap_or_default();
         Ok((member.map_or(0, |member| lease_ms(member.silent_ms)), committed.max(written)))
     }
@@ -394,10 +398,12 @@ impl RaftCluster {
         self.on_leader(|| PeerRpc::Members, || async { self.members_as_leader() }).await
     }
 
+    /// Waits up to [`LEADER_TIMEOUT`] until this broker has applied the Raft log up to `index`.
     async fn wait_applied(&self, index: u64) -> Result<(), Fault> {
         let mut metrics = self.metrics().map_err(into_fault)?;
-        let applied = metrics.wait_for(|now| {
-            now.running_state.is_err() || now.last_applied.is_some_and(|at| at.index >= index)
+        let applied = metrics.wait_for(|current| {
+            current.running_state.is_err()
+                || current.last_applied.is_some_and(|at| at.index >= index)
         });
         match timeout(LEADER_TIMEOUT, applied).await {
             Ok(_) => match self.published.stopped() {
@@ -411,9 +417,12 @@ impl RaftCluster {
         }
     }
 
-    /// Runs a request on the Raft leader: calls `local` if this broker leads, and otherwise sends
-    /// `rpc`. Retries until [`LEADER_TIMEOUT`], but only while the request is known to have had no
-    /// effect.
+    /// Executes a request on the Raft leader. Calls `local` if this broker is the leader; otherwise
+    /// sends the leader the RPC that `rpc` builds.
+    ///
+    /// An attempt that was certainly not executed, such as one sent to a former leader, is repeated
+    /// for up to [`LEADER_TIMEOUT`]. A write that may have been executed is never repeated: the
+    /// caller gets a `Retry` error that says that the outcome is unknown.
     pub(crate) async fn on_leader<T: DeserializeOwned, F: Future<Output = RpcResult<T>>>(
         &self,
         rpc: impl Fn() -> PeerRpc,
@@ -428,17 +437,17 @@ impl RaftCluster {
                 local().await
             } else {
                 let rpc = rpc();
-                let only_reads =
+                let is_read_only =
                     matches!(rpc, PeerRpc::ReadIndex | PeerRpc::Lease | PeerRpc::Members);
                 // Stop waiting for a deposed leader: it may be frozen, and would block all of this
                 // broker's proposals. Membership changes are exempt, because a leader that steps
                 // down for one still responds.
-                let may_hand_over = matches!(rpc, PeerRpc::ChangeMembership(_));
-                let deposed = metrics.wait_for(|now| now.current_leader != Some(leader));
+                let may_step_down = matches!(rpc, PeerRpc::ChangeMembership(_));
+                let deposed = metrics.wait_for(|current| current.current_leader != Some(leader));
                 let response = tokio::select! {
                     response = self.call_peer((Some(leader), &address), rpc, &[]) => response,
-                    _ = deposed, if !may_hand_over => {
-                        Err(PeerTransportError { is_refused: only_reads, why: "the leader changed".to_owned() })
+                    _ = deposed, if !may_step_down => {
+                        Err(PeerTransportError { is_refused: is_read_only, why: "the leader changed".to_owned() })
                     }
                 };
                 match response {
@@ -456,8 +465,9 @@ impl RaftCluster {
                     if Instant::now() < deadline =>
                 {
                     // Wait briefly to learn the new leader.
-                    let other = metrics.wait_for(|now| now.current_leader != Some(leader));
-                    let _ = timeout(LEADER_RETRY_DELAY, other).await;
+                    let leader_changed =
+                        metrics.wait_for(|current| current.current_leader != Some(leader));
+                    let _ = timeout(LEADER_RETRY_DELAY, leader_changed).await;
                 }
                 Err(_) => return Err(no_leader()),
             }
@@ -470,7 +480,8 @@ async fn wait_for_leader(
     metrics: &mut tokio::sync::watch::Receiver<RaftMetrics>,
     deadline: Instant,
 ) -> Result<(u64, String), Fault> {
-    let state = metrics.wait_for(|now| now.current_leader.is_some() || now.running_state.is_err());
+    let state = metrics
+        .wait_for(|current| current.current_leader.is_some() || current.running_state.is_err());
     let state = timeout_at(deadline, state).await.map_err(|_| no_leader())?;
     let state = state.map_err(|_| Fault::retry("the catalog is closing; try another broker"))?;
     let leader = state.current_leader.ok_or_else(no_leader)?;

@@ -31,7 +31,7 @@ mod peers;
 mod published;
 mod recovery;
 mod restore;
-mod seed_vote;
+mod seed_promotion;
 mod state_machine;
 #[cfg(test)]
 mod tests;

@@ -16,7 +16,7 @@ use crate::options::{ClusterOptions, MetaOptions, StartupWait};
 use crate::peers::{BoxedFuture, MembershipChange, NodeInfo, PeerRpc};
 use crate::published::PublishedState;
 use crate::recovery::recover;
-use crate::seed_vote;
+use crate::seed_promotion;
 use crate::state_machine::CatalogStateMachine;
 use crate::types::{CommandBatch, Raft};
 use danube_catalog::change::Outcome;
@@ -133,15 +133,20 @@ fn start(
         .map_err(read)?
         .map_err(|fault| MetaError::Unreadable { dir: options.dir.clone(), fault })?;
     let log = RaftLogStore::new(Arc::clone(&file));
-    let (at, peers) = match &options_cluster {
+    let (advertised, peers) = match &options_cluster {
         None => Default::default(),
         Some(cluster_options) => (
             (cluster_options.address.clone(), cluster_options.seeds.clone()),
             Some(Arc::clone(&cluster_options.peers)),
         ),
     };
-    let cluster =
-        RaftCluster::new(node, at, peers, (Arc::clone(&file), identity), Arc::clone(published));
+    let cluster = RaftCluster::new(
+        node,
+        advertised,
+        peers,
+        (Arc::clone(&file), identity),
+        Arc::clone(published),
+    );
     if let Some(cluster_options) = &options_cluster {
         let survivors = if cluster_options.force_recovery { &*cluster_options.seeds } else { &[] };
         runtime.block_on(recover(&cluster, &file, survivors)).map_err(not_started)?;
@@ -234,13 +239,8 @@ async fn start_clustered(
         ..config(options)
     };
     let raft = start_raft(config, cluster, log, machine).await?;
-    let ClusterOptions {
-        new_cluster,
-        waits_to_be_added: waits,
-        serve,
-        on_wait: mut report_wait,
-        ..
-    } = cluster_options;
+    let ClusterOptions { new_cluster, waits_to_be_added, serve, on_wait: mut report_wait, .. } =
+        cluster_options;
     tokio::spawn(serve(PeerRpcHandler(Arc::clone(cluster))));
     tokio::spawn(elect_early_on_leader_exit(Arc::clone(cluster), raft.clone()));
     let mut last_reason = String::new();
@@ -257,7 +257,7 @@ async fn start_clustered(
         let new = ClusterIdentity { cluster: Some(new_cluster), ..ClusterIdentity::default() };
         cluster.join(new).map_err(|fault| fault.message)?;
     } else {
-        create_or_join(cluster, &raft, (new_cluster, waits), &mut report_wait).await?;
+        create_or_join(cluster, &raft, (new_cluster, waits_to_be_added), &mut report_wait).await?;
     }
     update_own_address(cluster, &raft, &mut report_wait).await;
     if is_only_voter(cluster, &raft) {
@@ -269,8 +269,8 @@ async fn start_clustered(
         }
         report_wait(why.message);
     }
-    if !waits {
-        seed_vote::start(cluster, &raft).await;
+    if !waits_to_be_added {
+        seed_promotion::start(cluster, &raft).await;
     }
     Ok(raft)
 }
@@ -291,14 +291,14 @@ async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
         let voters = state.membership_config.voter_ids();
         // Within one term openraft prefers the candidate with the higher node id, so that one
         // starts later.
-        let turn = voters
+        let rank = voters
             .filter(|voter| Some(*voter) != state.current_leader)
             .zip(1..)
             .find(|(voter, _)| *voter == cluster.node);
         let election_delay = Duration::from_millis(ELECTION_TIMEOUT_MS.1)
-            + ELECTION_STAGGER * turn.map_or(0, |(_, turn)| turn);
+            + ELECTION_STAGGER * rank.map_or(0, |(_, rank)| rank);
         if timeout(election_delay - LEADER_PROBE_INTERVAL, heartbeats.changed()).await.is_ok()
-            || turn.is_none()
+            || rank.is_none()
         {
             continue;
         }
@@ -339,7 +339,7 @@ async fn elect_early_on_leader_exit(cluster: Arc<RaftCluster>, raft: Raft) {
 async fn create_or_join(
     cluster: &Arc<RaftCluster>,
     raft: &Raft,
-    (new_cluster, waits): (String, bool),
+    (new_cluster, waits_to_be_added): (String, bool),
     report_wait: &mut impl FnMut(String),
 ) -> Result<(), String> {
     let mut metrics = raft.metrics();
@@ -359,7 +359,7 @@ async fn create_or_join(
         };
         if belongs_to.is_some() || join_requested {
             report_wait("waiting for the cluster's leader to replicate the catalog".to_owned());
-        } else if waits {
+        } else if waits_to_be_added {
             report_wait(format!(
                 "waiting to be added to a cluster: danube ctl cluster add-node --node-addr {}",
                 cluster.address
@@ -390,12 +390,12 @@ async fn create_or_join(
                     continue;
                 }
                 BootstrapStep::Join(address) => {
-                    let me = MembershipChange::Add {
+                    let add_self = MembershipChange::Add {
                         node: cluster.node,
                         address: cluster.address.clone(),
                     };
                     match cluster
-                        .call_peer::<()>((None, &address), PeerRpc::ChangeMembership(me), &[])
+                        .call_peer::<()>((None, &address), PeerRpc::ChangeMembership(add_self), &[])
                         .await
                     {
                         Ok(Ok(())) => join_requested = true,
@@ -410,7 +410,7 @@ async fn create_or_join(
             }
         }
         // Wake up as soon as a leader replicates to this node.
-        let replicated = metrics.wait_for(|now| now.last_log_index.is_some());
+        let replicated = metrics.wait_for(|current| current.last_log_index.is_some());
         let _ = timeout(DISCOVERY_INTERVAL, replicated).await;
     }
     Ok(())
@@ -435,16 +435,18 @@ async fn update_own_address(
             return;
         }
         if is_only_voter(cluster, raft) {
-            let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
+            let add_self =
+                MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
             let _ = raft.trigger().elect().await;
-            if cluster.change_membership(&me).await.is_ok() {
+            if cluster.change_membership(&add_self).await.is_ok() {
                 return;
             }
         }
         for (node, address) in members.iter().filter(|(node, _)| **node != cluster.node) {
-            let me = MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
+            let add_self =
+                MembershipChange::Add { node: cluster.node, address: cluster.address.clone() };
             if let Ok(Ok(())) = cluster
-                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(me), &[])
+                .call_peer::<()>((Some(*node), address), PeerRpc::ChangeMembership(add_self), &[])
                 .await
             {
                 return;
@@ -454,7 +456,7 @@ async fn update_own_address(
             "this broker's address has changed; waiting for a leader to record the new one"
                 .to_owned(),
         );
-        let has_leader = metrics.wait_for(|now| now.current_leader.is_some());
+        let has_leader = metrics.wait_for(|current| current.current_leader.is_some());
         let _ = timeout(DISCOVERY_INTERVAL, has_leader).await;
     }
 }

@@ -186,7 +186,8 @@ mod tests {
         let envelope =
             RpcEnvelope { cluster: Some("c".into()), from: 1, to: None, rpc: PeerRpc::Identify };
         let bytes = encode_message(&envelope, b"rest");
-        let (read, payload) = decode_message::<RpcEnvelope>(&bytes).expect("it is whole");
+        let (read, payload) =
+            decode_message::<RpcEnvelope>(&bytes).expect("the message is complete");
         assert_eq!((read.from, payload), (1, &b"rest"[..]));
         assert!(matches!(read.rpc, PeerRpc::Identify));
         for len in 0..bytes.len() - 4 {

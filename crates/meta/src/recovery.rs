@@ -141,21 +141,21 @@ mod tests {
         let nodes =
             (1..).zip(["a", "b", "c", "learner"]).map(|(node, at)| (node, BasicNode::new(at)));
         let members = Members::new(vec![[1, 2, 3].into()], nodes.collect::<BTreeMap<u64, _>>());
-        let of = |survivors: &[&str]| {
+        let voters_for = |survivors: &[&str]| {
             voters(
                 (1, "a"),
                 &members,
                 &survivors.iter().map(|address| (*address).to_owned()).collect(),
             )
         };
-        assert_eq!(of(&["a"]), Ok(Some([1].into())));
-        assert_eq!(of(&["a", "learner"]), Ok(Some([1, 4].into())));
+        assert_eq!(voters_for(&["a"]), Ok(Some([1].into())));
+        assert_eq!(voters_for(&["a", "learner"]), Ok(Some([1, 4].into())));
         assert_eq!(
-            of(&["a", "b", "replaced"]),
+            voters_for(&["a", "b", "replaced"]),
             Ok(None),
             "an exported recovery file lists a quorum"
         );
-        assert!(of(&["a", "new"]).unwrap_err().contains("names new"));
-        assert!(of(&["b"]).unwrap_err().contains("does not list this broker"));
+        assert!(voters_for(&["a", "new"]).unwrap_err().contains("names new"));
+        assert!(voters_for(&["b"]).unwrap_err().contains("does not list this broker"));
     }
 }

@@ -125,7 +125,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
         I::IntoIter: Send,
     {
         let entries = entries.into_iter();
-        let (mut changed, mut is_followed) = (false, false);
+        let (mut changed, mut needs_notification) = (false, false);
         let mut results = Vec::with_capacity(entries.size_hint().0);
         let mut stopped = Ok(());
         for entry in entries {
@@ -133,7 +133,8 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
             match self.apply_entry(entry) {
                 Ok(entry_results) => {
                     changed |= entry_results.iter().any(Result::is_ok);
-                    is_followed |= entry_results.iter().flatten().any(Outcome::needs_notification);
+                    needs_notification |=
+                        entry_results.iter().flatten().any(Outcome::needs_notification);
                     results.push(entry_results);
                 }
                 Err(fault) => {
@@ -144,7 +145,7 @@ impl RaftStateMachine<Types> for CatalogStateMachine {
             }
         }
         if changed {
-            self.published.publish(&self.state.catalog, self.state.revision(), is_followed);
+            self.published.publish(&self.state.catalog, self.state.revision(), needs_notification);
         }
         stopped.map(|()| results)
     }
@@ -217,7 +218,7 @@ fn write_snapshot(
     file: &CatalogFile,
     state: &AppliedState,
 ) -> Result<(SnapshotMeta, Vec<u8>), CatalogFileError> {
-    let begun = tokio::time::Instant::now();
+    let started = tokio::time::Instant::now();
     let bytes = encode_at_low_priority(&state.catalog);
     let snapshot_id = match state.applied {
         None => "0".to_owned(),
@@ -231,7 +232,7 @@ fn write_snapshot(
         snapshot_id,
     };
     file.save_snapshot(&meta, state.catalog.level(), &bytes)?;
-    tracing::debug!(bytes = bytes.len(), took = ?begun.elapsed(), "saved a catalog snapshot");
+    tracing::debug!(bytes = bytes.len(), took = ?started.elapsed(), "saved a catalog snapshot");
     Ok((meta, bytes))
 }
 

@@ -58,21 +58,26 @@ async fn start_raft(dir: &Path) -> (Raft, Arc<PublishedState>) {
     let file = Arc::new(CatalogFile::open(dir, 1).expect("the file opens"));
     let published = Arc::new(PublishedState::new());
     let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::clone(&published))
-        .expect("the file is sound")
+        .expect("the file is intact")
         .expect("the snapshot can be read");
     let log = RaftLogStore::new(Arc::clone(&file));
-    let alone = RaftCluster::new(
+    let standalone = RaftCluster::new(
         1,
         Default::default(),
         None,
         (file, Default::default()),
         Arc::clone(&published),
     );
-    (start_standalone(&options, &alone, log, machine).await.expect("the engine leads"), published)
+    (
+        start_standalone(&options, &standalone, log, machine)
+            .await
+            .expect("the node becomes leader"),
+        published,
+    )
 }
 
 #[tokio::test]
-async fn a_restart_finds_everything() {
+async fn committed_changes_survive_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut before = Catalog::default();
     for start in 1..=4_u32 {
@@ -91,7 +96,7 @@ async fn a_restart_finds_everything() {
 
 /// A copy of the open catalog file is what `kill -9` would leave behind.
 #[tokio::test]
-async fn a_copy_of_the_files_has_every_confirmed_change() {
+async fn copy_of_the_open_file_has_every_committed_change() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     for round in 0..3 {
@@ -106,7 +111,7 @@ async fn a_copy_of_the_files_has_every_confirmed_change() {
 }
 
 #[tokio::test]
-async fn a_dropped_catalog_closes_by_itself() {
+async fn dropping_the_last_handle_closes_the_catalog() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 3).await;
@@ -119,7 +124,7 @@ async fn a_dropped_catalog_closes_by_itself() {
 }
 
 #[tokio::test]
-async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
+async fn restart_recovers_from_the_snapshot_after_the_log_is_purged() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 20).await;
@@ -127,11 +132,11 @@ async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
 
     let (raft, _) = start_raft(dir.path()).await;
     let last = raft.metrics().borrow().last_applied.expect("entries were applied");
-    raft.trigger().snapshot().await.expect("the engine runs");
-    raft.wait(None).snapshot(last, "a snapshot of everything").await.expect("the engine runs");
-    raft.trigger().purge_log(last.index).await.expect("the engine runs");
-    raft.wait(None).purged(Some(last), "no log left").await.expect("the engine runs");
-    raft.shutdown().await.expect("it ends well");
+    raft.trigger().snapshot().await.expect("Raft is running");
+    raft.wait(None).snapshot(last, "a snapshot of everything").await.expect("Raft is running");
+    raft.trigger().purge_log(last.index).await.expect("Raft is running");
+    raft.wait(None).purged(Some(last), "no log left").await.expect("Raft is running");
+    raft.shutdown().await.expect("Raft shuts down cleanly");
     drop(raft);
 
     let meta = reopen_when_free(dir.path()).await;
@@ -139,7 +144,7 @@ async fn a_restart_finds_everything_in_the_snapshot_when_the_log_is_gone() {
     let confirmed = fill(&meta, 20, 25).await;
     meta.close().await;
     let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
-    let entries = file.entries(..).expect("the log is sound");
+    let entries = file.entries(..).expect("the log is intact");
     assert!(entries.first().is_some_and(|first| first.log_id.index > last.index));
     drop(file);
     let meta = open(dir.path()).await;
@@ -169,7 +174,7 @@ async fn snapshots_are_taken_automatically() {
     }
     meta.close().await;
     let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
-    assert!(file.snapshot().expect("sound").is_some());
+    assert!(file.snapshot().expect("the file is intact").is_some());
     drop(file);
     let meta = Meta::open(options).await.expect("the catalog opens");
     assert_eq!(*meta.view(), confirmed);
@@ -185,15 +190,18 @@ async fn concurrent_proposals_each_get_their_own_result() {
         let meta = meta.clone();
         proposals.spawn(async move {
             let name = format!("/default/t{}", at % 25);
-            let end = meta.propose(create(&name), WallMs(at)).await;
-            assert!(meta.view().topic(&topic(&name)).is_some(), "in the view once answered");
-            end
+            let result = meta.propose(create(&name), WallMs(at)).await;
+            assert!(
+                meta.view().topic(&topic(&name)).is_some(),
+                "the topic is in the view when the proposal returns"
+            );
+            result
         });
     }
-    let ends = proposals.join_all().await;
-    let ids: std::collections::BTreeSet<u32> = ends
+    let results = proposals.join_all().await;
+    let ids: std::collections::BTreeSet<u32> = results
         .iter()
-        .filter_map(|end| match end {
+        .filter_map(|result| match result {
             Ok(Outcome::TopicCreated { created, .. }) => Some(created[0].id.0),
             Err(fault) if fault.kind == FaultKind::AlreadyExists => None,
             other => panic!("{other:?}"),
@@ -225,8 +233,8 @@ async fn watch_fires_only_for_changes_that_brokers_must_act_on() {
     for round in 0..2 {
         fill(&meta, 0, 1).await;
         assert!(!revisions.has_changed().expect("open"), "no broker serves a new topic yet");
-        let gone = meta.propose(DeleteTopic { name: topic("/default/t0") }, WallMs(9)).await;
-        assert!(gone.is_ok(), "{gone:?}");
+        let deleted = meta.propose(DeleteTopic { name: topic("/default/t0") }, WallMs(9)).await;
+        assert!(deleted.is_ok(), "{deleted:?}");
         let now = *revisions.borrow_and_update();
         assert!(now > last, "round {round}: {now} and {last}");
         last = now;
@@ -273,11 +281,14 @@ async fn command_of_a_newer_level_stops_the_catalog_permanently() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 3).await;
-    let (reply, answer) = oneshot::channel();
+    let (reply, response) = oneshot::channel();
     let level = danube_catalog::change::LEVEL + 1;
     let command = serde_json::json!({"level": level, "stamp": {"at": 1}, "change": {"fly": {}}});
-    meta.requests.send(NodeRequest::Propose { command, reply }).await.expect("it runs");
-    let fault = answer.await.expect("answered").expect_err("unreadable");
+    meta.requests
+        .send(NodeRequest::Propose { command, reply })
+        .await
+        .expect("the Raft thread is running");
+    let fault = response.await.expect("the proposal gets a response").expect_err("unreadable");
     assert_eq!(fault.kind, FaultKind::Unsupported);
     assert!(fault.message.contains(&format!("command needs level {level}")), "{fault}");
     // The command is in the Raft log, so no later entry can be applied, even after a restart.
@@ -303,7 +314,7 @@ async fn a_batch_with_an_unreadable_command_is_not_applied_in_part() {
 }
 
 #[test]
-fn a_snapshot_in_parts_replaces_longer_and_shorter_ones_but_no_later_one() {
+fn multipart_snapshot_replaces_older_ones_of_any_size_but_never_a_newer_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = |index| {
         let last_log_id = Some(crate::types::LogId { index, ..Default::default() });
@@ -315,7 +326,11 @@ fn a_snapshot_in_parts_replaces_longer_and_shorter_ones_but_no_later_one() {
         let bytes: Vec<u8> = (0..len).map(|at| (at / 999 + index) as u8).collect();
         let file = CatalogFile::open(dir.path(), 1).expect("the file opens");
         file.save_snapshot(&meta(index), level, &bytes).expect("saved");
-        file.save_snapshot(&meta(index - 1), level, b"late").expect("passed over");
-        assert!(file.snapshot().expect("sound") == Some((meta(index), bytes)), "{index}");
+        file.save_snapshot(&meta(index - 1), level, b"late")
+            .expect("an older snapshot is ignored without an error");
+        assert!(
+            file.snapshot().expect("the file is intact") == Some((meta(index), bytes)),
+            "{index}"
+        );
     }
 }

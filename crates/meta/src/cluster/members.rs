@@ -61,7 +61,7 @@ impl RaftCluster {
         let state = metrics.borrow().clone();
         let voters: BTreeSet<u64> = state.membership_config.voter_ids().collect();
         let mut contacts = self.contacts();
-        let member = |(node, at): (&u64, &BasicNode)| {
+        let member = |(node, info): (&u64, &BasicNode)| {
             let is_self = *node == self.node;
             // A new leader starts each peer's silence timer now, so that peers have time to
             // respond.
@@ -70,7 +70,7 @@ impl RaftCluster {
                 if is_self { Duration::ZERO } else { now.saturating_duration_since(contact.at) };
             RaftMember {
                 node: NodeId(*node),
-                address: at.addr.clone(),
+                address: info.addr.clone(),
                 is_voter: voters.contains(node),
                 is_leader: state.current_leader == Some(*node),
                 silent_ms: silent.as_millis().try_into().unwrap_or(u64::MAX),
@@ -116,7 +116,7 @@ impl RaftCluster {
         *self.suspects() = members
             .iter()
             .filter(|member| member.silent_ms >= HEARTBEAT_TIMEOUT_MS)
-            .map(|it| it.node.0)
+            .map(|member| member.node.0)
             .collect();
         Some(members)
     }
@@ -174,10 +174,10 @@ impl RaftCluster {
         if existing.is_some_and(|existing| existing.address == address) {
             return Ok(());
         }
-        let at = BTreeMap::from([(node, BasicNode::new(address))]);
+        let nodes = BTreeMap::from([(node, BasicNode::new(address))]);
         self.change(match existing {
-            Some(_) => ChangeMembers::SetNodes(at),
-            None => ChangeMembers::AddNodes(at),
+            Some(_) => ChangeMembers::SetNodes(nodes),
+            None => ChangeMembers::AddNodes(nodes),
         })
         .await
     }
@@ -194,7 +194,7 @@ impl RaftCluster {
                  the limit is {voters_max}; it still serves topics as a non-voter"
             ));
         }
-        if !member.is_alive() || member.lag.is_none_or(|behind| behind > PROMOTION_LAG_MAX) {
+        if !member.is_alive() || member.lag.is_none_or(|lag| lag > PROMOTION_LAG_MAX) {
             let why = format!("broker {node} has not caught up with the catalog yet; try again");
             return Err(RpcRejection::Fault(Fault::retry(why)));
         }
@@ -229,8 +229,9 @@ impl RaftCluster {
         raft.runtime_config().heartbeat(false);
         raft.runtime_config().elect(false);
         let mut metrics = raft.metrics();
-        let other = metrics.wait_for(|now| now.current_leader.is_some_and(|at| at != self.node));
-        let is_replaced = timeout(LEADER_TRANSFER_TIMEOUT, other).await.is_ok();
+        let replaced = metrics
+            .wait_for(|current| current.current_leader.is_some_and(|leader| leader != self.node));
+        let is_replaced = timeout(LEADER_TRANSFER_TIMEOUT, replaced).await.is_ok();
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().elect(true);
         let message = "this broker is the leader and no other broker took over; nothing was changed, try \
@@ -241,13 +242,13 @@ impl RaftCluster {
     /// Completes a joint-consensus membership change that a previous leader left unfinished.
     pub(crate) async fn finish_joint_consensus(&self) {
         let Ok(metrics) = self.metrics() else { return };
-        let open = {
+        let pending_voters = {
             let state = metrics.borrow();
-            let votes = state.membership_config.membership().get_joint_config();
-            (votes.len() > 1).then(|| votes.last().cloned()).flatten()
+            let configs = state.membership_config.membership().get_joint_config();
+            (configs.len() > 1).then(|| configs.last().cloned()).flatten()
         };
-        if let Some(votes) = open
-            && let Err(rejection) = self.change(ChangeMembers::ReplaceAllVoters(votes)).await
+        if let Some(voters) = pending_voters
+            && let Err(rejection) = self.change(ChangeMembers::ReplaceAllVoters(voters)).await
         {
             let why = crate::cluster::into_fault(rejection);
             tracing::warn!(%why, "failed to complete a pending change of Raft voters");

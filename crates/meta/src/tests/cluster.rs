@@ -47,12 +47,12 @@ impl PeerTransport for TestTransport {
         let handler = state.handlers.get(to).cloned();
         let to = to.to_owned();
         Box::pin(async move {
-            let unsent = |is_refused| {
+            let failure = |is_refused| {
                 Err(PeerTransportError { is_refused, why: format!("{to} is unreachable") })
             };
             match handler {
-                _ if is_cut => unsent(false),
-                None => unsent(true),
+                _ if is_cut => failure(false),
+                None => failure(true),
                 Some(handler) => Ok(handler.handle(&request).await),
             }
         })
@@ -80,20 +80,20 @@ struct NodeSetup<'a> {
 async fn open(
     net: &TestNetwork,
     node: &Node,
-    how: NodeSetup<'_>,
+    setup: NodeSetup<'_>,
     wait_tx: Option<mpsc::Sender<StartupWait>>,
 ) -> Meta {
-    let (taken, at) = (net.clone(), node.address.clone());
+    let (network, at) = (net.clone(), node.address.clone());
     let cluster = ClusterOptions {
-        new_node: NodeId(how.number),
-        new_cluster: format!("of {}", how.number),
+        new_node: NodeId(setup.number),
+        new_cluster: format!("of {}", setup.number),
         address: node.address.clone(),
-        seeds: how.seeds.iter().map(ToString::to_string).collect(),
-        waits_to_be_added: how.waits,
-        force_recovery: how.recovers,
+        seeds: setup.seeds.iter().map(ToString::to_string).collect(),
+        waits_to_be_added: setup.waits,
+        force_recovery: setup.recovers,
         peers: Arc::new(TestTransport(net.clone(), node.address.clone())),
         serve: Box::new(move |handler| {
-            taken.0.lock().unwrap().handlers.insert(at, handler);
+            network.0.lock().unwrap().handlers.insert(at, handler);
             Box::pin(std::future::pending())
         }),
         on_wait: Box::new(move |waiting| {
@@ -102,7 +102,7 @@ async fn open(
         }),
     };
     let opened = Meta::open_in_cluster(MetaOptions::new(node.dir.path()), cluster);
-    timeout(TIMEOUT, opened).await.expect("it does not wait for ever").expect("the catalog opens")
+    timeout(TIMEOUT, opened).await.expect("startup completes in time").expect("the catalog opens")
 }
 
 /// Stops a node so that its peers see refused connections, as after a process exit.
@@ -113,7 +113,7 @@ async fn close(net: &TestNetwork, node: &Node, meta: Meta) {
 
 /// Creates a topic, retrying until the cluster has a leader.
 async fn create_with_retry(meta: &Meta, name: &str) {
-    let making = async {
+    let creating = async {
         loop {
             match meta.propose(create(name), WallMs(1)).await {
                 Ok(_) => return,
@@ -122,7 +122,7 @@ async fn create_with_retry(meta: &Meta, name: &str) {
             }
         }
     };
-    timeout(TIMEOUT, making).await.expect("there is a leader by then");
+    timeout(TIMEOUT, creating).await.expect("a leader is elected in time");
     assert!(meta.view().topic(&topic(name)).is_some(), "the proposer sees its own change");
 }
 
@@ -130,11 +130,11 @@ const SEEDS: [&str; 3] = ["a", "b", "c"];
 
 async fn start_three_nodes(net: &TestNetwork) -> [(Node, Meta); 3] {
     let nodes = SEEDS.map(node);
-    let how = |number| NodeSetup { number, seeds: &SEEDS, waits: false, ..NodeSetup::default() };
+    let setup = |number| NodeSetup { number, seeds: &SEEDS, waits: false, ..NodeSetup::default() };
     let (a, b, c) = tokio::join!(
-        open(net, &nodes[0], how(30), None),
-        open(net, &nodes[1], how(10), None),
-        open(net, &nodes[2], how(20), None),
+        open(net, &nodes[0], setup(30), None),
+        open(net, &nodes[1], setup(10), None),
+        open(net, &nodes[2], setup(20), None),
     );
     let [first, second, third] = nodes;
     [(first, a), (second, b), (third, c)]
@@ -142,8 +142,8 @@ async fn start_three_nodes(net: &TestNetwork) -> [(Node, Meta); 3] {
 
 async fn assert_converged(metas: &[&Meta]) {
     for meta in metas {
-        let caught = async { while meta.catch_up().await.is_err() {} };
-        timeout(TIMEOUT, caught).await.expect("it catches up");
+        let caught_up = async { while meta.catch_up().await.is_err() {} };
+        timeout(TIMEOUT, caught_up).await.expect("the node catches up in time");
         assert_eq!(*meta.view(), *metas[0].view());
     }
 }
@@ -158,41 +158,41 @@ async fn three_seeds_form_one_cluster_and_survive_losing_the_leader() {
     assert_converged(&[&nodes[0].1, &nodes[1].1, &nodes[2].1]).await;
     let leader = nodes[0].1.stats().leader.expect("there is a leader");
     let [one, two, three] = nodes;
-    let (mut gone, mut left): (Vec<_>, Vec<_>) =
+    let (mut leaders, mut followers): (Vec<_>, Vec<_>) =
         [one, two, three].into_iter().partition(|(_, meta)| meta.node() == leader);
-    let (node, meta) = gone.pop().expect("it is one of them");
+    let (node, meta) = leaders.pop().expect("the leader is one of the nodes");
     close(&net, &node, meta).await;
-    create_with_retry(&left[0].1, "/default/without-it").await;
+    create_with_retry(&followers[0].1, "/default/without-it").await;
     // The restarted node catches up before `open` returns.
-    let back = open(
+    let restarted = open(
         &net,
         &node,
         NodeSetup { number: 99, seeds: &SEEDS, waits: false, ..NodeSetup::default() },
         None,
     )
     .await;
-    assert_eq!(back.node(), leader, "its number stays");
-    assert!(back.view().topic(&topic("/default/without-it")).is_some());
-    left.push((node, back));
-    for (_, meta) in left {
+    assert_eq!(restarted.node(), leader, "a restarted node keeps its id");
+    assert!(restarted.view().topic(&topic("/default/without-it")).is_some());
+    followers.push((node, restarted));
+    for (_, meta) in followers {
         meta.close().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_changes_nothing() {
+async fn partitioned_leader_cannot_commit() {
     let net = TestNetwork::default();
     let nodes = start_three_nodes(&net).await;
     create_with_retry(&nodes[0].1, "/default/before").await;
     let leader = nodes[0].1.stats().leader.expect("there is a leader");
     let is_leader = |(_, meta): &&(Node, Meta)| meta.node() == leader;
-    let (cut, old) = nodes.iter().find(is_leader).expect("it is one of them");
+    let (isolated, old) = nodes.iter().find(is_leader).expect("the leader is one of the nodes");
     let (_, other) = nodes.iter().find(|node| !is_leader(node)).expect("there are others");
-    net.cut_off(&cut.address);
+    net.cut_off(&isolated.address);
     let lost = old.propose(create("/default/lost"), WallMs(1)).await;
     assert_eq!(lost.expect_err("there is no quorum").kind, FaultKind::Retry);
     create_with_retry(other, "/default/after").await;
-    let unreachable = other.members().await.expect("they know each other");
+    let unreachable = other.members().await.expect("the catalog is open");
     let unreachable: Vec<_> = unreachable.iter().filter(|member| !member.is_alive()).collect();
     assert!(unreachable.iter().all(|member| member.node == leader), "{unreachable:?}");
     net.heal();
@@ -207,14 +207,15 @@ async fn a_leader_that_is_cut_off_changes_nothing() {
 async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
     let net = TestNetwork::default();
     let first = node("a");
-    let alone = Meta::open(MetaOptions::new(first.dir.path())).await.expect("the catalog opens");
-    create_with_retry(&alone, "/default/mine").await;
-    alone.close().await;
+    let standalone =
+        Meta::open(MetaOptions::new(first.dir.path())).await.expect("the catalog opens");
+    create_with_retry(&standalone, "/default/mine").await;
+    standalone.close().await;
     let meta = open(&net, &first, NodeSetup { number: 5, ..NodeSetup::default() }, None).await;
     assert_eq!(meta.node(), NodeId::STANDALONE);
     assert!(meta.view().topic(&topic("/default/mine")).is_some());
     let refused = Meta::open(MetaOptions::new(first.dir.path())).await;
-    assert!(refused.is_err(), "it is open");
+    assert!(refused.is_err(), "the directory is already in use");
 
     // A second node waits to be added and reports its node id.
     let second = node("b");
@@ -226,20 +227,21 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
         Some(wait_tx),
     );
     let adding = async {
-        let StartupWait { node, reason: what } = waits.recv().await.expect("it says that it waits");
-        assert!(what.contains("add-node --node-addr b"), "{what}");
+        let StartupWait { node, reason } =
+            waits.recv().await.expect("the node reports that it is waiting");
+        assert!(reason.contains("add-node --node-addr b"), "{reason}");
         let add = MembershipChange::Add { node: node.0, address: "b".to_owned() };
-        meta.change_membership(add).await.expect("it is added");
+        meta.change_membership(add).await.expect("the node is added");
     };
     let (joined, ()) = tokio::join!(opening, adding);
     assert!(joined.view().topic(&topic("/default/mine")).is_some());
     create_with_retry(&joined, "/default/ours").await;
     let promote = |node, voters_max| MembershipChange::Promote { node, voters_max };
-    let full = meta.change_membership(promote(7, 1)).await.expect_err("there is one vote");
+    let full = meta.change_membership(promote(7, 1)).await.expect_err("the voter limit is reached");
     assert!(full.message.contains("the limit is 1"), "{full}");
     let promoted = async { while meta.change_membership(promote(7, 5)).await.is_err() {} };
-    timeout(TIMEOUT, promoted).await.expect("it catches up");
-    let unknown = meta.change_membership(promote(8, 5)).await.expect_err("it is not a member");
+    timeout(TIMEOUT, promoted).await.expect("the learner catches up and is promoted");
+    let unknown = meta.change_membership(promote(8, 5)).await.expect_err("node 8 is not a member");
     assert_eq!(unknown.kind, FaultKind::NotFound);
 
     // A wiped machine at the same address is a different node.
@@ -252,14 +254,15 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
         NodeSetup { number: 9, seeds: &[], waits: true, ..NodeSetup::default() },
         Some(wait_tx),
     );
-    let looking = async {
-        assert_eq!(waits.recv().await.map(|wait_tx| wait_tx.node), Some(NodeId(9)));
-        let is_there = |known: &crate::RaftMember| known.node.0 == 7 && known.is_alive();
-        while meta.members().await.expect("it leads").iter().any(is_there) {}
+    let polling = async {
+        assert_eq!(waits.recv().await.map(|wait| wait.node), Some(NodeId(9)));
+        let is_original_alive =
+            |member: &crate::RaftMember| member.node.0 == 7 && member.is_alive();
+        while meta.members().await.expect("the catalog is open").iter().any(is_original_alive) {}
     };
     tokio::select! {
         _ = opening => panic!("the wiped node must not join"),
-        looked = timeout(TIMEOUT, looking) => looked.expect("the original node is reported as not alive"),
+        polled = timeout(TIMEOUT, polling) => polled.expect("the original node is reported as not alive"),
     }
     net.0.lock().unwrap().handlers.remove("b");
     joined.close().await;
@@ -275,8 +278,8 @@ async fn standalone_node_grows_into_a_cluster_and_is_then_removed() {
     };
     timeout(TIMEOUT, removed).await.expect("the old leader is removed");
     create_with_retry(&joined, "/default/without-it").await;
-    let left = joined.members().await.expect("it leads");
-    assert_eq!(left.iter().map(|member| member.node.0).collect::<Vec<_>>(), [7]);
+    let remaining = joined.members().await.expect("the catalog is open");
+    assert_eq!(remaining.iter().map(|member| member.node.0).collect::<Vec<_>>(), [7]);
     joined.close().await;
     meta.close().await;
 }
@@ -292,8 +295,9 @@ async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
     for (node, meta) in [(&a, first), (&b, second), (&c, third)] {
         close(&net, node, meta).await;
     }
-    let left = NodeSetup { seeds: &["a", "d"], recovers: true, ..NodeSetup::default() };
-    let (first, learner) = tokio::join!(open(&net, &a, left, None), open(&net, &d, left, None));
+    let survivors = NodeSetup { seeds: &["a", "d"], recovers: true, ..NodeSetup::default() };
+    let (first, learner) =
+        tokio::join!(open(&net, &a, survivors, None), open(&net, &d, survivors, None));
     assert!(learner.view().topic(&topic("/default/late")).is_some());
     // The two excluded brokers still form a quorum of the old membership.
     let before = NodeSetup { seeds: &SEEDS, ..NodeSetup::default() };
@@ -303,7 +307,7 @@ async fn forced_recovery_keeps_the_longest_log_and_excludes_other_brokers() {
     assert!(first.view().topic(&topic("/default/theirs")).is_none());
     // Restarting with the same recovery file works, although the excluded brokers now respond.
     close(&net, &a, first).await;
-    create_with_retry(&open(&net, &a, left, None).await, "/default/again").await;
+    create_with_retry(&open(&net, &a, survivors, None).await, "/default/again").await;
 }
 
 #[tokio::test]
@@ -311,7 +315,7 @@ async fn node_joining_a_restored_broker_receives_the_restored_catalog() {
     let (net, a, b) = (TestNetwork::default(), node("a"), node("b"));
     let mut catalog = danube_catalog::Catalog::default();
     let old = danube_catalog::change::Command::new(create("/default/old").into(), WallMs(1));
-    catalog.apply(&old).expect("made");
+    catalog.apply(&old).expect("created");
     crate::restore(a.dir.path(), &catalog, NodeId::STANDALONE).expect("written");
     let _first = open(&net, &a, NodeSetup::default(), None).await;
     let second =
@@ -330,11 +334,11 @@ async fn until_voters_are(meta: &Meta, expected: &[u64]) {
             }
         }
     };
-    timeout(TIMEOUT, reached).await.expect("the seed nodes get their votes");
+    timeout(TIMEOUT, reached).await.expect("the seed nodes become voters");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seed_nodes_that_join_later_get_votes_and_other_nodes_do_not() {
+async fn seed_nodes_that_join_later_become_voters_and_other_nodes_do_not() {
     let net = TestNetwork::default();
     let [a, b, c, d, replacement] = ["a", "b", "c", "d", "c"].map(node);
     let seeded = |number| NodeSetup { number, seeds: &SEEDS, ..NodeSetup::default() };
@@ -344,13 +348,13 @@ async fn seed_nodes_that_join_later_get_votes_and_other_nodes_do_not() {
         tokio::join!(open(&net, &b, seeded(20), None), open(&net, &c, seeded(30), None));
     until_voters_are(&first, &[10, 20, 30]).await;
 
-    // An empty machine at a seed address gets the vote once its predecessor is removed.
+    // An empty machine at a seed address becomes a voter once its predecessor is removed.
     close(&net, &c, third).await;
     let _replacement = open(&net, &replacement, seeded(50), None).await;
     until_voters_are(&first, &[10, 20, 30]).await;
     let removed = async {
         while first.change_membership(MembershipChange::Remove { node: 30 }).await.is_err() {}
     };
-    timeout(TIMEOUT, removed).await.expect("it is removed");
+    timeout(TIMEOUT, removed).await.expect("the old node is removed");
     until_voters_are(&first, &[10, 20, 50]).await;
 }

@@ -23,25 +23,25 @@ async fn refusal(dir: &Path) -> String {
 }
 
 #[tokio::test]
-async fn a_file_of_another_kind_is_damaged() {
+async fn file_that_is_not_a_database_is_reported_as_damaged() {
     for bytes in [vec![], b"not a database".to_vec(), vec![0; 1 << 20], vec![b'x'; 5000]] {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("raft.redb"), &bytes).expect("written");
         refusal(dir.path()).await;
-        let kept = std::fs::read(dir.path().join("raft.redb")).expect("there");
+        let kept = std::fs::read(dir.path().join("raft.redb")).expect("exists");
         assert!(kept == bytes, "an unrecognized file is left unchanged");
     }
 }
 
-/// Flips one byte in each used block of `sound` in turn, and checks that the file opens intact or
+/// Flips one byte in each used block of `original` in turn, and checks that the file opens intact or
 /// is rejected.
-async fn flip_every_block(sound: &[u8], confirmed: &Catalog) {
-    let (mut whole, mut refused) = (0, 0);
-    for (block, bytes) in sound.chunks(512).enumerate() {
+async fn flip_every_block(original: &[u8], confirmed: &Catalog) {
+    let (mut intact, mut refused) = (0, 0);
+    for (block, bytes) in original.chunks(512).enumerate() {
         if bytes.iter().all(|byte| *byte == 0) {
             continue;
         }
-        let mut flipped = sound.to_vec();
+        let mut flipped = original.to_vec();
         flipped[block * 512 + 100] ^= 0xff;
         let copy = tempfile::tempdir().expect("a directory");
         std::fs::write(copy.path().join("raft.redb"), flipped).expect("written");
@@ -49,7 +49,7 @@ async fn flip_every_block(sound: &[u8], confirmed: &Catalog) {
             Ok(meta) => {
                 assert_eq!(*meta.view(), *confirmed, "block {block}");
                 meta.close().await;
-                whole += 1;
+                intact += 1;
             }
             Err(error) => {
                 let named = copy.path().display().to_string();
@@ -58,14 +58,14 @@ async fn flip_every_block(sound: &[u8], confirmed: &Catalog) {
             }
         }
     }
-    println!("{whole} blocks did not matter, {refused} were refused");
+    println!("{intact} blocks did not matter, {refused} were refused");
     assert!(refused > 0);
 }
 
 #[tokio::test]
-async fn a_flipped_byte_is_found_or_did_not_matter() {
+async fn flipped_byte_is_detected_or_harmless() {
     let (_dir, path, confirmed) = closed().await;
-    flip_every_block(&std::fs::read(&path).expect("there"), &confirmed).await;
+    flip_every_block(&std::fs::read(&path).expect("exists"), &confirmed).await;
 }
 
 /// redb's crash recovery must not mistake corruption for an interrupted commit and roll it back.
@@ -74,7 +74,7 @@ async fn a_flipped_byte_after_a_crash_loses_no_confirmed_change() {
     let dir = tempfile::tempdir().expect("a directory");
     let meta = open(dir.path()).await;
     let confirmed = fill(&meta, 0, 10).await;
-    let left_behind = std::fs::read(dir.path().join("raft.redb")).expect("there");
+    let left_behind = std::fs::read(dir.path().join("raft.redb")).expect("exists");
     flip_every_block(&left_behind, &confirmed).await;
     meta.close().await;
 }
@@ -84,9 +84,9 @@ async fn error_names_the_damaged_record() {
     let (dir, path, _) = closed().await;
     let table: redb::TableDefinition<'_, &str, &[u8]> = redb::TableDefinition::new("raft_state");
     let damage = |key: &str, bytes: &[u8]| {
-        let database = redb::Database::open(&path).expect("sound");
+        let database = redb::Database::open(&path).expect("the file is intact");
         let write = database.begin_write().expect("writable");
-        write.open_table(table).expect("there").insert(key, bytes).expect("written");
+        write.open_table(table).expect("exists").insert(key, bytes).expect("written");
         write.commit().expect("committed");
     };
     damage("vote", b"{");

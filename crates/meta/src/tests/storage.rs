@@ -19,7 +19,7 @@ impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDi
         let dir = tempfile::tempdir().expect("a directory");
         let file = Arc::new(CatalogFile::open(dir.path(), 0).expect("the file opens"));
         let machine = CatalogStateMachine::load(Arc::clone(&file), Arc::new(PublishedState::new()))
-            .expect("the file is sound")
+            .expect("the file is intact")
             .expect("there is no snapshot");
         Ok((dir, RaftLogStore::new(file), machine))
     }
@@ -27,7 +27,7 @@ impl StoreBuilder<crate::types::Types, RaftLogStore, CatalogStateMachine, TempDi
 
 #[test]
 fn storage_passes_the_openraft_suite() {
-    Suite::test_all(Builder).expect("every case of its suite holds");
+    Suite::test_all(Builder).expect("the openraft storage suite passes");
 }
 
 fn id(term: u64, index: u64) -> LogId {
@@ -54,14 +54,14 @@ fn the_stored_form_of_the_records_is_pinned() {
         danube_catalog::change::Command::new(StartIncarnation {}.into(), WallMs(5)).encode();
     let batch = CommandBatch { commands: vec![command] };
     check(commands, &Entry { log_id: id(2, 8), payload: EntryPayload::Normal(batch) });
-    let alone =
+    let single_voter =
         openraft::Membership::new(vec![[1].into()], BTreeMap::from([(1, BasicNode::default())]));
-    let payload = EntryPayload::Membership(alone.clone());
+    let payload = EntryPayload::Membership(single_voter.clone());
     check(membership, &Entry { log_id: id(0, 0), payload });
     check(purged, &id(2, 6));
     let meta = SnapshotMeta {
         last_log_id: Some(id(2, 8)),
-        last_membership: Membership::new(Some(id(0, 0)), alone),
+        last_membership: Membership::new(Some(id(0, 0)), single_voter),
         snapshot_id: "2-1-8".to_owned(),
     };
     check(snapshot, &meta);

@@ -1,7 +1,8 @@
 //! Promotion of a seed node that joined a running cluster as a learner.
 //!
-//! Seed nodes that start together all vote. One that comes later, because the cluster grows or a
-//! machine was replaced, asks for the same vote while the cluster has fewer voters than seeds.
+//! Seed nodes that bootstrap the cluster together are all voters. A seed node that joins later,
+//! because the cluster grows or a machine was replaced, requests promotion to voter while the
+//! cluster has fewer voters than seeds.
 
 use crate::cluster::RaftCluster;
 use crate::peers::MembershipChange;
@@ -32,7 +33,7 @@ pub(crate) async fn start(cluster: &Arc<RaftCluster>, raft: &Raft) {
     }
     let cluster = Arc::clone(cluster);
     tokio::spawn(async move {
-        while metrics.wait_for(|now| has_vacancy(&cluster, now)).await.is_ok() {
+        while metrics.wait_for(|current| has_vacancy(&cluster, current)).await.is_ok() {
             request(&cluster).await;
             sleep(RECHECK_INTERVAL).await;
         }
