@@ -41,7 +41,7 @@ const FENCED: &str = "FENCED";
 /// Lua script that appends a stream entry, or sets the catalog snapshot if the entry id is empty.
 /// It fails if a successor has set the fence key.
 const APPEND_SCRIPT: &str = "if redis.call('EXISTS', KEYS[2]) == 1 then \
-                   return redis.error_reply('FENCED another broker has gone on with this log') end \
+                   return redis.error_reply('FENCED another broker has taken over this log') end \
                    if ARGV[1] == '' then redis.call('SET', KEYS[1], ARGV[2]) \
                    else redis.call('XADD', KEYS[1], ARGV[1], 'cut', ARGV[2]) end \
                    return redis.call('EXPIRE', KEYS[1], ARGV[3])";
@@ -240,8 +240,9 @@ impl ValkeyWriter {
     pub async fn run(mut self, wal_reader: impl Fn(u64) -> Option<WalReader>) -> WriteBufferError {
         // A successor learns of the write buffer from the catalog snapshot in the object store, so
         // wait until one has been uploaded.
-        let begun = Instant::now();
-        let is_uploaded = |progress: &UploadProgress| progress.safe_at.is_some_and(|at| at > begun);
+        let started_at = Instant::now();
+        let is_uploaded =
+            |progress: &UploadProgress| progress.safe_at.is_some_and(|at| at > started_at);
         if self.progress.wait_for(is_uploaded).await.is_err() {
             return WriteBufferError::Closed;
         }
@@ -265,7 +266,7 @@ impl ValkeyWriter {
 
     /// Connects, starts a new stream and appends WAL chunks to it until an error occurs.
     async fn stream_chunks(&self, mut wal_reader: WalReader) -> (WalReader, WriteBufferError) {
-        let begun = async {
+        let opened = async {
             let mut server = self.buffer.connect().await?;
             let mut next = cmd("INCR");
             next.arg(self.keys.stream_counter());
@@ -273,8 +274,8 @@ impl ValkeyWriter {
             self.await_replication(&mut server).await?;
             Ok::<_, WriteBufferError>((server, stream_number))
         };
-        let (mut server, stream_number) = match begun.await {
-            Ok(begun) => begun,
+        let (mut server, stream_number) = match opened.await {
+            Ok(opened) => opened,
             Err(error) => return (wal_reader, error),
         };
         let flush_requested = Arc::new(Notify::new());
@@ -292,16 +293,16 @@ impl ValkeyWriter {
                 (wal_reader, chunk, catalog_snapshot(is_first && number == 0))
             });
             // The blocking task is never cancelled.
-            let (same, chunk, catalog_snapshot) =
+            let (returned_reader, chunk, catalog_snapshot) =
                 chunk.await.expect("the WAL reader task does not panic");
-            wal_reader = same;
+            wal_reader = returned_reader;
             let snapshot_result = match catalog_snapshot {
                 Some(catalog_snapshot) => {
                     self.add(&mut server, self.keys.catalog_snapshot(), "", catalog_snapshot).await
                 }
                 None => Ok(()),
             };
-            let done = match chunk {
+            let result = match chunk {
                 _ if snapshot_result.is_err() => snapshot_result,
                 Err(error) => Err(error.into()),
                 Ok(Some(chunk)) => {
@@ -313,7 +314,7 @@ impl ValkeyWriter {
                             .await_replication(&mut server)
                             .await
                             .inspect(|()| wal_reader.mark_restorable(end)),
-                        refused => refused,
+                        failed => failed,
                     }
                 }
                 Ok(None) if is_first => {
@@ -330,14 +331,14 @@ impl ValkeyWriter {
                     Ok(())
                 }
             };
-            let done = match done {
+            let result = match result {
                 Ok(()) if trimmed.elapsed() >= TRIM_INTERVAL => {
                     trimmed = Instant::now();
                     self.trim(&mut server, stream_number).await
                 }
-                done => done,
+                result => result,
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 return (wal_reader, error);
             }
         }

@@ -52,13 +52,13 @@ impl StorageCosts {
     pub(crate) fn add(&self, shares: &[ChunkTopic]) {
         let any_waits = shares.iter().any(|share| share.has_waiters);
         let is_charged = |share: &&ChunkTopic| share.has_waiters || !any_waits;
-        let all: u64 = shares.iter().filter(is_charged).map(|share| share.bytes).sum();
+        let charged_bytes: u64 = shares.iter().filter(is_charged).map(|share| share.bytes).sum();
         let mut by_topic = self.by_topic.lock();
         for share in shares {
             let cost = by_topic.entry(share.topic).or_default();
             cost.bytes += share.bytes;
             if is_charged(&share) {
-                cost.writes += share.bytes as f64 / all.max(1) as f64;
+                cost.writes += share.bytes as f64 / charged_bytes.max(1) as f64;
             }
         }
     }

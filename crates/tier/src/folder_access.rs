@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 /// Why a broker's folder in the shared directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The folder's owner has not begun a log, or writes to a directory that this machine does not
-    /// see.
+    /// The broker that owns the folder has not begun a log, or writes to a directory that is not
+    /// visible on this machine.
     #[error("there is no log in {}", .0.display())]
     NoLog(PathBuf),
     #[error("cannot {action} {}: {error}", path.display())]
@@ -74,7 +74,7 @@ fn newest_claim(folder: &Path) -> Result<Option<PathBuf>, FolderError> {
     for log in logs.into_iter().rev() {
         let claim = folder.join(log_object_path(log, 0).as_ref());
         match File::open(&claim) {
-            // The owner makes the directory before the object.
+            // The owner creates the generation's directory before the claim, so the claim may be missing.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             opened => return opened.map(|_| Some(claim.clone())).map_err(failed("read", &claim)),
         }

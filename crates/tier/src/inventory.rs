@@ -59,7 +59,7 @@ impl ObjectTotals {
 /// Returns the first object store error.
 pub async fn take_inventory(store: &RemoteStore) -> Result<StorageInventory, Error> {
     let list = |prefix: &str| store.list(Some(&Path::from(prefix)));
-    let mut found = StorageInventory::default();
+    let mut inventory = StorageInventory::default();
     let mut logs: BTreeMap<u64, GenerationSummary> = BTreeMap::new();
     let mut objects = list(LOGS);
     while let Some(object) = objects.try_next().await? {
@@ -79,18 +79,18 @@ pub async fn take_inventory(store: &RemoteStore) -> Result<StorageInventory, Err
         (summary.host, summary.begun_at) =
             owner.map_or_else(Default::default, |owner| (owner.host, owner.at));
     }
-    found.generations = logs.into_values().collect();
-    let mut states = list(CHECKPOINTS);
-    while let Some(state) = states.try_next().await? {
-        if parse_checkpoint_path(&state.location).is_some() {
-            found.checkpoints.add(&state);
-            let at = state.last_modified.timestamp_millis().try_into().unwrap_or(0);
-            found.restorable_since = found.restorable_since.max(Some(at));
+    inventory.generations = logs.into_values().collect();
+    let mut listed = list(CHECKPOINTS);
+    while let Some(checkpoint) = listed.try_next().await? {
+        if parse_checkpoint_path(&checkpoint.location).is_some() {
+            inventory.checkpoints.add(&checkpoint);
+            let at = checkpoint.last_modified.timestamp_millis().try_into().unwrap_or(0);
+            inventory.restorable_since = inventory.restorable_since.max(Some(at));
         }
     }
     let mut files = list(DATA);
     while let Some(file) = files.try_next().await? {
-        found.files.add(&file);
+        inventory.files.add(&file);
     }
-    Ok(found)
+    Ok(inventory)
 }

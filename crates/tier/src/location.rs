@@ -184,7 +184,7 @@ impl StorageLocation {
     ) -> Result<StorageLocation, StorageLocationError> {
         let (name, scheme, supported) = backend.row();
         let root = match root.split_once("://") {
-            Some((own, rest)) if own == scheme => rest,
+            Some((root_scheme, rest)) if root_scheme == scheme => rest,
             Some(_) => {
                 return Err(StorageLocationError::Invalid(format!(
                     "root `{}` does not match backend {name}, whose URLs begin with {scheme}://",
@@ -208,9 +208,11 @@ impl StorageLocation {
             )));
         }
         if let Some(option) = options.keys().find(|given| {
-            *given != PERSISTENCE_OPTION && !supported.iter().any(|(own, _)| own == given)
+            *given != PERSISTENCE_OPTION
+                && !supported.iter().any(|(supported_name, _)| supported_name == given)
         }) {
-            let supported: Vec<&str> = supported.iter().map(|(own, _)| *own).collect();
+            let supported: Vec<&str> =
+                supported.iter().map(|(supported_name, _)| *supported_name).collect();
             let names = if supported.is_empty() { "none".to_owned() } else { supported.join(", ") };
             // Text that does not look like an option name may be a mistyped secret, so redact it.
             let is_name = option.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_'));
@@ -378,7 +380,7 @@ impl StorageLocation {
         for (name, value) in profile.iter().flatten().chain(&self.options) {
             let key = supported
                 .iter()
-                .find(|(own, _)| own == name)
+                .find(|(supported_name, _)| supported_name == name)
                 .map_or(NO_CONFIG_KEY, |(_, key)| *key);
             if key != NO_CONFIG_KEY {
                 let value = if name == "endpoint" { without_user(value) } else { value.clone() };
@@ -461,7 +463,10 @@ mod tests {
             assert_eq!((location.backend, location.root.as_str()), (backend, root));
             assert_eq!(StorageLocation::new(backend, root, BTreeMap::new()).expect(url), location);
             assert_eq!(StorageLocation::new(backend, url, BTreeMap::new()).expect(url), location);
-            assert_eq!(backend.as_str().parse::<RemoteBackend>().expect("its own name"), backend);
+            assert_eq!(
+                backend.as_str().parse::<RemoteBackend>().expect("a backend's name parses"),
+                backend
+            );
         }
     }
 
@@ -485,12 +490,12 @@ mod tests {
             assert!(error.contains(why), "{url}: {error}");
         }
         let other = StorageLocation::new(RemoteBackend::Gcs, "s3://b", BTreeMap::new())
-            .expect_err("another's");
+            .expect_err("the URL is of another backend");
         assert!(other.to_string().contains("gs://"), "{other}");
     }
 
     #[test]
-    fn every_option_is_known_to_the_library_and_no_value_is_shown() {
+    fn every_option_is_accepted_by_object_store_and_no_value_is_printed() {
         for (backend, _, _, supported) in BACKENDS {
             let root = if backend == RemoteBackend::Filesystem { "/" } else { "bucket/danube" };
             let given = supported.iter().map(|(name, _)| match *name {
@@ -502,7 +507,7 @@ mod tests {
             let given =
                 given.filter(|(name, _)| !name.starts_with("credential") && *name != "profile");
             let location = StorageLocation::new(backend, root, options(&given.collect::<Vec<_>>()));
-            let location = location.expect("these are its own");
+            let location = location.expect("the backend supports these options");
             assert!(!format!("{location:?} {location}").contains("Y2FuYXJ5"));
             location.open().unwrap_or_else(|error| panic!("{error}"));
         }
@@ -510,14 +515,15 @@ mod tests {
 
     #[test]
     fn missing_directory_is_not_created() {
-        let home = tempfile::tempdir().expect("a temporary directory can be made");
-        let missing = home.path().join("missing");
+        let dir = tempfile::tempdir().expect("a temporary directory can be made");
+        let missing = dir.path().join("missing");
         let location = StorageLocation::new(
             RemoteBackend::Filesystem,
             missing.to_str().expect("text"),
             BTreeMap::new(),
         );
-        let error = location.expect("a path").open().expect_err("nothing is there").to_string();
+        let error =
+            location.expect("a path").open().expect_err("the directory does not exist").to_string();
         assert!(error.contains("missing") && !missing.exists(), "{error}");
     }
 }

@@ -13,7 +13,7 @@ use futures::stream::BoxStream;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta,
-    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as Answer,
+    ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as StoreResult,
 };
 use parking_lot::Mutex;
 use std::fmt;
@@ -56,8 +56,8 @@ impl RemoteStoreHealth {
     /// Returns how long the object store has been failing and the latest error, or `None` if it is
     /// healthy.
     pub fn failing(&self) -> Option<(Duration, String)> {
-        let each = self.failing.iter().find_map(|failing| failing.lock().clone());
-        each.map(|(since, why)| (since.elapsed(), why))
+        let failure = self.failing.iter().find_map(|failing| failing.lock().clone());
+        failure.map(|(since, why)| (since.elapsed(), why))
     }
 
     pub fn requests(&self) -> RemoteRequestCounts {
@@ -68,7 +68,7 @@ impl RemoteStoreHealth {
         }
     }
 
-    fn record<T>(&self, kind: RequestKind, result: &Answer<T>) {
+    fn record<T>(&self, kind: RequestKind, result: &StoreResult<T>) {
         let is_healthy = matches!(
             result,
             Ok(_)
@@ -95,7 +95,7 @@ impl RemoteStoreHealth {
 struct RequestGuard<'a>(Option<&'a RemoteStoreHealth>, RequestKind);
 
 impl RequestGuard<'_> {
-    fn end<T>(mut self, result: Answer<T>) -> Answer<T> {
+    fn end<T>(mut self, result: StoreResult<T>) -> StoreResult<T> {
         if let Some(health) = self.0.take() {
             health.record(self.1, &result);
         }
@@ -144,7 +144,7 @@ struct MonitoredStore {
 }
 
 impl MonitoredStore {
-    fn begin_request(&self, kind: RequestKind) -> Answer<RequestGuard<'_>> {
+    fn begin_request(&self, kind: RequestKind) -> StoreResult<RequestGuard<'_>> {
         let guard = RequestGuard(Some(&self.health), kind);
         match &self.directory {
             Some((original, path)) if identity(path) != *original => {
@@ -168,11 +168,16 @@ impl fmt::Display for MonitoredStore {
 
 #[async_trait]
 impl ObjectStore for MonitoredStore {
-    async fn put_opts(&self, at: &Path, bytes: PutPayload, how: PutOptions) -> Answer<PutResult> {
+    async fn put_opts(
+        &self,
+        at: &Path,
+        bytes: PutPayload,
+        options: PutOptions,
+    ) -> StoreResult<PutResult> {
         self.health.writes.fetch_add(1, Relaxed);
         let len = bytes.content_length() as u64;
         let guard = self.begin_request(RequestKind::Writing)?;
-        let result = guard.end(self.store.put_opts(at, bytes, how).await)?;
+        let result = guard.end(self.store.put_opts(at, bytes, options).await)?;
         self.health.bytes_written.fetch_add(len, Relaxed);
         Ok(result)
     }
@@ -181,27 +186,27 @@ impl ObjectStore for MonitoredStore {
     async fn put_multipart_opts(
         &self,
         at: &Path,
-        how: PutMultipartOptions,
-    ) -> Answer<Box<dyn MultipartUpload>> {
+        options: PutMultipartOptions,
+    ) -> StoreResult<Box<dyn MultipartUpload>> {
         self.health.writes.fetch_add(2, Relaxed);
         let guard = self.begin_request(RequestKind::Writing)?;
-        guard.end(self.store.put_multipart_opts(at, how).await)
+        guard.end(self.store.put_multipart_opts(at, options).await)
     }
 
-    async fn get_opts(&self, at: &Path, how: GetOptions) -> Answer<GetResult> {
+    async fn get_opts(&self, at: &Path, options: GetOptions) -> StoreResult<GetResult> {
         self.health.reads.fetch_add(1, Relaxed);
         let guard = self.begin_request(RequestKind::Reading)?;
-        guard.end(self.store.get_opts(at, how).await)
+        guard.end(self.store.get_opts(at, options).await)
     }
 
     fn delete_stream(
         &self,
-        objects: BoxStream<'static, Answer<Path>>,
-    ) -> BoxStream<'static, Answer<Path>> {
+        objects: BoxStream<'static, StoreResult<Path>>,
+    ) -> BoxStream<'static, StoreResult<Path>> {
         self.store.delete_stream(objects)
     }
 
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Answer<ObjectMeta>> {
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
         let health = Arc::clone(&self.health);
         health.writes.fetch_add(1, Relaxed);
         self.store
@@ -210,14 +215,14 @@ impl ObjectStore for MonitoredStore {
             .boxed()
     }
 
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Answer<ListResult> {
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> StoreResult<ListResult> {
         self.health.writes.fetch_add(1, Relaxed);
         let guard = self.begin_request(RequestKind::Reading)?;
         guard.end(self.store.list_with_delimiter(prefix).await)
     }
 
-    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Answer<()> {
-        self.store.copy_opts(from, to, how).await
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> StoreResult<()> {
+        self.store.copy_opts(from, to, options).await
     }
 }
 
@@ -226,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_that_is_full_and_still_reads_is_failing() {
+    fn full_store_is_reported_as_failing_although_reads_succeed() {
         let health = RemoteStoreHealth::default();
         let full = || Error::Generic { store: "s", source: "no space left".into() };
         health.record::<()>(RequestKind::Writing, &Err(full()));

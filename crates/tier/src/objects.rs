@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn encoding_matches_the_golden_file() {
-        let state = RemoteCheckpoint {
+        let remote_checkpoint = RemoteCheckpoint {
             from: 7,
             files: [(3, "data/3".to_owned())].into(),
             checkpoint: Bytes::from_static(b"(checkpoint)"),
@@ -290,7 +290,7 @@ mod tests {
             (ObjectKind::Fence, vec![]),
             (ObjectKind::Claim, br#"{"host":"a","at":1}"#.to_vec()),
             (ObjectKind::CatalogSnapshot, b"(catalog)".to_vec()),
-            (ObjectKind::Checkpoint, state.encode()),
+            (ObjectKind::Checkpoint, remote_checkpoint.encode()),
             (ObjectKind::Pack, b"\x03\0\0\0one\x03\0\0\0two".to_vec()),
         ];
         let lines = bodies.map(|(kind, body)| {
@@ -302,14 +302,14 @@ mod tests {
 
     #[test]
     fn checkpoint_round_trips_and_truncation_is_rejected() {
-        let state = RemoteCheckpoint {
+        let remote_checkpoint = RemoteCheckpoint {
             from: 7,
             files: [(1, "data/1".to_owned()), (1 << 63, "data/2".to_owned())].into(),
             checkpoint: Bytes::from_static(b"line\nline"),
             catalog_snapshot: Bytes::from_static(b"{}"),
         };
-        let bytes = Bytes::from(state.encode());
-        assert_eq!(RemoteCheckpoint::decode(&bytes), Some(state));
+        let bytes = Bytes::from(remote_checkpoint.encode());
+        assert_eq!(RemoteCheckpoint::decode(&bytes), Some(remote_checkpoint));
         for end in 0..bytes.len() - 2 {
             assert_eq!(RemoteCheckpoint::decode(&bytes.slice(..end)), None, "{end}");
         }

@@ -129,15 +129,15 @@ pub(crate) async fn newest_generation(store: &RemoteStore) -> Result<Option<u64>
 pub(crate) async fn newest_checkpoint(
     store: &RemoteStore,
 ) -> Result<Option<(u64, SystemTime, RemoteCheckpoint)>, Error> {
-    let states = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
-    let states: BTreeSet<Path> = states.try_collect().await?;
-    for path in states.iter().rev() {
+    let paths = store.list(Some(&Path::from(CHECKPOINTS))).map_ok(|object| object.location);
+    let paths: BTreeSet<Path> = paths.try_collect().await?;
+    for path in paths.iter().rev() {
         let Some((generation, _)) = objects::parse_checkpoint_path(path) else { continue };
         let object = store.get(path).await?;
         let (stored, bytes) = (object.meta.last_modified.into(), object.bytes().await?);
-        let state = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
-        match state.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
-            Some(state) => return Ok(Some((generation, stored, state))),
+        let checkpoint = decode_object(&bytes).filter(|(kind, _)| *kind == ObjectKind::Checkpoint);
+        match checkpoint.and_then(|(_, body)| RemoteCheckpoint::decode(&body)) {
+            Some(checkpoint) => return Ok(Some((generation, stored, checkpoint))),
             None => {
                 tracing::warn!(%path, "a remote checkpoint is damaged; falling back to an earlier one")
             }
@@ -149,8 +149,10 @@ pub(crate) async fn newest_checkpoint(
 /// Fences a log generation by creating a fence object at its first free number. Anything that its
 /// owner uploads afterwards is ignored.
 pub(crate) async fn fence_generation(store: &RemoteStore, generation: u64) -> Result<(), Error> {
-    let begun = newest_checkpoint(store).await?.filter(|(of, ..)| *of == generation);
-    let from = begun.map_or(1, |(.., state)| state.from);
+    let newest = newest_checkpoint(store)
+        .await?
+        .filter(|(checkpoint_generation, ..)| *checkpoint_generation == generation);
+    let from = newest.map_or(1, |(.., checkpoint)| checkpoint.from);
     // Start at the checkpoint, because garbage collection may have deleted earlier objects.
     let last_stored = pack::first_missing(store, generation, from).await?.saturating_sub(1);
     let fence = encode_object(ObjectKind::Fence, WriteId(0), &[]);

@@ -98,8 +98,8 @@ impl Packer {
     /// Uploads the buffered objects up to `last` as a large pack and restarts at object `next`.
     /// Returns the pack's size, or 0 if it was skipped.
     fn close(&mut self, last: u64, next: u64) -> u64 {
-        let is_worth = last + 1 - self.first >= OBJECTS_MIN;
-        let bytes = if is_worth { self.write(self.first..=last, 0) } else { 0 };
+        let is_worth_packing = last + 1 - self.first >= OBJECTS_MIN;
+        let bytes = if is_worth_packing { self.write(self.first..=last, 0) } else { 0 };
         (self.objects, self.first, self.first_unpacked) = (Vec::new(), next, (next, 0));
         bytes
     }
@@ -259,7 +259,7 @@ mod tests {
             .take_while(|result| ready(result.is_ok()))
             .try_collect()
             .await
-            .expect("all are there")
+            .expect("only successful reads were taken")
     }
 
     #[tokio::test]
@@ -280,7 +280,7 @@ mod tests {
         }
         for from in [1, 100, 101, 102, 3_000, 4_965, 4_966, 5_001] {
             assert!(restored(&store, from).await == all[from as usize - 1..], "from {from}");
-            assert_eq!(first_missing(&store, 3, from).await.expect("looks"), 5_001);
+            assert_eq!(first_missing(&store, 3, from).await.expect("the search succeeds"), 5_001);
         }
     }
 
@@ -295,9 +295,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_ends_at_a_hole_though_later_objects_have_arrived() {
+    async fn log_ends_at_the_first_missing_object_even_if_later_ones_exist() {
         let (store, _) = packed_log([100; 70]).await;
         store.delete(&log_object_path(3, 67)).await.expect("deleted");
-        assert_eq!(first_missing(&store, 3, 1).await.expect("looks"), 67);
+        assert_eq!(first_missing(&store, 3, 1).await.expect("the search succeeds"), 67);
     }
 }

@@ -106,14 +106,14 @@ impl From<Error> for CheckFailure {
 
 /// Runs all probe checks against `store`, using temporary objects under `probe/`.
 pub async fn probe(store: &RemoteStore) -> ProbeReport {
-    let trial = ProbeRun { store, prefix: Path::from(format!("probe/{:016x}", random())) };
+    let probe_run = ProbeRun { store, prefix: Path::from(format!("probe/{:016x}", random())) };
     let mut findings = Vec::new();
     for (check, ..) in CHECKS {
         let began = Instant::now();
-        let ended = tokio::time::timeout(CHECK_TIMEOUT, trial.run(check)).await;
-        let ended =
-            ended.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
-        let (fault, should_continue) = match ended {
+        let result = tokio::time::timeout(CHECK_TIMEOUT, probe_run.run(check)).await;
+        let result =
+            result.unwrap_or_else(|_| Err(CheckFailure::RequestFailed("timed out".to_owned())));
+        let (fault, should_continue) = match result {
             Ok(()) => (None, true),
             Err(CheckFailure::Violation(fault)) => (Some(fault), true),
             Err(CheckFailure::RequestFailed(fault)) => (Some(fault), false),
@@ -123,7 +123,7 @@ pub async fn probe(store: &RemoteStore) -> ProbeReport {
             break;
         }
     }
-    trial.clean().await;
+    probe_run.clean().await;
     ProbeReport(findings)
 }
 
@@ -255,11 +255,11 @@ impl ProbeRun<'_> {
     /// Deletes the probe's objects, ignoring errors. Leftovers are small and recognizable by their
     /// `probe/` prefix.
     async fn clean(&self) {
-        let gone = async {
+        let deletion = async {
             let listed = self.listed().await?;
             try_join_all(listed.iter().map(|object| self.store.delete(object))).await
         };
-        let _ = tokio::time::timeout(CHECK_TIMEOUT, gone).await;
+        let _ = tokio::time::timeout(CHECK_TIMEOUT, deletion).await;
     }
 }
 

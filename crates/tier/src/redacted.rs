@@ -62,20 +62,25 @@ impl fmt::Display for RedactingStore {
 
 #[async_trait]
 impl ObjectStore for RedactingStore {
-    async fn put_opts(&self, at: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
-        self.store.put_opts(at, bytes, how).await.map_err(self.cleaner())
+    async fn put_opts(
+        &self,
+        at: &Path,
+        bytes: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
+        self.store.put_opts(at, bytes, options).await.map_err(self.cleaner())
     }
 
     async fn put_multipart_opts(
         &self,
         at: &Path,
-        how: PutMultipartOptions,
+        options: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        self.store.put_multipart_opts(at, how).await.map_err(self.cleaner())
+        self.store.put_multipart_opts(at, options).await.map_err(self.cleaner())
     }
 
-    async fn get_opts(&self, at: &Path, how: GetOptions) -> Result<GetResult> {
-        self.store.get_opts(at, how).await.map_err(self.cleaner())
+    async fn get_opts(&self, at: &Path, options: GetOptions) -> Result<GetResult> {
+        self.store.get_opts(at, options).await.map_err(self.cleaner())
     }
 
     fn delete_stream(
@@ -93,8 +98,8 @@ impl ObjectStore for RedactingStore {
         self.store.list_with_delimiter(prefix).await.map_err(self.cleaner())
     }
 
-    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Result<()> {
-        self.store.copy_opts(from, to, how).await.map_err(self.cleaner())
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
+        self.store.copy_opts(from, to, options).await.map_err(self.cleaner())
     }
 }
 
@@ -104,7 +109,7 @@ mod tests {
     use object_store::memory::InMemory;
 
     #[test]
-    fn an_error_loses_the_secret_and_keeps_its_kind() {
+    fn redaction_removes_the_secret_and_keeps_the_error_kind() {
         let store =
             RedactingStore::new(Arc::new(InMemory::new()), |text| text.replace("t0ken", "***"));
         let source = "<Token-0>t0ken</Token-0>".into();

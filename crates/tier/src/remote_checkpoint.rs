@@ -41,7 +41,7 @@ pub(crate) struct UploadedCheckpoint {
     pub files: Vec<UploadedSegment>,
 }
 
-/// Uploads the segments of `base` that the object store lacks, then the remote checkpoint, named
+/// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint, named
 /// after `generation` and its next object number. Retries until it succeeds.
 ///
 /// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
@@ -51,18 +51,22 @@ pub(crate) async fn upload_checkpoint(
     (generation, next): (u64, u64),
     from: u64,
     catalog_snapshot: Vec<u8>,
-    base: LogSnapshot,
+    snapshot: LogSnapshot,
     uploaded: Option<BTreeSet<Path>>,
     mut journal_end: watch::Receiver<u64>,
 ) -> UploadedCheckpoint {
     let has_adopted = |uploaded: &BTreeSet<Path>| {
-        base.files.iter().any(|file| file.is_adopted() && !uploaded.contains(&segment_path(file)))
+        snapshot
+            .files
+            .iter()
+            .any(|file| file.is_adopted() && !uploaded.contains(&segment_path(file)))
     };
     let uploaded = match uploaded.filter(|uploaded| !has_adopted(uploaded)) {
         Some(uploaded) => uploaded,
-        None => list_uploaded(store, &base.files).await,
+        None => list_uploaded(store, &snapshot.files).await,
     };
-    let missing = base.files.iter().filter(|file| !uploaded.contains(&segment_path(file))).cloned();
+    let missing =
+        snapshot.files.iter().filter(|file| !uploaded.contains(&segment_path(file))).cloned();
     let missing: Vec<SnapshotSegment> = missing.collect();
     let mut bytes = missing.iter().map(|file| file.len).sum();
     let files = futures::stream::iter(missing).map(|file| async move {
@@ -73,33 +77,33 @@ pub(crate) async fn upload_checkpoint(
     });
     files.buffer_unordered(CONCURRENT_UPLOADS).collect::<()>().await;
     let files =
-        base.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
-    let referenced: BTreeSet<Path> = base.files.iter().map(segment_path).collect();
-    let state = RemoteCheckpoint {
+        snapshot.files.iter().map(|file| (file.number, segment_path(file).to_string())).collect();
+    let referenced: BTreeSet<Path> = snapshot.files.iter().map(segment_path).collect();
+    let remote_checkpoint = RemoteCheckpoint {
         from,
         files,
-        checkpoint: base.checkpoint.clone().into(),
+        checkpoint: snapshot.checkpoint.clone().into(),
         catalog_snapshot: catalog_snapshot.into(),
     };
-    let (lsn, end) = (base.lsn, base.end);
+    let (lsn, end) = (snapshot.lsn, snapshot.end);
     let stored = |file: &SnapshotSegment| UploadedSegment {
         path: file.path.clone(),
         object: segment_path(file).to_string(),
         len: file.len,
-        newest: base.newest.get(&file.number).copied().unwrap_or(WallMs(0)),
+        newest: snapshot.newest.get(&file.number).copied().unwrap_or(WallMs(0)),
     };
-    let segments = base.files.iter().map(stored).collect();
-    drop(base);
+    let segments = snapshot.files.iter().map(stored).collect();
+    drop(snapshot);
     // A restore uses the newest checkpoint and ignores earlier generations. Uploading the
     // checkpoint before the journal that follows it would hide writes that an earlier generation
     // acknowledged.
     let _ = journal_end.wait_for(|stored| lsn.max(*stored) >= end).await;
     let (id, at) = (random_write_id(), self::checkpoint_path(generation, next));
-    let state = encode_object(ObjectKind::Checkpoint, id, &state.encode());
-    bytes += state.len() as u64;
+    let remote_checkpoint = encode_object(ObjectKind::Checkpoint, id, &remote_checkpoint.encode());
+    bytes += remote_checkpoint.len() as u64;
     // The name is unique: it holds this generation and a number above those of its earlier
     // checkpoints.
-    create_with_retry(store, &at, id, state.into()).await;
+    create_with_retry(store, &at, id, remote_checkpoint.into()).await;
     UploadedCheckpoint { objects: referenced, bytes, lsn, files: segments }
 }
 
@@ -154,7 +158,7 @@ pub(crate) async fn upload_segment(
 pub(crate) async fn run_gc(store: &RemoteStore) {
     match collect_garbage(store, GC_GRACE_PERIOD).await {
         Ok(0) => {}
-        Ok(gone) => tracing::debug!(gone, "deleted unreferenced objects"),
+        Ok(deleted) => tracing::debug!(deleted, "deleted unreferenced objects"),
         Err(error) => {
             tracing::warn!(%error, "garbage collection of the object store failed; the next run will retry")
         }
@@ -174,30 +178,31 @@ pub(crate) fn is_fence_or_claim(object: &ObjectMeta) -> bool {
 pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Result<usize, Error> {
     let list =
         |prefix: &str| store.list(Some(&Path::from(prefix))).try_collect::<Vec<ObjectMeta>>();
-    let mut states = list(CHECKPOINTS).await?;
-    states.sort_by(|a, b| a.location.cmp(&b.location));
-    let Some(newest) = states.last() else { return Ok(0) };
+    let mut checkpoints = list(CHECKPOINTS).await?;
+    checkpoints.sort_by(|a, b| a.location.cmp(&b.location));
+    let Some(newest) = checkpoints.last() else { return Ok(0) };
     let now = newest.last_modified;
     let is_old = |object: &ObjectMeta| {
         (now - object.last_modified).to_std().is_ok_and(|age| age > grace || grace.is_zero())
     };
     // A checkpoint stays live until its successor is older than the grace period.
-    let superseded = states.windows(2).filter(|pair| is_old(&pair[1])).count();
-    let gone = states.drain(..superseded).map(|state| state.location).collect::<Vec<Path>>();
-    let (mut referenced, mut begin) = (BTreeSet::new(), None);
-    for state in &states {
-        let bytes = store.get(&state.location).await?.bytes().await?;
+    let superseded = checkpoints.windows(2).filter(|pair| is_old(&pair[1])).count();
+    let superseded_paths =
+        checkpoints.drain(..superseded).map(|object| object.location).collect::<Vec<Path>>();
+    let (mut referenced, mut replay_start) = (BTreeSet::new(), None);
+    for object in &checkpoints {
+        let bytes = store.get(&object.location).await?.bytes().await?;
         let (Some((_, body)), Some((generation, _))) =
-            (decode_object(&bytes), parse_checkpoint_path(&state.location))
+            (decode_object(&bytes), parse_checkpoint_path(&object.location))
         else {
             // An unreadable checkpoint could reference any object, so delete nothing.
             return Ok(0);
         };
-        let Some(state) = RemoteCheckpoint::decode(&body) else { return Ok(0) };
-        referenced.extend(state.files.into_values().map(Path::from));
-        begin.get_or_insert((generation, state.from));
+        let Some(checkpoint) = RemoteCheckpoint::decode(&body) else { return Ok(0) };
+        referenced.extend(checkpoint.files.into_values().map(Path::from));
+        replay_start.get_or_insert((generation, checkpoint.from));
     }
-    let Some((generation, from)) = begin else { return Ok(0) };
+    let Some((generation, from)) = replay_start else { return Ok(0) };
     let files = list(DATA)
         .await?
         .into_iter()
@@ -212,7 +217,7 @@ pub(crate) async fn collect_garbage(store: &RemoteStore, grace: Duration) -> Res
         is_old(object) && object.location < pack::listing_offset(generation, from)
     });
     let others = files.chain(entries).chain(packs).map(|object| object.location);
-    let all: Vec<Path> = gone.into_iter().chain(others).collect();
+    let all: Vec<Path> = superseded_paths.into_iter().chain(others).collect();
     for path in &all {
         match store.delete(path).await {
             Ok(()) | Err(Error::NotFound { .. }) => {}
@@ -239,24 +244,24 @@ mod tests {
         store.put(at, vec![0; len].into()).await.expect("writes");
     }
 
-    async fn write_state(
+    async fn write_checkpoint(
         store: &RemoteStore,
         (generation, next): (u64, u64),
         from: u64,
         files: [u64; 2],
     ) {
         let files = files.map(|file| (file, format!("{DATA}/{file}"))).into();
-        let state = RemoteCheckpoint {
+        let remote_checkpoint = RemoteCheckpoint {
             from,
             files,
             checkpoint: b"c".as_slice().into(),
             catalog_snapshot: "{}".into(),
         };
-        let bytes = encode_object(ObjectKind::Checkpoint, WriteId(1), &state.encode());
-        store.put(&state_name(generation, next), bytes.into()).await.expect("writes");
+        let bytes = encode_object(ObjectKind::Checkpoint, WriteId(1), &remote_checkpoint.encode());
+        store.put(&checkpoint_name(generation, next), bytes.into()).await.expect("writes");
     }
 
-    fn state_name(generation: u64, next: u64) -> Path {
+    fn checkpoint_name(generation: u64, next: u64) -> Path {
         crate::objects::checkpoint_path(generation, next)
     }
 
@@ -282,32 +287,33 @@ mod tests {
         for at in &packs {
             write(&store, at, 100).await;
         }
-        write_state(&store, (1, 1), 1, [1, 2]).await;
-        write_state(&store, (2, 1), 1, [2, 3]).await;
-        write_state(&store, (2, 3), 2, [3, 4]).await;
+        write_checkpoint(&store, (1, 1), 1, [1, 2]).await;
+        write_checkpoint(&store, (2, 1), 1, [2, 3]).await;
+        write_checkpoint(&store, (2, 3), 2, [3, 4]).await;
         let before = objects(&store).await;
         assert_eq!(
-            collect_garbage(&store, GC_GRACE_PERIOD).await.expect("cleans"),
+            collect_garbage(&store, GC_GRACE_PERIOD).await.expect("GC succeeds"),
             0,
-            "all was just written"
+            "every object is within the grace period"
         );
         assert_eq!(objects(&store).await, before);
-        let gone = collect_garbage(&store, Duration::ZERO).await.expect("cleans");
+        let deleted = collect_garbage(&store, Duration::ZERO).await.expect("GC succeeds");
         let after = objects(&store).await;
         let missing: Vec<&String> = before.difference(&after).collect();
         let at = |generation, number| log_object_path(generation, number).to_string();
         let expected =
             [format!("{DATA}/1"), format!("{DATA}/2"), at(1, 1), at(1, 2), at(2, 1)].into_iter();
-        let expected = expected
-            .chain([packs[0].clone(), state_name(1, 1), state_name(2, 1)].map(String::from));
+        let expected = expected.chain(
+            [packs[0].clone(), checkpoint_name(1, 1), checkpoint_name(2, 1)].map(String::from),
+        );
         assert_eq!(missing, expected.collect::<Vec<String>>().iter().collect::<Vec<_>>());
-        assert_eq!(gone, missing.len());
+        assert_eq!(deleted, missing.len());
         assert!(
             after.iter().any(|name| name.starts_with(generation_prefix(1).as_ref())),
             "the fence is kept"
         );
         // An unreadable checkpoint could reference any object, so nothing is deleted.
-        store.put(&state_name(2, 3), "damaged".into()).await.expect("writes");
-        assert_eq!(collect_garbage(&store, Duration::ZERO).await.expect("cleans"), 0);
+        store.put(&checkpoint_name(2, 3), "damaged".into()).await.expect("writes");
+        assert_eq!(collect_garbage(&store, Duration::ZERO).await.expect("GC succeeds"), 0);
     }
 }

@@ -105,23 +105,28 @@ pub async fn restore(
     buffer: impl FnOnce(&[u8]) -> Option<ValkeyBuffer>,
     mut progress: impl FnMut(u64),
 ) -> Result<RestoredLog, RestoreError> {
-    let nothing = || RestoreError::NoLog(location.to_owned());
-    let generation = newest_generation(store).await?.ok_or_else(nothing)?;
+    let no_log = || RestoreError::NoLog(location.to_owned());
+    let generation = newest_generation(store).await?.ok_or_else(no_log)?;
     check_owner_idle(store, location, mode).await?;
     if mode != RestoreMode::Copy {
         // Fence before listing checkpoints: the owner acknowledges no write on the basis of a
         // checkpoint that it uploads after the fence.
         owner::fence_generation(store, generation).await?;
     }
-    let (checkpoint_generation, _, state) = newest_checkpoint(store).await?.ok_or_else(nothing)?;
+    let (checkpoint_generation, _, remote_checkpoint) =
+        newest_checkpoint(store).await?.ok_or_else(no_log)?;
     let object_error = |at: Path| move |error| RestoreError::Object { at, error };
     let disk: &dyn Disk = if mode == RestoreMode::Failover { &ScratchDisk } else { &OsDisk };
-    let new = LogRebuilder::begin(dir, &state.checkpoint);
-    let new =
-        new.map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
-    let mut new = if mode == RestoreMode::Failover { new.as_scratch() } else { new };
-    let mut bytes = state.checkpoint.len() as u64;
-    let files = state.files.iter().map(|(number, at)| (new.path(*number), Path::from(&**at)));
+    let rebuilder = LogRebuilder::begin(dir, &remote_checkpoint.checkpoint);
+    let rebuilder = rebuilder
+        .map_err(object_error(crate::objects::checkpoint_path(checkpoint_generation, 0)))?;
+    let mut rebuilder =
+        if mode == RestoreMode::Failover { rebuilder.as_scratch() } else { rebuilder };
+    let mut bytes = remote_checkpoint.checkpoint.len() as u64;
+    let files = remote_checkpoint
+        .files
+        .iter()
+        .map(|(number, at)| (rebuilder.path(*number), Path::from(&**at)));
     let files = futures::stream::iter(files.collect::<Vec<_>>());
     match mode {
         RestoreMode::Copy => {
@@ -140,8 +145,8 @@ pub async fn restore(
             files.try_collect::<()>().await?;
         }
     }
-    let mut catalog_snapshot = state.catalog_snapshot;
-    let mut entries = pack::objects(store, checkpoint_generation, state.from).await?;
+    let mut catalog_snapshot = remote_checkpoint.catalog_snapshot;
+    let mut entries = pack::objects(store, checkpoint_generation, remote_checkpoint.from).await?;
     while let Some(found) = entries.next().await {
         let (number, found) = match found {
             // A copy does not fence, so it ends at the owner's latest object.
@@ -152,7 +157,7 @@ pub async fn restore(
         match decode_log_object(found) {
             LogObject::Fence => break,
             LogObject::CatalogSnapshot(newer) => catalog_snapshot = newer,
-            LogObject::WalChunk(chunk) => new.append_chunk(&chunk).map_err(|error| {
+            LogObject::WalChunk(chunk) => rebuilder.append_chunk(&chunk).map_err(|error| {
                 object_error(log_object_path(checkpoint_generation, number))(error)
             })?,
         }
@@ -163,11 +168,11 @@ pub async fn restore(
         && let Some(buffer) = buffer(&catalog_snapshot)
     {
         catalog_snapshot = buffer
-            .recover(location, checkpoint_generation, &mut new)
+            .recover(location, checkpoint_generation, &mut rebuilder)
             .await?
             .unwrap_or(catalog_snapshot);
     }
-    let last_start = new
+    let last_start = rebuilder
         .finish()
         .map_err(object_error(crate::objects::generation_prefix(checkpoint_generation)))?;
     if matches!(mode, RestoreMode::TakeOverIfIdle | RestoreMode::ForceTakeOver) {
@@ -188,9 +193,12 @@ pub async fn newest_catalog_snapshot(
     let mut found = Vec::new();
     for (store, location) in logs {
         check_owner_idle(store, location, mode).await?;
-        let Some((generation, stored, state)) = newest_checkpoint(store).await? else { continue };
-        found.push((stored, state.catalog_snapshot));
-        let (mut entries, mut last) = (pack::objects(store, generation, state.from).await?, None);
+        let Some((generation, stored, remote_checkpoint)) = newest_checkpoint(store).await? else {
+            continue;
+        };
+        found.push((stored, remote_checkpoint.catalog_snapshot));
+        let (mut entries, mut last) =
+            (pack::objects(store, generation, remote_checkpoint.from).await?, None);
         while let Some(object) = entries.next().await {
             let (number, object) = match object {
                 Err(Error::NotFound { .. }) => break,

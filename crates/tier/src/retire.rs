@@ -36,16 +36,16 @@ pub async fn delete_retired(store: &RemoteStore, now: SystemTime) -> Result<usiz
         Ok(_) | Err(Error::NotFound { .. }) => return Ok(0),
         Err(error) => return Err(error),
     }
-    let mut gone = 0;
+    let mut deleted = 0;
     // Delete checkpoints first, so that none references a missing object.
     for prefix in [CHECKPOINTS, DATA, PACKS, LOGS] {
         let listed: Vec<ObjectMeta> = store.list(Some(&Path::from(prefix))).try_collect().await?;
         for object in listed.iter().filter(|object| prefix != LOGS || !is_fence_or_claim(object)) {
             store.delete(&object.location).await?;
-            gone += 1;
+            deleted += 1;
         }
     }
-    Ok(gone)
+    Ok(deleted)
 }
 
 #[cfg(test)]
@@ -69,15 +69,23 @@ mod tests {
         for (at, len) in kept.iter().chain(&others) {
             store.put(at, vec![0; *len].into()).await.expect("writes");
         }
-        let gone = async |graces| {
-            delete_retired(&store, SystemTime::now() + graces * GC_GRACE_PERIOD).await
+        let delete_after = async |periods| {
+            delete_retired(&store, SystemTime::now() + periods * GC_GRACE_PERIOD).await
         };
-        assert_eq!(gone(9).await.expect("looks"), 0, "it is not marked");
+        assert_eq!(
+            delete_after(9).await.expect("no store error"),
+            0,
+            "the log is not marked as retired"
+        );
         retire(&store).await.expect("marked");
-        assert_eq!(gone(0).await.expect("looks"), 0, "the grace period has not passed");
-        assert_eq!(gone(1).await.expect("deletes"), others.len());
+        assert_eq!(
+            delete_after(0).await.expect("no store error"),
+            0,
+            "the grace period has not passed"
+        );
+        assert_eq!(delete_after(1).await.expect("deletes"), others.len());
         for (at, _) in &kept {
-            store.head(at).await.expect("it stays");
+            store.head(at).await.expect("claims, fences and other prefixes are kept");
         }
     }
 }

@@ -44,10 +44,10 @@ mod tests {
     #[test]
     fn only_old_partial_uploads_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
-        fs::create_dir(dir.path().join("7")).expect("made");
-        let paths = [("7/1", 2), ("7/2#1", 2), ("7/3#1", 0)].map(|(name, graces)| {
-            let file = fs::File::create(dir.path().join(name)).expect("made");
-            file.set_modified(std::time::SystemTime::now() - graces * GC_GRACE_PERIOD)
+        fs::create_dir(dir.path().join("7")).expect("created");
+        let paths = [("7/1", 2), ("7/2#1", 2), ("7/3#1", 0)].map(|(name, grace_periods)| {
+            let file = fs::File::create(dir.path().join(name)).expect("created");
+            file.set_modified(std::time::SystemTime::now() - grace_periods * GC_GRACE_PERIOD)
                 .expect("aged");
             dir.path().join(name)
         });

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use cache::DiskBlockCache;
 use danube_store::disk::{Disk, DiskFile, UncachedFile};
 use object_store::ObjectStoreExt;
-use object_store::path::Path as Name;
+use object_store::path::Path as ObjectPath;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -55,7 +55,7 @@ struct SegmentStub {
 /// Builds the content of a stub file for a segment that is fully stored as `object`.
 pub(crate) async fn build_stub(
     store: &RemoteStore,
-    object: &Name,
+    object: &ObjectPath,
 ) -> Result<Vec<u8>, object_store::Error> {
     let len = store.head(object).await?.size;
     let edge = len.min(STUB_EDGE_BYTES as u64);
@@ -402,7 +402,7 @@ impl BlockReader {
         self.runtime.spawn(async move {
             let range = key.1 * BLOCK_BYTES..((key.1 + 1) * BLOCK_BYTES).min(len);
             let read = store
-                .get_range(&Name::from(&*key.0), range)
+                .get_range(&ObjectPath::from(&*key.0), range)
                 .await
                 .map_err(|error| error.to_string());
             complete(read.clone());
@@ -434,7 +434,7 @@ mod tests {
         let (disk, store) =
             (TieredDisk::new(Arc::new(OsDisk), runtime.handle().clone()), InMemory::new());
         disk.enable_disk_cache(dir.path().join("cache"), BLOCK_BYTES);
-        runtime.block_on(store.put(&Name::from("data/1"), bytes(99).into())).expect("stored");
+        runtime.block_on(store.put(&ObjectPath::from("data/1"), bytes(99).into())).expect("stored");
         disk.set_remote_store(Arc::new(store));
         assert_eq!(disk.blocks.get("data/1", 0, 99).expect("read"), bytes(99));
         disk.set_remote_store(Arc::new(InMemory::new()));
@@ -454,15 +454,15 @@ mod tests {
         let content = bytes(5 * BLOCK_BYTES as usize + 1234);
         fs::write(&path, &content).expect("written");
         let store: RemoteStore = Arc::new(InMemory::new());
-        store.put(&Name::from("data/1"), content.clone().into()).await.expect("stored");
-        assert!(disk.offload(&path, "data/1").expect("it leaves"));
+        store.put(&ObjectPath::from("data/1"), content.clone().into()).await.expect("stored");
+        assert!(disk.offload(&path, "data/1").expect("the segment is offloaded"));
         assert!(!path.exists(), "the local file is deleted");
-        assert!(!disk.offload(&path, "data/1").expect("it has left already"));
+        assert!(!disk.offload(&path, "data/1").expect("offloading twice is not an error"));
         assert_eq!(disk.list(dir.path()).expect("lists"), std::slice::from_ref(&path));
         let (file, len) = tokio::task::spawn_blocking(move || {
             let file = disk.open(&path).expect("opens");
-            assert_eq!(file.len().expect("known"), content.len() as u64);
-            assert_eq!(file.read_new(0, 64).expect("known without a store"), content[..64]);
+            assert_eq!(file.len().expect("the stub has the length"), content.len() as u64);
+            assert_eq!(file.read_new(0, 64).expect("the stub has the first bytes"), content[..64]);
             assert!(file.read_new(0, 65).is_err(), "no object store is set yet");
             disk.set_remote_store(store);
             for (at, len) in [
@@ -477,9 +477,9 @@ mod tests {
                     "{at} {len}"
                 );
             }
-            assert!(disk.fetch_back(&path).expect("it comes back") && path.exists());
-            assert!(fs::read(&path).expect("here") == content);
-            assert!(disk.offload(&path, "data/1").expect("it leaves again"));
+            assert!(disk.fetch_back(&path).expect("the segment is downloaded") && path.exists());
+            assert!(fs::read(&path).expect("the local file exists") == content);
+            assert!(disk.offload(&path, "data/1").expect("the segment is offloaded again"));
             disk.remove(&path).expect("removed");
             assert!(disk.open(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound));
             (disk.list(dir.path()).expect("lists"), content.len())

@@ -269,30 +269,32 @@ impl LogUploader {
     pub async fn run(
         mut self,
         mut wal_reader: WalReader,
-        bases: LogSnapshotter,
+        snapshotter: LogSnapshotter,
     ) -> Result<(), UploadError> {
         let mut interval = tokio::time::interval(UPLOAD_INTERVAL);
-        let (bases, flush_requested) = (Arc::new(bases), Arc::clone(&self.flush_requested));
+        let (snapshotter, flush_requested) =
+            (Arc::new(snapshotter), Arc::clone(&self.flush_requested));
         let notifier = Arc::clone(&flush_requested);
         wal_reader.on_waiter(move || notifier.notify_one());
         let (mut is_due, mut is_flush_requested, mut last) = (true, false, Instant::now());
         let mut busy_until = last;
         self.bytes_chunked = wal_reader.bytes_journaled();
-        let mut work: Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> = None;
+        let mut checkpoint_step: Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> =
+            None;
         loop {
             // If a producer waits, upload at once when nothing is in flight; otherwise batch the
             // writes for a short interval.
             let is_urgent = is_flush_requested
                 && (self.in_flight.is_empty() || last.elapsed() >= URGENT_UPLOAD_INTERVAL);
             if (is_due || is_urgent) && self.queue.is_empty() && self.sequencer.has_capacity() {
-                let is_soon = last.elapsed() < 2 * URGENT_UPLOAD_INTERVAL;
+                let follows_recent_upload = last.elapsed() < 2 * URGENT_UPLOAD_INTERVAL;
                 (is_flush_requested, last) = (false, Instant::now());
                 let len;
                 (wal_reader, len) = self.queue_next_chunk(wal_reader).await?;
                 is_due = len >= CHUNK_BYTES;
                 // Under heavy load keep the short interval: uploading once a second would cause
                 // bursts, and their transfer time adds to the lag.
-                if is_soon && len >= CHUNK_BYTES / 2 {
+                if follows_recent_upload && len >= CHUNK_BYTES / 2 {
                     busy_until = Instant::now() + UPLOAD_INTERVAL;
                 }
             }
@@ -301,31 +303,36 @@ impl LogUploader {
             {
                 self.start_upload(next);
             }
-            let tail_max = wal_reader.file_bytes_max().saturating_add(REPLAY_SLACK_BYTES);
-            let backed_up_at = self.sealed.map(|_| self.replay_from.saturating_add(tail_max));
-            if std::mem::replace(&mut self.progress.backpressure_at, backed_up_at) != backed_up_at {
+            let replay_bytes_max = wal_reader.file_bytes_max().saturating_add(REPLAY_SLACK_BYTES);
+            let backpressure_at =
+                self.sealed.map(|_| self.replay_from.saturating_add(replay_bytes_max));
+            if std::mem::replace(&mut self.progress.backpressure_at, backpressure_at)
+                != backpressure_at
+            {
                 self.publish_progress();
             }
             let sealed = self.sealed.map(|_| wal_reader.files_sealed());
-            if work.is_none() && (self.is_checkpoint_due() || sealed != self.sealed) {
+            if checkpoint_step.is_none() && (self.is_checkpoint_due() || sealed != self.sealed) {
                 self.sealed = sealed;
-                let (bases, catalog_snapshot) =
-                    (Arc::clone(&bases), Arc::clone(&self.catalog_snapshot));
-                work = Some(Box::pin(async move {
+                let (snapshotter, catalog_snapshot) =
+                    (Arc::clone(&snapshotter), Arc::clone(&self.catalog_snapshot));
+                checkpoint_step = Some(Box::pin(async move {
                     // Snapshot the catalog second, so that it covers every topic in the checkpoint.
-                    let take = move || bases.take().map(|base| (base, catalog_snapshot(true)));
+                    let take = move || {
+                        snapshotter.take().map(|snapshot| (snapshot, catalog_snapshot(true)))
+                    };
                     let taken = tokio::task::spawn_blocking(take).await;
                     // A panic in the task is a bug, so propagate it.
-                    let (base, catalog_snapshot) =
+                    let (snapshot, catalog_snapshot) =
                         taken.expect("the checkpoint task does not panic")?;
-                    Ok(CheckpointStep::Taken(base, catalog_snapshot.unwrap_or_default()))
+                    Ok(CheckpointStep::Taken(snapshot, catalog_snapshot.unwrap_or_default()))
                 }));
             }
             let (is_idle, may_read_chunk) =
-                (work.is_none(), self.queue.is_empty() && self.sequencer.has_capacity());
-            let working = async {
-                match &mut work {
-                    Some(work) => work.await,
+                (checkpoint_step.is_none(), self.queue.is_empty() && self.sequencer.has_capacity());
+            let step_done = async {
+                match &mut checkpoint_step {
+                    Some(checkpoint_step) => checkpoint_step.await,
                     None => std::future::pending().await,
                 }
             };
@@ -337,9 +344,9 @@ impl LogUploader {
                     }
                     result => result?,
                 },
-                done = working => {
-                    work = self.advance_checkpoint(done?);
-                    is_due |= self.is_confirming || work.is_some();
+                done = step_done => {
+                    checkpoint_step = self.advance_checkpoint(done?);
+                    is_due |= self.is_confirming || checkpoint_step.is_some();
                 }
                 Some(waiter) = self.checkpoint_requests.recv(), if is_idle => self.checkpoint_waiter = Some(waiter),
                 () = std::future::ready(()), if is_due && may_read_chunk => {}
@@ -464,16 +471,16 @@ impl LogUploader {
         response: UploadResponse,
         wal_reader: &WalReader,
     ) -> Result<(), UploadError> {
-        let (request, pause) = match response {
+        let (request, delay) = match response {
             UploadResponse::Created(number, response) => {
                 (self.sequencer.on_create(number, response), Duration::ZERO)
             }
             UploadResponse::Found(number, found) => {
-                let pause = if found.is_none() { RETRY_DELAY } else { Duration::ZERO };
-                (self.sequencer.on_read(number, found), pause)
+                let delay = if found.is_none() { RETRY_DELAY } else { Duration::ZERO };
+                (self.sequencer.on_read(number, found), delay)
             }
         };
-        self.spawn_request(request, pause);
+        self.spawn_request(request, delay);
         match self.sequencer.stop_reason() {
             Some(UploadStop::Fenced) => {
                 return Err(UploadError::Fenced(generation_prefix(self.generation)));
@@ -484,8 +491,8 @@ impl LogUploader {
             None => {}
         }
         let stored = self.sequencer.stored();
-        let left = self.in_flight.split_off(&(stored + 1));
-        for (number, object) in std::mem::replace(&mut self.in_flight, left) {
+        let uncommitted = self.in_flight.split_off(&(stored + 1));
+        for (number, object) in std::mem::replace(&mut self.in_flight, uncommitted) {
             let InFlightObject { payload, end, covers_until } = object;
             self.progress.objects += 1;
             self.progress.bytes +=
@@ -519,8 +526,8 @@ impl LogUploader {
         done: CheckpointStep,
     ) -> Option<BoxFuture<'static, Result<CheckpointStep, UploadError>>> {
         match done {
-            CheckpointStep::Taken(base, catalog_snapshot) => {
-                while self.chunk_starts.get(1).is_some_and(|(_, begin, _)| *begin <= base.lsn) {
+            CheckpointStep::Taken(snapshot, catalog_snapshot) => {
+                while self.chunk_starts.get(1).is_some_and(|(_, begin, _)| *begin <= snapshot.lsn) {
                     self.chunk_starts.pop_front();
                 }
                 let next = self.sequencer.next();
@@ -549,7 +556,7 @@ impl LogUploader {
                         name,
                         from,
                         catalog_snapshot,
-                        base,
+                        snapshot,
                         uploaded_segments,
                         journal_end,
                     )

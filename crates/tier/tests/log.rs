@@ -13,10 +13,10 @@ use danube_tier::{
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::memory::InMemory;
-use object_store::path::Path as Name;
+use object_store::path::Path as ObjectPath;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as Answer,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as StoreResult,
 };
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,9 +38,9 @@ fn dir() -> TempDir {
 
 /// Opens `dir` as remote storage and returns its URL and client.
 fn open_remote(dir: &Path) -> (String, danube_tier::RemoteStore) {
-    let place = StorageLocation::parse(&format!("file://{}", dir.display()), BTreeMap::new());
-    let place = place.expect("it can be one");
-    (place.to_string(), place.open().expect("it is there"))
+    let location = StorageLocation::parse(&format!("file://{}", dir.display()), BTreeMap::new());
+    let location = location.expect("a valid storage URL");
+    (location.to_string(), location.open().expect("the directory exists"))
 }
 
 /// Opens a local log with small journal files, so that compaction has work to do.
@@ -70,7 +70,7 @@ async fn publish(log: &TopicLog, text: String) {
     log.append(vec![Bytes::from(text)], WalSyncMode::OsCacheFlush, |done| {
         tx.send(done).expect("the receiver is alive");
     });
-    rx.await.expect("an answer").expect("it is written");
+    rx.await.expect("the callback runs").expect("the append succeeds");
 }
 
 async fn texts(log: &TopicLog) -> Vec<String> {
@@ -78,7 +78,7 @@ async fn texts(log: &TopicLog) -> Vec<String> {
     while next < log.bounds().next {
         let (tx, rx) = oneshot::channel();
         log.read(next, ALL, |read| assert!(tx.send(read).is_ok(), "the receiver is alive"));
-        let read = rx.await.expect("an answer").expect("it reads");
+        let read = rx.await.expect("the callback runs").expect("the read succeeds");
         let records = read.records.iter();
         texts.extend(records.map(|(_, text)| String::from_utf8_lossy(text).into_owned()));
         next = read.next;
@@ -96,9 +96,9 @@ fn start_uploader(
 ) -> (JoinHandle<Result<(), UploadError>>, watch::Receiver<UploadProgress>) {
     let (tx, progress) = watch::channel(UploadProgress::default());
     let calls = Arc::new(AtomicU32::new(0));
-    let catalog_snapshot = move |in_any_case: bool| {
+    let catalog_snapshot = move |is_forced: bool| {
         let count = calls.fetch_add(1, Relaxed);
-        (in_any_case || count == 0).then(|| format!("log {generation}, {count}").into_bytes())
+        (is_forced || count == 0).then(|| format!("log {generation}, {count}").into_bytes())
     };
     let uploader = LogUploader::new(Arc::clone(to), generation, Arc::new(catalog_snapshot), tx);
     let uploader = uploader.with_checkpoint_interval_bytes(every);
@@ -106,8 +106,8 @@ fn start_uploader(
 }
 
 async fn wait_for_upload(progress: &mut watch::Receiver<UploadProgress>, end: u64) {
-    let stored = progress.wait_for(|shipped| shipped.end >= end);
-    tokio::time::timeout(TIMEOUT, stored).await.expect("in time").expect("it ships");
+    let stored = progress.wait_for(|uploaded| uploaded.end >= end);
+    tokio::time::timeout(TIMEOUT, stored).await.expect("in time").expect("the uploader is running");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,7 +121,7 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
         publish(&log, text.clone()).await;
     }
     let generation =
-        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("the location is empty");
     let (uploader, mut progress) = start_uploader(&old, &shared, generation, u64::MAX);
     all.push("after the first state".to_owned());
     publish(&log, all[50].clone()).await;
@@ -130,11 +130,14 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     let alive =
         restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {})
             .await;
-    assert!(matches!(alive, Err(RestoreError::OwnerAlive { .. })), "it wrote a moment ago");
+    assert!(
+        matches!(alive, Err(RestoreError::OwnerAlive { .. })),
+        "the owner uploaded within the last minute"
+    );
     let copy = dir();
     restore(&shared, &at, copy.path(), RestoreMode::Copy, |_| None, |_| {})
         .await
-        .expect("it was shipped");
+        .expect("the log was uploaded");
     assert_eq!(texts(&open(copy.path(), 2).topic(TopicId(1), Epoch(2))).await, all);
     publish(&log, "after the copy".to_owned()).await;
     all.push("after the copy".to_owned());
@@ -143,7 +146,7 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     let found =
         restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
             .await;
-    let found = found.expect("it was shipped");
+    let found = found.expect("the log was uploaded");
     assert_eq!(found.last_start, Incarnation(1));
     assert!(found.catalog_snapshot.starts_with(b"log 1, "), "{:?}", found.catalog_snapshot);
     let new = open_restored(restore_dir.path(), 2, &shared);
@@ -155,15 +158,21 @@ async fn log_is_restored_elsewhere_and_its_old_owner_is_fenced() {
     // Only the new owner can begin a generation: neither the restarted old owner nor an unrelated
     // broker can.
     assert_eq!(
-        begin_generation(&shared, &at, restore_dir.path(), 2).await.expect("it has the log"),
+        begin_generation(&shared, &at, restore_dir.path(), 2)
+            .await
+            .expect("the new owner may continue"),
         generation + 1
     );
     for other in [local_dir.path(), dir().path()] {
-        let refused = begin_generation(&shared, &at, other, 3).await.expect_err("it is another's");
+        let refused = begin_generation(&shared, &at, other, 3)
+            .await
+            .expect_err("another broker owns the log");
         assert!(matches!(refused, OwnershipError::Taken { .. }), "{refused}");
     }
     assert_eq!(
-        begin_generation(&shared, &at, restore_dir.path(), 4).await.expect("it has the log"),
+        begin_generation(&shared, &at, restore_dir.path(), 4)
+            .await
+            .expect("the new owner may continue"),
         generation + 2
     );
 }
@@ -176,8 +185,9 @@ async fn restore_is_complete_after_sealing_and_compaction() {
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     // Two generations, as after a broker restart.
     for start in 1..=2 {
-        let generation =
-            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        let generation = begin_generation(&shared, &at, local_dir.path(), 1)
+            .await
+            .expect("this broker owns the log");
         let (uploader, mut progress) = start_uploader(&store, &shared, generation, 200_000);
         for number in 0..900 {
             let topic = 1 + number % 7;
@@ -185,7 +195,7 @@ async fn restore_is_complete_after_sealing_and_compaction() {
             publish(&store.topic(TopicId(topic), Epoch(1)), text.clone()).await;
             all.entry(topic).or_default().push(text);
             if number % 300 == 299 {
-                store.run_maintenance().expect("tends");
+                store.run_maintenance().expect("maintenance succeeds");
                 wait_for_upload(&mut progress, store.stats().frames).await;
             }
         }
@@ -196,11 +206,15 @@ async fn restore_is_complete_after_sealing_and_compaction() {
     // A restarted broker does not upload existing segments again.
     let mut bytes = u64::MAX;
     for _ in 3..=4 {
-        store.run_maintenance().expect("tends");
-        let generation =
-            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        store.run_maintenance().expect("maintenance succeeds");
+        let generation = begin_generation(&shared, &at, local_dir.path(), 1)
+            .await
+            .expect("this broker owns the log");
         let (uploader, mut progress) = start_uploader(&store, &shared, generation, u64::MAX);
-        progress.wait_for(|shipped| shipped.safe_at.is_some()).await.expect("it ships");
+        progress
+            .wait_for(|uploaded| uploaded.safe_at.is_some())
+            .await
+            .expect("the uploader is running");
         bytes = progress.borrow().bytes;
         uploader.abort();
         let _ = uploader.await;
@@ -227,7 +241,7 @@ async fn restore_from_an_empty_location_fails() {
     let none =
         restore(&shared, &at, restore_dir.path(), RestoreMode::TakeOverIfIdle, |_| None, |_| {})
             .await;
-    assert!(matches!(none, Err(RestoreError::NoLog(place)) if place == at));
+    assert!(matches!(none, Err(RestoreError::NoLog(location)) if location == at));
 }
 
 /// An object store that blocks writes below a prefix while it is closed, and counts the blocked
@@ -255,56 +269,67 @@ impl std::fmt::Display for BlockingStore {
 
 #[async_trait]
 impl ObjectStore for BlockingStore {
-    async fn put_opts(&self, at: &Name, bytes: PutPayload, how: PutOptions) -> Answer<PutResult> {
+    async fn put_opts(
+        &self,
+        at: &ObjectPath,
+        bytes: PutPayload,
+        opts: PutOptions,
+    ) -> StoreResult<PutResult> {
         if !*self.is_open.borrow() && at.as_ref().starts_with(self.prefix) {
             self.waiting.send_modify(|waiting| *waiting += 1);
-            self.is_open.subscribe().wait_for(|open| *open).await.expect("it is there");
+            self.is_open.subscribe().wait_for(|open| *open).await.expect("the sender is alive");
         }
-        self.store.put_opts(at, bytes, how).await
+        self.store.put_opts(at, bytes, opts).await
     }
 
     async fn put_multipart_opts(
         &self,
-        at: &Name,
-        how: PutMultipartOptions,
-    ) -> Answer<Box<dyn MultipartUpload>> {
-        self.store.put_multipart_opts(at, how).await
+        at: &ObjectPath,
+        opts: PutMultipartOptions,
+    ) -> StoreResult<Box<dyn MultipartUpload>> {
+        self.store.put_multipart_opts(at, opts).await
     }
 
-    async fn get_opts(&self, at: &Name, how: GetOptions) -> Answer<GetResult> {
-        self.store.get_opts(at, how).await
+    async fn get_opts(&self, at: &ObjectPath, opts: GetOptions) -> StoreResult<GetResult> {
+        self.store.get_opts(at, opts).await
     }
 
     fn delete_stream(
         &self,
-        objects: BoxStream<'static, Answer<Name>>,
-    ) -> BoxStream<'static, Answer<Name>> {
+        objects: BoxStream<'static, StoreResult<ObjectPath>>,
+    ) -> BoxStream<'static, StoreResult<ObjectPath>> {
         self.store.delete_stream(objects)
     }
 
-    fn list(&self, prefix: Option<&Name>) -> BoxStream<'static, Answer<ObjectMeta>> {
+    fn list(&self, prefix: Option<&ObjectPath>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
         self.store.list(prefix)
     }
 
-    async fn list_with_delimiter(&self, prefix: Option<&Name>) -> Answer<ListResult> {
+    async fn list_with_delimiter(&self, prefix: Option<&ObjectPath>) -> StoreResult<ListResult> {
         self.store.list_with_delimiter(prefix).await
     }
 
-    async fn copy_opts(&self, from: &Name, to: &Name, how: CopyOptions) -> Answer<()> {
-        self.store.copy_opts(from, to, how).await
+    async fn copy_opts(
+        &self,
+        from: &ObjectPath,
+        to: &ObjectPath,
+        opts: CopyOptions,
+    ) -> StoreResult<()> {
+        self.store.copy_opts(from, to, opts).await
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
     let (local_dir, restore_dir) = (dir(), dir());
-    let gated = BlockingStore::open("log/");
-    let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
+    let blocking_store = BlockingStore::open("log/");
+    let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open_holding(local_dir.path(), 1, 2);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation =
-        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
-    let (_shipping, mut progress) = start_uploader(&log, &store, generation, u64::MAX);
+    let generation = begin_generation(&store, "gated", local_dir.path(), 1)
+        .await
+        .expect("the location is empty");
+    let (_uploader, mut progress) = start_uploader(&log, &store, generation, u64::MAX);
     let mut all = Vec::new();
     let mut write = async |count: usize| {
         for _ in 0..count {
@@ -315,18 +340,23 @@ async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
     };
     write(300).await;
     wait_for_upload(&mut progress, 300).await;
-    gated.is_open.send_replace(false);
+    blocking_store.is_open.send_replace(false);
     // Reach the limit of uploads in flight, with one more chunk queued.
     for waiting in 1..=4 {
         write(1).await;
-        let begun = gated.waiting.subscribe().wait_for(|now| *now >= waiting).await.map(|now| *now);
-        begun.expect("it is there");
+        let blocked = blocking_store
+            .waiting
+            .subscribe()
+            .wait_for(|now| *now >= waiting)
+            .await
+            .map(|now| *now);
+        blocked.expect("the sender is alive");
     }
     // Write more than the journal retains for the uploader.
     write(900).await;
-    log.run_maintenance().expect("tends");
+    log.run_maintenance().expect("maintenance succeeds");
     assert!(log.stats().files_sealed > 6);
-    gated.is_open.send_replace(true);
+    blocking_store.is_open.send_replace(true);
     write(100).await;
     wait_for_upload(&mut progress, 1304).await;
     restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
@@ -334,26 +364,31 @@ async fn log_is_restored_after_the_journal_overran_a_stalled_upload() {
         .expect("restores");
     let new = open_restored(restore_dir.path(), 2, &store);
     assert!(texts(&new.topic(TopicId(1), Epoch(2))).await == all);
-    let states = store.list(Some(&Name::from("state"))).count().await;
-    assert!(states > 1, "a new checkpoint covers the frames that were never uploaded as chunks");
+    let checkpoints = store.list(Some(&ObjectPath::from("state"))).count().await;
+    assert!(
+        checkpoints > 1,
+        "a new checkpoint covers the frames that were never uploaded as chunks"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
-    let (local_dir, gated) = (dir(), BlockingStore::open("state/"));
-    let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
+    let (local_dir, blocking_store) = (dir(), BlockingStore::open("state/"));
+    let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation =
-        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
+    let generation = begin_generation(&store, "gated", local_dir.path(), 1)
+        .await
+        .expect("the location is empty");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let uploader = LogUploader::new(store, generation, Arc::new(|_| Some(Vec::new())), tx);
     tokio::spawn(uploader.with_checkpoint_per_file().run(log.wal_reader(), log.snapshotter()));
     publish(&topic, "first".to_owned()).await;
     wait_for_upload(&mut progress, 1).await;
-    gated.is_open.send_replace(false);
-    let is_backed_up =
-        |it: &UploadProgress| it.backpressure_at.is_some_and(|at| log.bytes_journaled() >= at);
+    blocking_store.is_open.send_replace(false);
+    let is_backed_up = |progress: &UploadProgress| {
+        progress.backpressure_at.is_some_and(|at| log.bytes_journaled() >= at)
+    };
     for (mebibytes, end, expected) in [(30, 31, false), (4, 35, true)] {
         for _ in 0..mebibytes {
             publish(&topic, "x".repeat(1 << 20)).await;
@@ -361,8 +396,9 @@ async fn backpressure_applies_while_checkpoints_lag_behind_chunks() {
         wait_for_upload(&mut progress, end).await;
         assert_eq!(is_backed_up(&progress.borrow()), expected, "with {end} messages");
     }
-    gated.is_open.send_replace(true);
-    let relieved = tokio::time::timeout(TIMEOUT, progress.wait_for(|it| !is_backed_up(it))).await;
+    blocking_store.is_open.send_replace(true);
+    let relieved =
+        tokio::time::timeout(TIMEOUT, progress.wait_for(|current| !is_backed_up(current))).await;
     assert!(matches!(relieved, Ok(Ok(_))), "the checkpoints catch up");
 }
 
@@ -379,12 +415,13 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
     let mut all: BTreeMap<u32, Vec<String>> = BTreeMap::new();
     for start in 1..=3 {
         let store = open_here(start);
-        let generation =
-            begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+        let generation = begin_generation(&shared, &at, local_dir.path(), 1)
+            .await
+            .expect("this broker owns the log");
         let (tx, mut progress) = watch::channel(UploadProgress::default());
         let uploader =
             LogUploader::new(Arc::clone(&shared), generation, Arc::new(|_| Some(vec![])), tx);
-        let (_says, retention) =
+        let (_retention_tx, retention) =
             watch::channel(LocalRetention { bytes_max: Some(100_000), since: None });
         let uploader = uploader
             .with_checkpoint_interval_bytes(200_000)
@@ -396,8 +433,8 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
             publish(&store.topic(TopicId(topic), Epoch(1)), text.clone()).await;
             all.entry(topic).or_default().push(text);
             if number % 300 == 299 {
-                store.run_maintenance().expect("tends");
-                wait_for_upload(&mut progress, store.sync().expect("it is durable")).await;
+                store.run_maintenance().expect("maintenance succeeds");
+                wait_for_upload(&mut progress, store.sync().expect("the sync succeeds")).await;
             }
         }
         for (topic, written) in &all {
@@ -408,9 +445,10 @@ async fn offloaded_segments_are_read_compacted_and_restored() {
         let _ = uploader.await;
         store.close().expect("closes");
     }
-    let names = std::fs::read_dir(local_dir.path()).expect("lists").flatten().map(|it| it.path());
-    let away = names.filter(|path| path.extension().is_some_and(|end| end == "away")).count();
-    assert!(away > 0);
+    let names =
+        std::fs::read_dir(local_dir.path()).expect("lists").flatten().map(|entry| entry.path());
+    let offloaded = names.filter(|path| path.extension().is_some_and(|end| end == "away")).count();
+    assert!(offloaded > 0);
     restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
         .await
         .expect("restores");
@@ -441,35 +479,36 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
         ..StoreOptions::new(local_dir.path(), Incarnation(1))
     };
     let store = Store::open_on(Arc::clone(&disk) as _, options, &mut |_| {}).expect("opens");
-    let generation =
-        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
+    let generation = begin_generation(&shared, &at, local_dir.path(), 1)
+        .await
+        .expect("this broker owns the log");
     let (tx, mut progress) = watch::channel(UploadProgress::default());
     let (retention_tx, retention) = watch::channel(LocalRetention::default());
     let uploader = LogUploader::new(shared, generation, Arc::new(|_| Some(vec![])), tx);
     let uploader = uploader.with_offloading(Arc::clone(&disk), retention);
-    let states = uploader.checkpoints();
-    let _shipping = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
+    let checkpoints = uploader.checkpoints();
+    let _uploader = tokio::spawn(uploader.run(store.wal_reader(), store.snapshotter()));
     let log = store.topic(TopicId(1), Epoch(1));
     publish(&log, "only".into()).await;
     wait_for_upload(&mut progress, 1).await;
     store.rotate();
     store.wait_idle();
-    let begun = std::time::Instant::now();
-    let check_deadline = || assert!(begun.elapsed().as_secs() < 60, "timed out");
+    let started = std::time::Instant::now();
+    let check_deadline = || assert!(started.elapsed().as_secs() < 60, "timed out");
     while store.stats().files_sealed == 0 {
-        store.run_maintenance().expect("tends");
+        store.run_maintenance().expect("maintenance succeeds");
         check_deadline();
     }
     let newest: Vec<_> =
-        store.snapshotter().take().expect("taken").newest.values().map(|it| it.0).collect();
+        store.snapshotter().take().expect("taken").newest.values().map(|time| time.0).collect();
     assert_eq!(newest, [12]);
-    states.refresh();
-    for (since, away) in [(Some(13), 1), (None, 0)] {
+    checkpoints.refresh();
+    for (since, offloaded) in [(Some(13), 1), (None, 0)] {
         retention_tx.send_replace(LocalRetention {
             bytes_max: None,
             since: since.map(danube_core::WallMs),
         });
-        while disk.count_offloaded(local_dir.path()).expect("lists") != away {
+        while disk.count_offloaded(local_dir.path()).expect("lists") != offloaded {
             tokio::task::yield_now().await;
             check_deadline();
         }
@@ -479,12 +518,13 @@ async fn last_file_of_an_idle_log_is_offloaded_once_sealed_and_old() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write() {
-    let (local_dir, restore_dir, gated) = (dir(), dir(), BlockingStore::open("log/"));
-    let store: danube_tier::RemoteStore = Arc::clone(&gated) as _;
+    let (local_dir, restore_dir, blocking_store) = (dir(), dir(), BlockingStore::open("log/"));
+    let store: danube_tier::RemoteStore = Arc::clone(&blocking_store) as _;
     let log = open(local_dir.path(), 1);
     let topic = log.topic(TopicId(1), Epoch(1));
-    let generation =
-        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("there is no other");
+    let generation = begin_generation(&store, "gated", local_dir.path(), 1)
+        .await
+        .expect("the location is empty");
     let (uploader, mut progress) = start_uploader(&log, &store, generation, u64::MAX);
     publish(&topic, "safe".into()).await;
     wait_for_upload(&mut progress, 1).await;
@@ -492,17 +532,23 @@ async fn crash_during_a_new_generations_first_upload_loses_no_acknowledged_write
     let _ = uploader.await;
     // Block the new generation's WAL chunks; its first checkpoint must not be uploaded ahead of
     // them.
-    let generation =
-        begin_generation(&store, "gated", local_dir.path(), 1).await.expect("it is its own");
-    gated.is_open.send_replace(false);
-    let (uploader, _told) = start_uploader(&log, &store, generation, u64::MAX);
+    let generation = begin_generation(&store, "gated", local_dir.path(), 1)
+        .await
+        .expect("this broker owns the log");
+    blocking_store.is_open.send_replace(false);
+    let (uploader, _progress) = start_uploader(&log, &store, generation, u64::MAX);
     for waiting in 2..=4 {
-        gated.waiting.subscribe().wait_for(|now| *now >= waiting).await.expect("it is there");
+        blocking_store
+            .waiting
+            .subscribe()
+            .wait_for(|now| *now >= waiting)
+            .await
+            .expect("the sender is alive");
         publish(&topic, "never shipped".into()).await;
     }
     uploader.abort();
     let _ = uploader.await;
-    gated.is_open.send_replace(true);
+    blocking_store.is_open.send_replace(true);
     restore(&store, "gated", restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
         .await
         .expect("restores");
@@ -516,13 +562,16 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
     let (at, shared) = open_remote(shared.path());
     let log = open(local_dir.path(), 1);
     let generation =
-        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("there is no other");
+        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("the location is empty");
     let (uploader, mut progress) = start_uploader(&log, &shared, generation, u64::MAX);
-    progress.wait_for(|shipped| shipped.safe_at.is_some()).await.expect("it ships");
+    progress
+        .wait_for(|uploaded| uploaded.safe_at.is_some())
+        .await
+        .expect("the uploader is running");
     restore(&shared, &at, restore_dir.path(), RestoreMode::ForceTakeOver, |_| None, |_| {})
         .await
         .expect("restores");
-    let [stays, goes] = [1, 2].map(|id| {
+    let [still_owned, failed_over] = [1, 2].map(|id| {
         let (topic, (tx, rx)) = (log.topic(TopicId(id), Epoch(1)), oneshot::channel());
         topic.set_persistence(Persistence::Tier);
         topic.append(vec!["late".into()], WalSyncMode::FsyncBatch, |done| drop(tx.send(done)));
@@ -531,21 +580,25 @@ async fn next_generation_acknowledges_pending_writes_except_for_failed_over_topi
     assert!(matches!(uploader.await, Ok(Err(UploadError::Fenced(_)))));
     log.wait_idle();
     log.topic(TopicId(2), Epoch(2));
-    let generation =
-        begin_generation(&shared, &at, local_dir.path(), 1).await.expect("it is its own");
-    let _shipping = start_uploader(&log, &shared, generation, u64::MAX);
-    assert!(matches!(stays.await, Ok(Ok(_))));
-    assert!(matches!(goes.await, Ok(Err(AppendError::Fenced { .. }))));
+    let generation = begin_generation(&shared, &at, local_dir.path(), 1)
+        .await
+        .expect("this broker owns the log");
+    let _uploader = start_uploader(&log, &shared, generation, u64::MAX);
+    assert!(matches!(still_owned.await, Ok(Ok(_))));
+    assert!(matches!(failed_over.await, Ok(Err(AppendError::Fenced { .. }))));
 }
 
 #[tokio::test]
 async fn generation_begins_after_a_crash_between_its_directory_and_its_claim() {
-    let (shared, home) = (dir(), dir());
+    let (shared, local_dir) = (dir(), dir());
     let (name, store) = open_remote(shared.path());
     for generation in 1..=2 {
-        std::fs::create_dir_all(shared.path().join(format!("log/{generation:010}"))).expect("made");
+        std::fs::create_dir_all(shared.path().join(format!("log/{generation:010}")))
+            .expect("created");
         assert_eq!(
-            begin_generation(&store, &name, home.path(), 0).await.expect("it is its own"),
+            begin_generation(&store, &name, local_dir.path(), 0)
+                .await
+                .expect("this broker owns the log"),
             generation
         );
     }

@@ -7,7 +7,7 @@ use futures::stream::BoxStream;
 use object_store::memory::InMemory;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as Answer,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as StoreResult,
 };
 use std::sync::Arc;
 
@@ -35,7 +35,12 @@ impl std::fmt::Display for FaultyStore {
 
 #[async_trait]
 impl ObjectStore for FaultyStore {
-    async fn put_opts(&self, at: &Path, content: PutPayload, how: PutOptions) -> Answer<PutResult> {
+    async fn put_opts(
+        &self,
+        at: &Path,
+        content: PutPayload,
+        options: PutOptions,
+    ) -> StoreResult<PutResult> {
         match self.1 {
             StoreDefect::Unreachable => {
                 return Err(Error::Generic { store: "liar", source: "connection refused".into() });
@@ -44,7 +49,7 @@ impl ObjectStore for FaultyStore {
                 tokio::task::yield_now().await
             }
             StoreDefect::Overwrites => {}
-            _ => return self.0.put_opts(at, content, how).await,
+            _ => return self.0.put_opts(at, content, options).await,
         }
         self.0.put_opts(at, content, PutMode::Overwrite.into()).await
     }
@@ -52,35 +57,35 @@ impl ObjectStore for FaultyStore {
     async fn put_multipart_opts(
         &self,
         at: &Path,
-        how: PutMultipartOptions,
-    ) -> Answer<Box<dyn MultipartUpload>> {
-        self.0.put_multipart_opts(at, how).await
+        options: PutMultipartOptions,
+    ) -> StoreResult<Box<dyn MultipartUpload>> {
+        self.0.put_multipart_opts(at, options).await
     }
 
-    async fn get_opts(&self, at: &Path, how: GetOptions) -> Answer<GetResult> {
-        self.0.get_opts(at, how).await
+    async fn get_opts(&self, at: &Path, options: GetOptions) -> StoreResult<GetResult> {
+        self.0.get_opts(at, options).await
     }
 
     fn delete_stream(
         &self,
-        objects: BoxStream<'static, Answer<Path>>,
-    ) -> BoxStream<'static, Answer<Path>> {
+        objects: BoxStream<'static, StoreResult<Path>>,
+    ) -> BoxStream<'static, StoreResult<Path>> {
         self.0.delete_stream(objects)
     }
 
-    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Answer<ObjectMeta>> {
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, StoreResult<ObjectMeta>> {
         match self.1 {
             StoreDefect::ListsLate => self.0.list(prefix).skip(1).boxed(),
             _ => self.0.list(prefix),
         }
     }
 
-    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Answer<ListResult> {
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> StoreResult<ListResult> {
         self.0.list_with_delimiter(prefix).await
     }
 
-    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Answer<()> {
-        self.0.copy_opts(from, to, how).await
+    async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> StoreResult<()> {
+        self.0.copy_opts(from, to, options).await
     }
 }
 
@@ -92,11 +97,13 @@ async fn faults(store: &RemoteStore) -> Vec<&'static str> {
 
 #[tokio::test]
 async fn correct_store_passes_and_is_left_empty() {
-    let home = tempfile::tempdir().expect("a temporary directory can be made");
-    let place = format!("file://{}", home.path().display());
-    let place =
-        crate::StorageLocation::parse(&place, std::collections::BTreeMap::new()).expect("a place");
-    for store in [Arc::new(InMemory::new()) as RemoteStore, place.open().expect("it is there")] {
+    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let url = format!("file://{}", dir.path().display());
+    let location = crate::StorageLocation::parse(&url, std::collections::BTreeMap::new())
+        .expect("a valid URL");
+    for store in
+        [Arc::new(InMemory::new()) as RemoteStore, location.open().expect("the directory exists")]
+    {
         let report = probe(&store).await;
         assert_eq!((report.0.len(), report.fault()), (CHECKS.len(), None));
         assert_eq!(store.list(None).count().await, 0, "{store}");

@@ -73,11 +73,11 @@ impl DiskBlockCache {
     fn create_file(&self) -> Option<Arc<dyn DiskFile>> {
         // Remove a cache file left by a crash.
         let _ = self.disk.remove(&self.path);
-        let made = self
+        let created = self
             .disk
             .create(&self.path)
             .and_then(|file| self.disk.remove(&self.path).map(|()| file));
-        made.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "failed to create the disk cache; reading offloaded segments without it")).ok()
+        created.inspect_err(|error| tracing::warn!(path = %self.path.display(), %error, "failed to create the disk cache; reading offloaded segments without it")).ok()
     }
 }
 
@@ -97,8 +97,8 @@ mod tests {
             || (0..5).filter_map(|number| Some(cache.get(&key(number))?[9])).collect::<Vec<_>>();
         (0..5).for_each(|number| cache.put(key(number), &vec![number; BLOCK_BYTES as usize]));
         assert_eq!(kept(), [3, 4]);
-        let file = cache.file.get().and_then(Option::as_ref).expect("made");
-        assert_eq!(file.len().expect("known"), 2 * BLOCK_BYTES);
+        let file = cache.file.get().and_then(Option::as_ref).expect("created");
+        assert_eq!(file.len().expect("the file has a length"), 2 * BLOCK_BYTES);
         file.write_at(7, &mut [IoSlice::new(b"?")]).expect("written");
         assert_eq!(kept(), [3]);
     }

@@ -114,7 +114,7 @@ mod tests {
             newest: WallMs(newest),
         };
         let local = [("d", 40), ("a", 30), ("c", 10), ("b", 20)].map(file);
-        for (bytes_max, since, leave) in [
+        for (bytes_max, since, expected) in [
             (Some(40), None, ""),
             (Some(39), None, "a"),
             (Some(10), None, "abc"),
@@ -124,9 +124,9 @@ mod tests {
             (Some(20), Some(20), "ca"),
         ] {
             let retention = LocalRetention { bytes_max, since: since.map(WallMs) };
-            let left =
+            let offloaded =
                 retention.select_for_offload(local.to_vec()).into_iter().map(|file| file.object);
-            assert_eq!(left.collect::<String>(), leave, "{retention:?}");
+            assert_eq!(offloaded.collect::<String>(), expected, "{retention:?}");
         }
     }
 }
