@@ -42,7 +42,8 @@ impl Peers {
         Peers { catalog, links, tunnels: Mutex::default() }
     }
 
-    /// Makes an RPC to the broker `to`, failing as soon as the catalog marks that broker unreachable.
+    /// Makes an RPC to the broker `to`, failing as soon as the catalog marks that broker
+    /// unreachable.
     ///
     /// # Errors
     /// `Retry`, with that broker's error or the reason why it did not respond.

@@ -1,9 +1,10 @@
 //! A broker as a member of a cluster.
 //!
 //! [`Peers`] is the client and [`PeerService`] the server for calls between brokers, and Raft has a
-//! transport of its own on a separate port. The [`gateway`] forwards client calls to the broker that
-//! owns their topic. Background tasks move topics, detect dead brokers, fail their topics over, and
-//! balance load. Consensus is in `danube-meta`, and the catalog decides who owns which topic.
+//! transport of its own on a separate port. The [`gateway`] forwards client calls to the broker
+//! that owns their topic. Background tasks move topics, detect dead brokers, fail their topics
+//! over, and balance load. Consensus is in `danube-meta`, and the catalog decides who owns which
+//! topic.
 //!
 //! A standalone broker opens no Raft port and starts none of these tasks.
 

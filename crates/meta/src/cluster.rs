@@ -346,8 +346,8 @@ impl RaftCluster {
             .members()
             .into_iter()
             .find(|member| member.node.0 == node && !self.suspects().contains(&node));
-        // An uncommitted entry may declare the requesting broker dead, so that broker must apply the
-        // leader's whole log before it relies on the lease.
+        // An uncommitted entry may declare the requesting broker dead, so that broker must apply
+        // the leader's whole log before it relies on the lease.
         let written = self.metrics()?.borrow().last_log_index.unwrap_or_default();
         Ok((member.map_or(0, |member| lease_ms(member.silent_ms)), committed.max(written)))
     }

@@ -74,7 +74,8 @@ fn newest_claim(folder: &Path) -> Result<Option<PathBuf>, FolderError> {
     for log in logs.into_iter().rev() {
         let claim = folder.join(log_object_path(log, 0).as_ref());
         match File::open(&claim) {
-            // The owner creates the generation's directory before the claim, so the claim may be missing.
+            // The owner creates the generation's directory before the claim, so the claim may be
+            // missing.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             opened => return opened.map(|_| Some(claim.clone())).map_err(failed("read", &claim)),
         }

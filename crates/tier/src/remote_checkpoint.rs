@@ -41,8 +41,8 @@ pub(crate) struct UploadedCheckpoint {
     pub files: Vec<UploadedSegment>,
 }
 
-/// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint, named
-/// after `generation` and its next object number. Retries until it succeeds.
+/// Uploads the segments of `snapshot` that the object store lacks, then the remote checkpoint,
+/// named after `generation` and its next object number. Retries until it succeeds.
 ///
 /// `uploaded` lists the segments known to be stored; with `None`, as after a start, the object
 /// store is listed. `journal_end` reports how far this generation's WAL chunks cover the journal.

@@ -188,7 +188,8 @@ impl Harness {
         })
     }
 
-    /// Simulates expiry: holds each topic that is not in use, and deletes `DELETED` while it is held.
+    /// Simulates expiry: holds each topic that is not in use, and deletes `DELETED` while it is
+    /// held.
     fn expiry(self: &Arc<Harness>) -> JoinHandle<()> {
         let harness = Arc::clone(self);
         future::spawn(async move {

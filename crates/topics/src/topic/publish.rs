@@ -123,8 +123,8 @@ impl TopicHandle {
     }
 
     /// Atomically appends broker-generated messages, if any, together with the progress records in
-    /// `progress`. Has no timeout, because a caller that timed out would not know whether the progress
-    /// was recorded.
+    /// `progress`. Has no timeout, because a caller that timed out would not know whether the
+    /// progress was recorded.
     pub(crate) async fn append_with_progress(
         &self,
         records: Vec<Bytes>,

@@ -26,7 +26,8 @@ pub struct ClientCall {
 
 impl ClientCall {
     /// Returns the URL of the other broker that serves `topic`. Returns `None` if this broker must
-    /// handle the call itself, for example because it owns the topic or the client is not authorized.
+    /// handle the call itself, for example because it owns the topic or the client is not
+    /// authorized.
     pub fn remote_owner(
         &self,
         gateway: &Gateway,
