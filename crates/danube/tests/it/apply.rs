@@ -1,4 +1,5 @@
-//! `danube ctl apply` and its companions against a broker, killed brokers and rivals included.
+//! Tests `danube ctl apply`, `diff`, `export` and `drift` against a broker, including broker kills
+//! and concurrent applies.
 
 use crate::harness::{Node, Run, command, danube, danube_ok};
 use serde_json::Value;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use tempfile::TempDir;
 
-const SEED: &str = "namespaces:
+const MANIFEST: &str = "namespaces:
   - agents
 topics:
   - name: /agents/events
@@ -29,9 +30,9 @@ fn ctl_ok(node: &Node, arguments: &[&str]) -> String {
     danube_ok(&[&["ctl", "--endpoint", node.addresses().admin.as_str()], arguments].concat())
 }
 
-/// A manifest in a file of that name.
-fn file(home: &TempDir, name: &str, text: &str) -> PathBuf {
-    let path = home.path().join(name);
+/// Writes `text` to the file `name` in `temp_dir` and returns its path.
+fn file(temp_dir: &TempDir, name: &str, text: &str) -> PathBuf {
+    let path = temp_dir.path().join(name);
     std::fs::write(&path, text).expect("a temporary directory can be written");
     path
 }
@@ -40,13 +41,13 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("temporary paths are text")
 }
 
-fn home() -> TempDir {
+fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary directory can be made")
 }
 
 #[test]
-fn a_topic_is_replaced_by_name_and_what_is_in_it_goes_only_by_force() {
-    let (node, home) = (Node::start(), home());
+fn replace_recreates_a_topic_and_needs_force_to_discard_its_data() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
     let topic = "/default/t";
     ctl_ok(&node, &["topics", "create", topic, "--intent", "task_queue", "--partitions", "2"]);
     for _ in 0..5 {
@@ -54,7 +55,7 @@ fn a_topic_is_replaced_by_name_and_what_is_in_it_goes_only_by_force() {
     }
     let declared = "topics: [{name: /default/t, intent: task_queue, dlq: /default/failed, \
                     subscriptions: [{name: w}]}]";
-    let path = file(&home, "t.yaml", declared);
+    let path = file(&temp_dir, "t.yaml", declared);
     let replace = ["apply", "-f", text(&path), "--replace", topic];
     assert_eq!(ctl(&node, &["apply", "-f", text(&path)]).code, 1, "fewer partitions");
     let refused = ctl(&node, &replace);
@@ -67,52 +68,52 @@ fn a_topic_is_replaced_by_name_and_what_is_in_it_goes_only_by_force() {
     assert_eq!(done.code, 0, "{done:?}");
     assert!(done.stdout.contains("replaced  topic        /default/t"), "{}", done.stdout);
     assert_eq!(ctl(&node, &replace).code, 0, "a second run has nothing to replace");
-    // The new topic's subscription starts where the new topic does, and fails where it is to.
+    // The subscription starts at the beginning of the new topic and uses the declared DLQ.
     ctl_ok(&node, &["topics", "publish", topic, "-m", "new"]);
-    let why = ctl_ok(&node, &["topics", "describe", topic, "--output", "json"]);
-    let described: Value = serde_json::from_str(&why).expect("JSON");
-    assert_eq!(described["subscriptions"][0]["backlog"], 1, "{why}");
-    assert_eq!(described["intent"]["dead_letter_topic"], "/default/failed", "{why}");
+    let output = ctl_ok(&node, &["topics", "describe", topic, "--output", "json"]);
+    let described: Value = serde_json::from_str(&output).expect("JSON");
+    assert_eq!(described["subscriptions"][0]["backlog"], 1, "{output}");
+    assert_eq!(described["intent"]["dead_letter_topic"], "/default/failed", "{output}");
     let explained = ctl_ok(&node, &["topics", "explain", topic]);
     assert!(explained.contains("/default/failed"), "{explained}");
 }
 
 #[test]
-fn a_manifest_is_checked_without_a_broker() {
-    let home = home();
+fn validate_only_checks_a_manifest_without_a_broker() {
+    let temp_dir = temp_dir();
     let offline = |path: &Path| {
-        let endpoint = "http://127.0.0.1:1"; // Nobody is asked, so nobody need be there.
+        let endpoint = "http://127.0.0.1:1"; // Never contacted.
         danube(&["ctl", "--endpoint", endpoint, "apply", "-f", text(path), "--validate-only"])
     };
-    let run = offline(&file(&home, "good.yaml", SEED));
+    let run = offline(&file(&temp_dir, "good.yaml", MANIFEST));
     assert_eq!(run.code, 0, "{run:?}");
     assert!(
         run.stdout.ends_with("4 entries are valid; no broker was contacted\n"),
         "{}",
         run.stdout
     );
-    let run = offline(&file(&home, "wrong.yaml", "topics: [{name: t, intnet: audit_log}]"));
+    let run = offline(&file(&temp_dir, "wrong.yaml", "topics: [{name: t, intnet: audit_log}]"));
     assert_eq!(run.code, 2, "{run:?}");
     assert!(run.stderr.contains("did you mean `intent`?"), "{}", run.stderr);
 }
 
-/// A namespace with many topics whose publishes survive what `mode` says.
+/// Returns a manifest with `count` topics whose WAL sync mode is `mode`.
 fn many(count: usize, mode: &str) -> String {
     let topics = (0..count)
         .map(|n| format!("  - {{name: /many/t-{n}, intent: audit_log, wal_sync: {mode}}}\n"));
     format!("namespaces: [many]\ntopics:\n{}", topics.collect::<String>())
 }
 
-/// The lines of a plan, without its sum.
+/// Returns the printed plan without its summary line.
 fn plan(run: &Run) -> String {
     let lines = run.stdout.trim_end().rsplit_once('\n');
     lines.map(|(lines, _)| lines.to_owned()).unwrap_or_default()
 }
 
 #[test]
-fn the_seeds_manifest_is_planned_made_and_then_unchanged() {
-    let (node, home) = (Node::start(), home());
-    let path = file(&home, "cluster-topology.yaml", SEED);
+fn a_manifest_is_planned_applied_and_then_unchanged() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
+    let path = file(&temp_dir, "cluster-topology.yaml", MANIFEST);
     let dry = ctl(&node, &["apply", "-f", text(&path), "--dry-run"]);
     assert_eq!(dry.code, 10, "something would change: {dry:?}");
     assert!(dry.stdout.contains("create    topic        /agents/tasks"), "{}", dry.stdout);
@@ -123,7 +124,7 @@ fn the_seeds_manifest_is_planned_made_and_then_unchanged() {
     assert_eq!(ctl(&node, &["diff", "-f", text(&path)]).code, 1);
     let real = ctl(&node, &["apply", "-f", text(&path)]);
     assert_eq!(real.code, 0, "{real:?}");
-    assert_eq!(plan(&dry).replace("create ", "created"), plan(&real), "line by line");
+    assert_eq!(plan(&dry).replace("create ", "created"), plan(&real), "the run matches the plan");
     assert!(real.stdout.ends_with("4 created, 0 updated, 0 pruned, 0 unchanged\n"), "{real:?}");
     for arguments in [&["apply", "-f", text(&path)][..], &["apply", "-f", text(&path), "--dry-run"]]
     {
@@ -137,12 +138,12 @@ fn the_seeds_manifest_is_planned_made_and_then_unchanged() {
 }
 
 #[test]
-fn a_manifest_that_is_wrong_or_impossible_writes_nothing_and_says_where() {
-    let (node, home) = (Node::start(), home());
+fn an_invalid_or_conflicting_manifest_changes_nothing_and_the_error_locates_it() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
     ctl_ok(&node, &["topics", "create", "/default/live", "--intent", "realtime"]);
     let before = ctl_ok(&node, &["metadata", "list", "/", "--output", "json"]);
     let wrong = file(
-        &home,
+        &temp_dir,
         "wrong.yaml",
         "namespaces: [agents]\ntopics:\n  - name: /agents/t\n    intnet: audit_log\n",
     );
@@ -151,7 +152,7 @@ fn a_manifest_that_is_wrong_or_impossible_writes_nothing_and_says_where() {
     let at = format!("{}:4: topic: unknown key `intnet`; did you mean `intent`?", wrong.display());
     assert!(run.stderr.contains(&at), "{}", run.stderr);
     let impossible = "namespaces: [agents]\ntopics:\n  - {name: /agents/new, intent: audit_log}\n  - {name: /default/live, intent: audit_log}\n";
-    let impossible = file(&home, "impossible.yaml", impossible);
+    let impossible = file(&temp_dir, "impossible.yaml", impossible);
     let run = ctl(&node, &["apply", "-f", text(&impossible)]);
     assert_eq!(run.code, 1, "{run:?}");
     assert!(run.stdout.contains("conflict  topic        /default/live"), "{}", run.stdout);
@@ -160,8 +161,8 @@ fn a_manifest_that_is_wrong_or_impossible_writes_nothing_and_says_where() {
 }
 
 #[test]
-fn what_is_exported_changes_nothing_when_it_is_applied() {
-    let (mut node, home) = (Node::start(), home());
+fn applying_an_export_changes_nothing() {
+    let (mut node, temp_dir) = (Node::start(), temp_dir());
     let topic = "/default/jobs";
     ctl_ok(&node, &["topics", "create", topic, "--intent", "task_queue", "--partitions", "2"]);
     ctl_ok(
@@ -178,11 +179,11 @@ fn what_is_exported_changes_nothing_when_it_is_applied() {
         &["namespaces", "set-policies", "default", "--limit", "max_producers_per_topic=7"],
     );
     let exported = ctl_ok(&node, &["export"]);
-    let path = file(&home, "all.yaml", &exported);
+    let path = file(&temp_dir, "all.yaml", &exported);
     let applied = ctl(&node, &["apply", "-f", text(&path)]);
     assert_eq!(applied.code, 0, "{applied:?}");
     assert!(applied.stdout.contains("0 created, 0 updated"), "{}\n{exported}", applied.stdout);
-    // It also makes the same again somewhere else, and a restart changes nothing.
+    // The export reproduces the same objects on another broker, and is the same after a restart.
     let other = Node::start();
     assert_eq!(ctl(&other, &["apply", "-f", text(&path)]).code, 0);
     assert_eq!(ctl_ok(&other, &["export"]), exported);
@@ -192,10 +193,10 @@ fn what_is_exported_changes_nothing_when_it_is_applied() {
 }
 
 #[test]
-fn drift_says_who_changed_what_and_apply_mends_it() {
-    let (node, home) = (Node::start(), home());
+fn drift_reports_who_changed_what_and_apply_reverts_it() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
     let manifest = "topics:\n  - name: jobs\n    intent: task_queue\n    subscriptions: [{name: w, failure_policy: {max_redelivery_count: 8}}]\n";
-    let path = file(&home, "m.yaml", manifest);
+    let path = file(&temp_dir, "m.yaml", manifest);
     assert_eq!(ctl(&node, &["apply", "-f", text(&path)]).code, 0);
     assert_eq!(ctl(&node, &["drift"]).code, 0);
     let set = command()
@@ -218,14 +219,14 @@ fn drift_says_who_changed_what_and_apply_mends_it() {
 }
 
 #[test]
-fn prune_takes_what_is_no_longer_declared_and_no_data_unless_forced() {
-    let (node, home) = (Node::start(), home());
+fn prune_deletes_undeclared_topics_and_needs_force_to_delete_data() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
     let both = file(
-        &home,
+        &temp_dir,
         "both.yaml",
         "topics: [{name: a, intent: audit_log}, {name: b, intent: audit_log}]",
     );
-    let one = file(&home, "one.yaml", "topics: [{name: a, intent: audit_log}]");
+    let one = file(&temp_dir, "one.yaml", "topics: [{name: a, intent: audit_log}]");
     assert_eq!(ctl(&node, &["apply", "-f", text(&both)]).code, 0);
     let kept = ctl(&node, &["apply", "-f", text(&one)]);
     assert_eq!(kept.code, 0);
@@ -244,11 +245,15 @@ fn prune_takes_what_is_no_longer_declared_and_no_data_unless_forced() {
 }
 
 #[test]
-fn schemas_come_from_files_beside_the_manifest_and_variables_on_demand() {
-    let (node, home) = (Node::start(), home());
-    file(&home, "order.json", r#"{"type": "object", "properties": {"id": {"type": "string"}}}"#);
+fn schema_files_are_relative_to_the_manifest_and_env_expands_variables() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
+    file(
+        &temp_dir,
+        "order.json",
+        r#"{"type": "object", "properties": {"id": {"type": "string"}}}"#,
+    );
     let manifest = "schemas: [{subject: orders, type: json_schema, file: order.json}]\ntopics:\n  - {name: \"${TOPIC}\", intent: event_stream, schema: {subject: orders, validation: enforce}}\n";
-    let path = file(&home, "m.yaml", manifest);
+    let path = file(&temp_dir, "m.yaml", manifest);
     let with_env = |value: Option<&str>| -> Run {
         let mut command = command();
         command.args([
@@ -284,12 +289,12 @@ fn spawn(node: &Node, path: &Path) -> Child {
 }
 
 #[test]
-fn two_applies_at_once_end_in_one_clean_state_and_a_clear_conflict() {
-    let (node, home) = (Node::start(), home());
-    let first = file(&home, "first.yaml", &many(400, "async"));
-    let second = file(&home, "second.yaml", &many(400, "os_cache_flush"));
+fn concurrent_applies_leave_one_consistent_state_and_report_a_conflict() {
+    let (node, temp_dir) = (Node::start(), temp_dir());
+    let first = file(&temp_dir, "first.yaml", &many(400, "async"));
+    let second = file(&temp_dir, "second.yaml", &many(400, "os_cache_flush"));
     let runs = [spawn(&node, &first), spawn(&node, &second)]
-        .map(|child| Run::from(child.wait_with_output().expect("our own child")));
+        .map(|child| Run::from(child.wait_with_output().expect("a child process of this test")));
     let won = runs.iter().filter(|run| run.code == 0).count();
     assert!(won >= 1, "{runs:?}");
     for run in runs.iter().filter(|run| run.code != 0) {
@@ -297,25 +302,25 @@ fn two_applies_at_once_end_in_one_clean_state_and_a_clear_conflict() {
         assert!(run.stderr.contains("conflict: another apply is under way"), "{}", run.stderr);
     }
     let same = [&first, &second].map(|path| ctl(&node, &["diff", "-f", text(path)]).code == 0);
-    assert_eq!(same.iter().filter(|same| **same).count(), 1, "one of the two, and no mixture");
+    assert_eq!(same.iter().filter(|same| **same).count(), 1, "exactly one manifest matches");
 }
 
 #[test]
-fn a_broker_killed_in_the_middle_leaves_what_the_next_apply_completes() {
-    let (mut node, home) = (Node::start(), home());
-    let path = file(&home, "many.yaml", &many(1_500, "async"));
+fn the_next_apply_completes_one_interrupted_by_a_broker_kill() {
+    let (mut node, temp_dir) = (Node::start(), temp_dir());
+    let path = file(&temp_dir, "many.yaml", &many(1_500, "async"));
     let mut child = spawn(&node, &path);
-    // Steps go in batches: some topics are there, most are not.
+    // Changes are applied in batches. Kill the broker once the first topics exist.
     let count = |node: &Node| {
         let listed = ctl(node, &["namespaces", "topics", "many", "--output", "json"]);
         listed.stdout.matches("/many/t-").count()
     };
-    while count(&node) == 0 && child.try_wait().expect("our own child").is_none() {}
+    while count(&node) == 0 && child.try_wait().expect("a child process of this test").is_none() {}
     node.kill();
-    let cut = Run::from(child.wait_with_output().expect("our own child"));
+    let interrupted = Run::from(child.wait_with_output().expect("a child process of this test"));
     node.restart();
-    let there = count(&node);
-    assert!(cut.code != 0 || there == 1_500, "{cut:?}");
+    let created = count(&node);
+    assert!(interrupted.code != 0 || created == 1_500, "{interrupted:?}");
     let completed = ctl(&node, &["apply", "-f", text(&path)]);
     assert_eq!(completed.code, 0, "{}", completed.stderr);
     assert_eq!(count(&node), 1_500);
@@ -324,7 +329,7 @@ fn a_broker_killed_in_the_middle_leaves_what_the_next_apply_completes() {
 
 #[test]
 fn a_manifest_can_come_from_stdin_and_a_directory() {
-    let (node, home) = (Node::start(), home());
+    let (node, temp_dir) = (Node::start(), temp_dir());
     let mut child = command()
         .args(["ctl", "--endpoint", &node.addresses().admin, "apply", "-f", "-"])
         .stdin(Stdio::piped())
@@ -334,23 +339,23 @@ fn a_manifest_can_come_from_stdin_and_a_directory() {
     let mut stdin = child.stdin.take().expect("piped");
     stdin.write_all(br#"{"namespaces": ["a"]}"#).expect("a pipe can be written");
     drop(stdin);
-    assert!(child.wait().expect("our own child").success());
-    file(&home, "1.yaml", "namespaces: [a]");
-    file(&home, "2.yml", "topics: [{name: /a/t}]");
-    let both = ctl(&node, &["apply", "-f", text(home.path())]);
+    assert!(child.wait().expect("a child process of this test").success());
+    file(&temp_dir, "1.yaml", "namespaces: [a]");
+    file(&temp_dir, "2.yml", "topics: [{name: /a/t}]");
+    let both = ctl(&node, &["apply", "-f", text(temp_dir.path())]);
     assert_eq!(both.code, 0, "{both:?}");
     assert!(both.stdout.contains("1 created, 0 updated, 0 pruned, 1 unchanged"), "{both:?}");
 }
 
 #[test]
-fn a_manifest_of_5_mib_is_applied_and_one_full_of_mistakes_gets_its_first_100() {
-    let (node, home) = (Node::start(), TempDir::new().expect("a directory"));
+fn a_5_mib_manifest_is_applied_and_at_most_100_errors_are_reported() {
+    let (node, temp_dir) = (Node::start(), TempDir::new().expect("a directory"));
     let large =
         format!("{}namespaces: [large]\n", format!("#{}\n", "x".repeat(1_022)).repeat(5 << 10));
-    ctl_ok(&node, &["apply", "-f", text(&file(&home, "large.yml", &large))]);
+    ctl_ok(&node, &["apply", "-f", text(&file(&temp_dir, "large.yml", &large))]);
     assert!(ctl_ok(&node, &["namespaces", "list"]).contains("large"));
 
-    let wrong = file(&home, "wrong.yml", &format!("topics: [{}]", "a,".repeat(500_000)));
+    let wrong = file(&temp_dir, "wrong.yml", &format!("topics: [{}]", "a,".repeat(500_000)));
     let refused = ctl(&node, &["apply", "-f", text(&wrong)]);
     assert!(refused.code != 0 && refused.stderr.contains("has 100 errors"), "{refused:?}");
 }

@@ -1,9 +1,9 @@
-//! A bench leaves a broker as it found it.
+//! Tests that `danube bench` removes the topics and schemas that it creates.
 
 use crate::harness::{Node, danube_ok};
 
 #[test]
-fn what_a_bench_made_is_gone_after_it() {
+fn a_bench_deletes_what_it_created() {
     let node = Node::start();
     let (admin, broker) = (node.addresses().admin.as_str(), node.addresses().broker.as_str());
     let ctl = |arguments: &[&str]| danube_ok(&[&["ctl", "--endpoint", admin], arguments].concat());

@@ -1,4 +1,4 @@
-//! Every listener refuses requests that a foreign web page makes a browser send.
+//! Tests that every listener rejects cross-origin browser requests.
 
 use crate::harness::{Node, address, command, danube_ok};
 use danube_wire::proto::danube_admin::NamespaceRequest;

@@ -1,4 +1,4 @@
-//! Flags and help, seen from outside: the text a user reads, and what a wrong flag gives.
+//! Snapshots of `--help` output, and tests of `danube version` and of usage errors.
 
 use crate::harness::{Run, danube, danube_ok, danube_with};
 use expect_test::{Expect, expect};
@@ -6,23 +6,23 @@ use expect_test::{Expect, expect};
 fn help(arguments: &[&str], expected: Expect) {
     let run = danube_with(&[arguments, &["--help"]].concat(), &[("COLUMNS", "100")]);
     assert_eq!(run.code, 0);
-    // No line of this file ends with a space, though some of clap's do.
+    // Trim the trailing spaces that clap prints, so that the snapshots in this file have none.
     let lines: Vec<&str> = run.stdout.trim_end().lines().map(str::trim_end).collect();
     expected.assert_eq(&lines.join("\n"));
 }
 
 #[track_caller]
-fn usage_error(arguments: &[&str], says: &str) -> Run {
+fn usage_error(arguments: &[&str], expected: &str) -> Run {
     let run = danube(arguments);
     assert_eq!(run.code, 2, "{arguments:?}: {run:#?}");
     assert_eq!(run.stdout, "", "{arguments:?}: stdout is for results");
     assert!(run.stderr.starts_with("error: "), "{arguments:?}: {}", run.stderr);
-    assert!(run.stderr.contains(says), "{arguments:?}: {}", run.stderr);
+    assert!(run.stderr.contains(expected), "{arguments:?}: {}", run.stderr);
     run
 }
 
 #[test]
-fn help_of_all() {
+fn help_of_top_level() {
     help(
         &[],
         expect![[r#"
@@ -958,15 +958,15 @@ fn the_version_goes_to_stdout() {
 }
 
 #[test]
-fn the_version_for_programs_says_what_it_reads() {
-    let told: serde_json::Value =
+fn the_json_version_lists_the_build_and_the_storage_formats() {
+    let version: serde_json::Value =
         serde_json::from_str(&danube_ok(&["version", "--json"])).expect("a JSON document");
-    assert_eq!(told["version"], env!("CARGO_PKG_VERSION"));
-    assert!(told["rustc"].as_str().expect("known").starts_with("rustc "), "{told}");
-    assert!(told["target"].is_string() && told["build_date_epoch"].is_null(), "{told}");
-    assert!(told.as_object().expect("a mapping").contains_key("commit"), "{told}");
+    assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
+    assert!(version["rustc"].as_str().expect("a string").starts_with("rustc "), "{version}");
+    assert!(version["target"].is_string() && version["build_date_epoch"].is_null(), "{version}");
+    assert!(version.as_object().expect("a mapping").contains_key("commit"), "{version}");
     for format in ["record", "journal", "segment", "checkpoint", "catalog"] {
-        assert!(told["formats"][format].is_u64(), "{told}");
+        assert!(version["formats"][format].is_u64(), "{version}");
     }
 }
 

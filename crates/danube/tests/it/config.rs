@@ -1,5 +1,5 @@
-//! Layers of the configuration, seen from outside: which one wins in a running broker, and how a
-//! wrong one ends the start. The text of each error is tested beside the configuration.
+//! Tests the precedence of configuration sources in a running broker, and that an invalid
+//! configuration fails the start. Error texts are unit-tested with the configuration code.
 
 use crate::harness::{Node, danube, danube_ok, danube_with};
 
@@ -10,8 +10,8 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 }
 
 #[test]
-fn a_running_broker_has_its_file_and_flags_win_over_it() {
-    // The directory cannot be made, so the broker serves only if the flag won.
+fn the_config_file_applies_and_flags_override_it() {
+    // The file's `data_dir` cannot be created, so the broker starts only if the flag overrides it.
     let file = file("data_dir: /dev/null/data\nbootstrap_namespaces: [agents]\n");
     let path = file.path().display().to_string();
     let node = Node::start_with(&["--config-file", &path]);
@@ -21,7 +21,7 @@ fn a_running_broker_has_its_file_and_flags_win_over_it() {
 }
 
 #[test]
-fn what_a_broker_exports_starts_another_like_it() {
+fn an_exported_config_starts_an_identically_configured_broker() {
     let own = file("bootstrap_namespaces: [agents]\nstorage: {sync_interval_ms: 77}\n");
     let node = Node::start_with(&["--config-file", &own.path().display().to_string()]);
     let export = |node: &Node, flags: &[&str]| {
@@ -52,7 +52,7 @@ fn the_endpoint_of_ctl_may_come_from_the_environment() {
 }
 
 #[test]
-fn a_wrong_configuration_ends_the_start_with_a_usage_error() {
+fn an_invalid_config_fails_the_start_with_a_usage_error() {
     let file = file("storage:\n  cach_bytes: 1\n");
     let path = file.path().display().to_string();
     let run = danube(&["start", "--config-file", &path]);

@@ -1,5 +1,5 @@
-//! Connections: more than there are descriptors for, of which those too many are refused and nobody else
-//! notices; and who is told to be connected.
+//! Tests the connection limit, which rejects excess connections without affecting existing ones,
+//! and the listing of `danube ctl brokers connections`.
 
 use crate::harness::{Node, danube_ok, get};
 use crate::wire::{Wire, message, within};
@@ -10,13 +10,13 @@ use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
 use tokio::task::block_in_place;
 
-/// More than the broker may have files and connections together.
+/// Number of idle connections to open; more than the broker's file descriptor limit.
 const IDLE: usize = 400;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_too_many_are_refused_and_the_others_go_on() {
-    let under = ["sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
-    let node = block_in_place(|| Node::start_under(&under, &[]));
+async fn excess_connections_are_rejected_and_existing_ones_keep_working() {
+    let wrapper = ["sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
+    let node = block_in_place(|| Node::start_under(&wrapper, &[]));
     let at = node.addresses().clone();
     let mut wire = Wire::connect(&at.broker).await;
     let id = wire.create_producer("/default/t", "p").await.expect("created");
@@ -24,18 +24,18 @@ async fn connections_too_many_are_refused_and_the_others_go_on() {
     let host = at.broker.replace("http://", "");
     let mut idle: Vec<TcpStream> =
         (0..IDLE).map(|_| TcpStream::connect(&host).expect("the broker listens")).collect();
-    // It is closed by the broker, as all before it that were too many.
+    // The last connection is over the limit, so the broker closes it.
     let last = block_in_place(|| idle[IDLE - 1].read(&mut [0; 64]));
     assert!(matches!(last, Ok(0)) || last.is_err(), "{last:?}");
     let first = &mut idle[0];
     first.set_nonblocking(true).expect("a socket");
-    let mut answer = [0; 64];
-    // The server has greeted it, or will.
-    let is_open = match first.read(&mut answer) {
+    let mut buffer = [0; 64];
+    // An open connection has either received the HTTP/2 preface or is still waiting for it.
+    let is_open = match first.read(&mut buffer) {
         Ok(len) => len > 0,
         Err(error) => error.kind() == ErrorKind::WouldBlock,
     };
-    assert!(is_open, "there was room for the first");
+    assert!(is_open, "the first connection is within the limit");
 
     wire.send(message("/default/t", id, "p", vec![b'x'; 1 << 20])).await.expect("stored");
     let fresh = wire.create_producer("/default/fresh", "p").await.expect("created");
@@ -51,13 +51,13 @@ async fn connections_too_many_are_refused_and_the_others_go_on() {
             .and_then(|count| count.parse::<usize>().ok());
         assert!(refused.is_some_and(|count| count > IDLE / 2 && count < IDLE), "{refused:?}");
     });
-    let told = node.stderr().matches("connection limit reached").count();
-    assert_eq!(told, 1, "{}", node.stderr());
+    let warnings = node.stderr().matches("connection limit reached").count();
+    assert_eq!(warnings, 1, "{}", node.stderr());
 
     drop(idle);
-    within("room for another", async {
+    within("a free connection slot", async {
         loop {
-            // Where it is refused still, connecting fails, or the call.
+            // While the limit is still reached, either the connect or the RPC fails.
             let Ok(channel) = Connector::default().connect(&at.broker).await else { continue };
             if Wire::over(channel).create_producer("/default/t", "later").await.is_ok() {
                 break;
@@ -68,7 +68,7 @@ async fn connections_too_many_are_refused_and_the_others_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_holds_messages_is_told_first() {
+async fn connections_are_listed_with_the_most_in_flight_messages_first() {
     let node = block_in_place(Node::start);
     let at = node.addresses().clone();
     let mut wire = Wire::connect(&at.broker).await;
@@ -83,40 +83,40 @@ async fn who_holds_messages_is_told_first() {
         within("a message", stream.message()).await.expect("received");
     }
     let first = within("a message", worker.next()).await.expect("received");
-    within("the answer", worker.ack(&first)).await.expect("acknowledged");
+    within("the ack response", worker.ack(&first)).await.expect("acknowledged");
     within("a message", worker.next()).await.expect("received");
 
-    let ask = |topic: &str| -> Value {
+    let list = |topic: &str| -> Value {
         let line = ["ctl", "--endpoint", &at.admin, "-o", "json", "brokers", "connections"];
-        let told = block_in_place(|| danube_ok(&[&line[..], &["--topic", topic]].concat()));
-        serde_json::from_str(&told).expect("a document")
+        let listing = block_in_place(|| danube_ok(&[&line[..], &["--topic", topic]].concat()));
+        serde_json::from_str(&listing).expect("a document")
     };
-    let of = |told: &Value, name: &str| -> Vec<Value> {
-        let connections = told["connections"].as_array().expect("a list");
+    let column = |listing: &Value, name: &str| -> Vec<Value> {
+        let connections = listing["connections"].as_array().expect("a list");
         connections.iter().map(|one| one[name].clone()).collect()
     };
-    // The figures by which a topic is asked are a little older than the messages.
-    let told = within("all that is held", async {
+    // The topic statistics behind the listing lag slightly, so poll.
+    let listing = within("the in-flight counts", async {
         loop {
-            let told = ask("/default/t");
-            if of(&told, "in_flight") == [2, 1] {
-                break told;
+            let listing = list("/default/t");
+            if column(&listing, "in_flight") == [2, 1] {
+                break listing;
             }
         }
     })
     .await;
-    assert_eq!(of(&told, "wire"), ["compatible", "native"]);
-    assert_eq!(of(&told, "publishes"), [json!(["/default/t"]), json!([])]);
+    assert_eq!(column(&listing, "wire"), ["compatible", "native"]);
+    assert_eq!(column(&listing, "publishes"), [json!(["/default/t"]), json!([])]);
     let consumes =
         |subscription: &str| json!([{"topic": "/default/t", "subscription": subscription}]);
-    assert_eq!(of(&told, "consumes"), [consumes("old"), consumes("new")]);
+    assert_eq!(column(&listing, "consumes"), [consumes("old"), consumes("new")]);
 
     drop((worker, client));
-    within("the end of a connection", async { while ask("/default/t")["total"] != 1 {} }).await;
+    within("the connection to close", async { while list("/default/t")["total"] != 1 {} }).await;
     wire.create_producer("/default/other", "p").await.expect("created");
     assert_eq!(
-        ask("/default/other")["connections"][0]["consumes_total"],
+        list("/default/other")["connections"][0]["consumes_total"],
         0,
-        "only what it does there"
+        "only activity on the requested topic is counted"
     );
 }

@@ -1,5 +1,5 @@
-//! The console of a real broker, over plain HTTP: a poisoned ledger is visible with its reason, a
-//! mended message is replayed, and what is not one of its own forms does nothing.
+//! Tests the web console of a running broker over plain HTTP: finding and replaying a poison
+//! message, topic search, CSRF protection, access modes and sign-in.
 
 use crate::harness::{Node, address, danube_ok};
 use crate::tools::topics_ok;
@@ -10,37 +10,37 @@ use std::time::Duration;
 use tokio::task::block_in_place;
 
 const LEDGER: &str = "/default/ledger";
-const LETTERS: &str = "/default/ledger-dlq";
-const HOSTILE: &str = "<script>alert(1)</script>";
+const DLQ: &str = "/default/ledger-dlq";
+const XSS_PROBE: &str = "<script>alert(1)</script>";
 
-/// An answer: status, head, body.
-struct Answer {
+/// A parsed HTTP response.
+struct Response {
     status: u16,
     head: String,
     body: String,
 }
 
-impl Answer {
-    /// The value of a header.
+impl Response {
+    /// Returns the value of a header, or an empty string if it is absent.
     fn header(&self, name: &str) -> &str {
         let lines = self.head.lines().filter_map(|line| line.split_once(": "));
         lines.into_iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, v)| v)
     }
 
-    /// The token of a form on the page.
+    /// Returns the CSRF token of the first form on the page.
     fn token(&self) -> &str {
         let (_, rest) = self.body.split_once("name=\"token\" value=\"").expect("a page has forms");
         &rest[..32]
     }
 }
 
-/// A browser that knows nothing but addresses.
+/// A minimal HTTP client for the console. It keeps no cookies.
 struct Browser<'a> {
     node: &'a Node,
 }
 
 impl Browser<'_> {
-    fn ask(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
+    fn request(&self, method: &str, path: &str, headers: &str, body: &str) -> Response {
         let address = address(&self.node.addresses().http);
         let mut stream = TcpStream::connect(address).expect("it listens");
         let len = body.len();
@@ -48,53 +48,53 @@ impl Browser<'_> {
             "{method} {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\nContent-Type: \
              application/x-www-form-urlencoded\r\nContent-Length: {len}\r\n{headers}\r\n{body}"
         );
-        stream.write_all(request.as_bytes()).expect("it reads");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("it answers in text");
-        let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+        stream.write_all(request.as_bytes()).expect("written");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).expect("a UTF-8 response");
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head and a body");
         let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
-        Answer { status, head: head.to_owned(), body: body.to_owned() }
+        Response { status, head: head.to_owned(), body: body.to_owned() }
     }
 
-    fn get(&self, path: &str) -> Answer {
-        self.ask("GET", path, "", "")
+    fn get(&self, path: &str) -> Response {
+        self.request("GET", path, "", "")
     }
 
-    /// Sends a form with its token, confirms where it is asked, and reads what became of it.
+    /// Submits a form with its CSRF token, confirms if prompted, and returns the result page.
     fn send(&self, path: &str, fields: &str) -> String {
         let token = self.get("/operations/topics/create").token().to_owned();
         let form = format!("token={token}&{fields}");
-        let mut answer = self.ask("POST", path, "", &form);
-        if answer.status == 200 {
-            assert!(answer.body.contains("Yes, do it"), "{}", answer.body);
-            answer = self.ask("POST", path, "", &format!("{form}&confirmed=yes"));
+        let mut response = self.request("POST", path, "", &form);
+        if response.status == 200 {
+            assert!(response.body.contains("Yes, do it"), "{}", response.body);
+            response = self.request("POST", path, "", &format!("{form}&confirmed=yes"));
         }
-        assert_eq!(answer.status, 303, "{}", answer.body);
-        self.get(answer.header("location")).body
+        assert_eq!(response.status, 303, "{}", response.body);
+        self.get(response.header("location")).body
     }
 
-    /// Waits until a page has that on it.
-    async fn until(&self, path: &str, wanted: &str) -> String {
+    /// Polls the page at `path` until it contains `expected`, and returns it.
+    async fn wait_for(&self, path: &str, expected: &str) -> String {
         for _ in 0..3_000 {
             let page = block_in_place(|| self.get(path).body);
-            if page.contains(wanted) {
+            if page.contains(expected) {
                 return page;
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        panic!("{path} never had {wanted:?}: {}", self.get(path).body);
+        panic!("{path} never had {expected:?}: {}", self.get(path).body);
     }
 }
 
-/// Takes messages in; what has `bad` in it is refused.
+/// Consumes until `count` messages are acknowledged. Nacks those that contain `bad`.
 async fn work(consumer: &Consumer, count: usize) -> Vec<String> {
     let mut done = Vec::new();
     while done.len() < count {
         let message = consumer.next().await.expect("received");
         let text = String::from_utf8(message.payload().to_vec()).expect("text");
         if text.contains("bad") {
-            let reason = format!("no number {HOSTILE}");
-            consumer.nack(&message, Duration::ZERO, reason).await.expect("taken");
+            let reason = format!("no number {XSS_PROBE}");
+            consumer.nack(&message, Duration::ZERO, reason).await.expect("nacked");
         } else {
             done.push(text);
             consumer.ack(&message).await.expect("acknowledged");
@@ -104,12 +104,12 @@ async fn work(consumer: &Consumer, count: usize) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_blocked_key_is_found_mended_and_replayed() {
+async fn the_message_that_blocks_a_key_is_found_edited_and_replayed() {
     let node = block_in_place(Node::start);
     let browser = Browser { node: &node };
     block_in_place(|| {
         topics_ok(&node, &["create", LEDGER, "--intent", "audit_log"]);
-        topics_ok(&node, &["create", LETTERS, "--intent", "event_stream"]);
+        topics_ok(&node, &["create", DLQ, "--intent", "event_stream"]);
         topics_ok(&node, &["create-subscription", LEDGER, "-s", "audit", "--type", "key_shared"]);
         let policy = ["--max-redelivery-count", "1", "--base-redelivery-delay-ms", "10"];
         topics_ok(&node, &[&["set-failure-policy", LEDGER, "-s", "audit"][..], &policy].concat());
@@ -119,57 +119,57 @@ async fn a_blocked_key_is_found_mended_and_replayed() {
     let consumer = client.consumer(LEDGER, "audit").key_shared(keyless).start(Position::Earliest);
     let consumer = consumer.subscribe().await.expect("subscribed");
     let producer = client.producer(LEDGER).open().await.expect("opened");
-    for (key, text) in [("a", "1"), ("b", "bad"), ("b", "behind"), ("c", "2"), (HOSTILE, "3")] {
+    for (key, text) in [("a", "1"), ("b", "bad"), ("b", "behind"), ("c", "2"), (XSS_PROBE, "3")] {
         producer.send_message(NewMessage::new(text).key(key)).await.expect("stored");
     }
     let done = work(&consumer, 3).await;
-    assert_eq!(done, ["1", "2", "3"], "other keys go on");
+    assert_eq!(done, ["1", "2", "3"], "other keys are not blocked");
 
     let page = "/topics/default/ledger/subscriptions/audit";
     let worker = tokio::spawn(async move {
         let done = work(&consumer, 2).await;
         (consumer, done)
     });
-    let seen = browser.until(page, "Key blocked").await;
-    for wanted in
+    let seen = browser.wait_for(page, "Key blocked").await;
+    for expected in
         [">offset\u{a0}1<", "<code>b</code>", "after 2 attempts", "no number &lt;script&gt;"]
     {
-        assert!(seen.contains(wanted), "{wanted}: {seen}");
+        assert!(seen.contains(expected), "{expected}: {seen}");
     }
-    assert!(!seen.contains(HOSTILE), "{seen}");
-    let overview = browser.until("/", "Find the message").await;
+    assert!(!seen.contains(XSS_PROBE), "{seen}");
+    let overview = browser.wait_for("/", "Find the message").await;
     assert!(overview.contains("Key blocked"), "{overview}");
 
     let release = "arg.topic=/default/ledger&arg.subscription=audit&arg.poison_policy=dead_letter";
     let release = block_in_place(|| browser.send("/operations/topics/set-failure-policy", release));
     assert!(release.contains("<h1>Done</h1>"), "{release}");
-    browser.until(page, "Drained").await;
-    let letters = "/topics/default/ledger-dlq/dead-letters";
-    let waiting = browser.until(letters, "1 dead letter pending").await;
-    assert!(waiting.contains("Replay …") && !waiting.contains(HOSTILE), "{waiting}");
+    browser.wait_for(page, "Drained").await;
+    let dlq_page = "/topics/default/ledger-dlq/dead-letters";
+    let waiting = browser.wait_for(dlq_page, "1 dead letter pending").await;
+    assert!(waiting.contains("Replay …") && !waiting.contains(XSS_PROBE), "{waiting}");
 
-    let mended = "arg.topic=/default/ledger-dlq&arg.offset=0&arg.payload=mended%0D%0Aby+hand";
-    let mended = block_in_place(|| browser.send("/operations/topics/replay-dlq", mended));
-    assert!(mended.contains("<h1>Done</h1>"), "{mended}");
-    browser.until(letters, "No dead letters").await;
+    let edited = "arg.topic=/default/ledger-dlq&arg.offset=0&arg.payload=mended%0D%0Aby+hand";
+    let edited = block_in_place(|| browser.send("/operations/topics/replay-dlq", edited));
+    assert!(edited.contains("<h1>Done</h1>"), "{edited}");
+    browser.wait_for(dlq_page, "No dead letters").await;
     let (_consumer, done) = worker.await.expect("no panic");
     assert_eq!(done, ["behind", "mended\nby hand"]);
-    browser.until("/", "Nothing needs attention.").await;
+    browser.wait_for("/", "Nothing needs attention.").await;
     block_in_place(|| {
         let admin = &node.addresses().admin;
         let line = ["ctl", "--endpoint", admin, "overview", "--search", "LEDGER", "--sort", "name"];
-        let told = danube_ok(&line);
-        assert!(told.contains("Nothing needs attention.") && told.contains(LEDGER), "{told}");
-        // Where its dead letters lie is part of the topic, and found by its own name.
-        assert!(!told.contains(LETTERS), "{told}");
+        let output = danube_ok(&line);
+        assert!(output.contains("Nothing needs attention.") && output.contains(LEDGER), "{output}");
+        // The overview folds a DLQ into its source topic, unless the search matches the DLQ's name.
+        assert!(!output.contains(DLQ), "{output}");
         assert!(!danube_ok(&[&line[..], &["--skip", "1"]].concat()).contains(LEDGER));
         let line = ["ctl", "--endpoint", admin, "overview", "--search", "ledger-DLQ"];
-        assert!(danube_ok(&line).contains(LETTERS));
+        assert!(danube_ok(&line).contains(DLQ));
     });
 }
 
 #[test]
-fn many_topics_are_searched_sorted_and_cut_by_the_broker() {
+fn topics_are_searched_sorted_and_paginated_by_the_broker() {
     let node = Node::start();
     let browser = Browser { node: &node };
     let topic = |n| format!("  - {{name: /default/t-{n:03}, intent: audit_log}}\n");
@@ -189,7 +189,7 @@ fn many_topics_are_searched_sorted_and_cut_by_the_broker() {
     assert!(unknown.body.contains("topics cannot be sorted by `colour`") || unknown.status == 400);
     assert_eq!(browser.get("/topics?namespace=default&search=t-007").status, 200);
 
-    // Partitions are one row, which opens; they are found by their own names too.
+    // A partitioned topic is one expandable row. A search also matches partition names.
     topics_ok(&node, &["create", "/default/parted", "--intent", "audit_log", "--partitions", "2"]);
     let closed = browser.get("/topics?search=parted").body;
     assert!(closed.contains("1 topic of 121") && !closed.contains(">partition 1<"), "{closed}");
@@ -203,24 +203,24 @@ fn many_topics_are_searched_sorted_and_cut_by_the_broker() {
 }
 
 #[test]
-fn what_a_new_topic_tells_to_type_works() {
+fn the_example_commands_on_a_new_topics_page_work() {
     let node = Node::start();
     topics_ok(&node, &["create", LEDGER, "--intent", "audit_log"]);
     let page = Browser { node: &node }.get("/topics/default/ledger").body;
-    let typed = |program: &str, more: &[&str]| {
-        let (_, line) = page.split_once(&format!("<code>danube {program} ")).expect("it is told");
-        let (line, _) = line.split_once("</code>").expect("it ends");
+    let run_example = |program: &str, more: &[&str]| {
+        let (_, line) = page.split_once(&format!("<code>danube {program} ")).expect("an example");
+        let (line, _) = line.split_once("</code>").expect("a closing tag");
         let words = [program].into_iter().chain(line.split(' ')).chain(more.iter().copied());
         danube_ok(&words.collect::<Vec<_>>())
     };
     let broker = node.addresses().broker.as_str();
-    typed("produce", &["--service-addr", broker]);
-    let received = typed("consume", &["--service-addr", broker, "--count", "1"]);
+    run_example("produce", &["--service-addr", broker]);
+    let received = run_example("consume", &["--service-addr", broker, "--count", "1"]);
     assert!(received.contains("hello"), "{received}");
 }
 
 #[test]
-fn what_is_not_a_form_of_ours_does_nothing() {
+fn cross_site_and_tokenless_form_posts_are_rejected() {
     let node = Node::start();
     let browser = Browser { node: &node };
     topics_ok(&node, &["create", LEDGER, "--intent", "audit_log"]);
@@ -235,14 +235,14 @@ fn what_is_not_a_form_of_ours_does_nothing() {
         ("Origin: http://evil.example\r\n", with_token.as_str()),
         ("Sec-Fetch-Site: cross-site\r\n", with_token.as_str()),
     ] {
-        let answer = browser.ask("POST", path, headers, form);
-        assert_eq!(answer.status, 403, "{headers}: {}", answer.body);
+        let response = browser.request("POST", path, headers, form);
+        assert_eq!(response.status, 403, "{headers}: {}", response.body);
     }
-    assert_eq!(browser.ask("GET", path, "", "").status, 200, "a link only shows the form");
-    assert_eq!(browser.get("/topics/default/ledger").status, 200, "it is still there");
-    let answer = browser.ask("POST", path, "", &with_token);
-    assert_eq!(answer.status, 303, "{}", answer.body);
-    assert_eq!(browser.get("/topics/default/ledger").status, 404, "now it is not");
+    assert_eq!(browser.request("GET", path, "", "").status, 200, "a link only shows the form");
+    assert_eq!(browser.get("/topics/default/ledger").status, 200, "the topic still exists");
+    let response = browser.request("POST", path, "", &with_token);
+    assert_eq!(response.status, 303, "{}", response.body);
+    assert_eq!(browser.get("/topics/default/ledger").status, 404, "the topic is deleted");
 }
 
 #[test]
@@ -251,36 +251,36 @@ fn a_console_may_be_read_only_or_off() {
     let browser = Browser { node: &node };
     let token = browser.get("/").token().to_owned();
     let form = format!("token={token}&arg.topic=/default/t");
-    let answer = browser.ask("POST", "/operations/topics/create", "", &form);
-    assert_eq!(answer.status, 403, "{}", answer.body);
-    assert!(answer.body.contains("read-only"), "{}", answer.body);
+    let response = browser.request("POST", "/operations/topics/create", "", &form);
+    assert_eq!(response.status, 403, "{}", response.body);
+    assert!(response.body.contains("read-only"), "{}", response.body);
 
     let node = Node::start_with(&["--console", "off"]);
     let browser = Browser { node: &node };
     assert_eq!(browser.get("/").status, 404);
-    assert_eq!(browser.get("/healthz").status, 200, "what others ask is still answered");
+    assert_eq!(browser.get("/healthz").status, 200, "health checks are still served");
 }
 
 #[test]
-fn a_broker_that_is_watched_stops_at_once() {
+fn an_open_live_event_stream_does_not_delay_shutdown() {
     let mut node = Node::start();
     let address = node.addresses().http.trim_start_matches("http://").to_owned();
     let mut stream = TcpStream::connect(&address).expect("it listens");
-    write!(stream, "GET /live/ HTTP/1.1\r\nHost: {address}\r\n\r\n").expect("it reads");
+    write!(stream, "GET /live/ HTTP/1.1\r\nHost: {address}\r\n\r\n").expect("written");
     let mut seen = Vec::new();
-    let mut some = [0; 4_096];
+    let mut buffer = [0; 4_096];
     while !seen.windows(11).any(|part| part == b"event: live") {
-        let len = stream.read(&mut some).expect("it sends");
-        assert!(len > 0, "it ended: {}", String::from_utf8_lossy(&seen));
-        seen.extend_from_slice(&some[..len]);
+        let len = stream.read(&mut buffer).expect("readable");
+        assert!(len > 0, "the stream ended: {}", String::from_utf8_lossy(&seen));
+        seen.extend_from_slice(&buffer[..len]);
     }
     assert!(node.terminate().success());
     assert!(!node.stderr().contains("did not drain"), "{}", node.stderr());
 }
 
-/// Over plain HTTP, as this machine may.
+/// Uses plain HTTP, which a secured broker allows for clients on the same machine.
 #[test]
-fn who_signs_in_sees_what_the_token_allows_and_nobody_else_sees_anything() {
+fn a_secured_console_requires_signing_in_with_a_token() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let browser = Browser { node: &node };
     let first = browser.get("/topics?search=a");
@@ -288,27 +288,31 @@ fn who_signs_in_sees_what_the_token_allows_and_nobody_else_sees_anything() {
         (first.status, first.header("location")),
         (303, "/sign-in?then=%2Ftopics%3Fsearch%3Da")
     );
-    assert!(browser.get("/assets/console.css").status == 200, "the page to sign in has a style");
+    assert!(browser.get("/assets/console.css").status == 200, "assets need no sign-in");
     let page = browser.get(first.header("location"));
     assert!(page.status == 200 && page.body.contains("bootstrap_admin.token"), "{}", page.body);
 
     let form =
         |token: &str| format!("token={}&then=%2Ftopics%3Fsearch%3Da&caller={token}", page.token());
-    let refused = browser.ask("POST", "/sign-in", "", &form("ey.ey.x"));
+    let refused = browser.request("POST", "/sign-in", "", &form("ey.ey.x"));
     assert!(refused.status == 401 && refused.body.contains("malformed"), "{}", refused.body);
     let token = std::fs::read_to_string(node.data_dir().join("tls/bootstrap_admin.token"));
-    let token = token.expect("made at the start");
-    let entered = browser.ask("POST", "/sign-in", "", &form(token.trim()));
-    assert_eq!((entered.status, entered.header("location")), (303, "/topics?search=a"));
-    let cookies = entered.head.lines().filter_map(|line| line.split_once("et-cookie: "));
+    let token = token.expect("created at startup");
+    let signed_in = browser.request("POST", "/sign-in", "", &form(token.trim()));
+    assert_eq!((signed_in.status, signed_in.header("location")), (303, "/topics?search=a"));
+    let cookies = signed_in.head.lines().filter_map(|line| line.split_once("et-cookie: "));
     let cookies: Vec<&str> = cookies.map(|(_, cookie)| cookie).collect();
     assert!(cookies.len() == 2 && cookies.iter().all(|cookie| cookie.contains("HttpOnly")));
     let kept = cookies.iter().filter_map(|cookie| cookie.split(';').next());
     let cookies = format!("Cookie: {}\r\n", kept.collect::<Vec<_>>().join("; "));
 
-    let seen = browser.ask("GET", "/topics", &cookies, "");
+    let seen = browser.request("GET", "/topics", &cookies, "");
     assert!(seen.status == 200 && seen.body.contains("user:bootstrap-admin"), "{}", seen.body);
-    let left = browser.ask("POST", "/sign-out", &cookies, &form(""));
-    assert!(left.status == 303 && left.head.contains("Max-Age=0"), "{}", left.head);
+    let signed_out = browser.request("POST", "/sign-out", &cookies, &form(""));
+    assert!(
+        signed_out.status == 303 && signed_out.head.contains("Max-Age=0"),
+        "{}",
+        signed_out.head
+    );
     assert_eq!(browser.get("/topics").status, 303);
 }

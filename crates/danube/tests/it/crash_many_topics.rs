@@ -1,67 +1,68 @@
-//! SIGKILL under a mixed load on two hundred topics of all kinds that a broker has: what a sync
-//! protects, what the kernel's cache protects, and what is only passed on.
+//! Kills the broker with SIGKILL under a mixed load on 200 topics of every durability level:
+//! fsynced, written to the page cache, and not persisted.
 //!
-//! They share one journal, so a kill in the middle of a group hits many topics at once.
+//! The topics share one journal, so a kill during a group commit affects many of them at once.
 
 use crate::crash::Random;
 use crate::harness::{Addresses, Node};
-use crate::load::{AUDIT, Acks, Lane, WORKERS, check_log, consume, payload, read_all};
+use crate::load::{
+    AUDIT, AckHistory, ProducerHistory, WORKERS, check_log, consume, payload, read_all,
+};
 use crate::wire::{Control, Wire, message, within};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::{JoinSet, block_in_place};
 
-/// How many topics there are of each intent, and whether the log has them.
+/// For each intent: its name, the number of topics, and whether they are persisted.
 const KINDS: [(&str, usize, bool); 4] = [
     ("event_stream", 80, true),
     ("task_queue", 60, true),
     ("audit_log", 40, true),
     ("realtime", 20, false),
 ];
-/// Topics with a consumer that acknowledges.
+/// Every nth persisted topic has a consumer that acknowledges messages.
 const CONSUMED_EVERY: usize = 5;
-/// Connections that publish; each has its own share of the topics.
+/// Number of publishing connections. Each serves a separate subset of the topics.
 const PUBLISHERS: usize = 8;
-/// Kills.
+/// Number of kills.
 const ROUNDS: u32 = 6;
-/// Longest life under load.
-const LIFE_MAX_US: u64 = 700_000;
-/// Topics read back at the same time.
+/// Maximum time under load before a kill.
+const UPTIME_MAX_US: u64 = 700_000;
+/// Number of topics that are read back concurrently.
 const READERS: usize = 16;
-/// Who publishes.
-const NAME: &str = "p";
+const PRODUCER_NAME: &str = "p";
 
-/// One topic and what was promised.
+/// A topic with the publishes and acks that the broker confirmed for it.
 struct Topic {
     name: &'static str,
-    logged: bool,
-    lane: Lane,
-    acks: Option<Acks>,
+    persisted: bool,
+    history: ProducerHistory,
+    acks: Option<AckHistory>,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hundred_topics_keep_their_promises_over_kills() {
+async fn two_hundred_topics_keep_their_guarantees_across_kills() {
     let (mut random, seed) = Random::seeded();
-    println!("moments from DANUBE_TEST_SEED={seed}");
-    // Small files, so that kills also hit the change from one to the next.
+    println!("kill times from DANUBE_TEST_SEED={seed}");
+    // Use small journal files, so that some kills hit a file rollover.
     let config = tempfile::NamedTempFile::new().expect("a temporary file can be made");
     std::fs::write(config.path(), "storage:\n  journal_file_bytes: 262144\n").expect("written");
-    let config = config.path().to_str().expect("a plain path");
+    let config = config.path().to_str().expect("a UTF-8 path");
     let mut node = block_in_place(|| Node::start_with(&["--config-file", config]));
     let addresses = node.addresses().clone();
     let mut topics = set_up(&addresses).await;
     for round in 1..=ROUNDS {
-        let life = if round % 3 == 0 { LIFE_MAX_US } else { random.below(LIFE_MAX_US) };
+        let uptime = if round % 3 == 0 { UPTIME_MAX_US } else { random.below(UPTIME_MAX_US) };
         let killing = async {
-            tokio::time::sleep(Duration::from_micros(life)).await;
+            tokio::time::sleep(Duration::from_micros(uptime)).await;
             block_in_place(|| node.kill());
         };
-        topics = live(&addresses, topics, killing).await;
+        topics = run_load(&addresses, topics, killing).await;
         block_in_place(|| node.restart());
-        let acknowledged: usize = topics.iter().map(|topic| topic.lane.acknowledged.len()).sum();
-        println!("round {round}: killed after {life} us, {acknowledged} acknowledged");
+        let acknowledged: usize = topics.iter().map(|topic| topic.history.acknowledged.len()).sum();
+        println!("round {round}: killed after {uptime} us, {acknowledged} acknowledged");
     }
-    let busy = topics.iter().filter(|topic| !topic.lane.acknowledged.is_empty()).count();
+    let busy = topics.iter().filter(|topic| !topic.history.acknowledged.is_empty()).count();
     assert!(busy > topics.len() / 2, "{busy} of {} topics were written to", topics.len());
     check(&addresses, topics).await;
 }
@@ -70,63 +71,63 @@ async fn set_up(at: &Addresses) -> Vec<Topic> {
     let mut control = Control::connect(&at.admin).await;
     let mut wire = Wire::connect(&at.broker).await;
     let mut topics = Vec::new();
-    for (intent, count, logged) in KINDS {
+    for (intent, count, persisted) in KINDS {
         for index in 0..count {
             let name: &'static str = format!("/default/many-{intent}-{index}").leak();
             control.create_topic(name, intent).await;
-            let consumed = logged && index % CONSUMED_EVERY == 0;
-            if logged {
+            let consumed = persisted && index % CONSUMED_EVERY == 0;
+            if persisted {
                 wire.subscribe(name, AUDIT, "c").await.expect("subscribed");
             }
             if consumed {
                 wire.subscribe(name, WORKERS, "c").await.expect("subscribed");
             }
-            let acks = consumed.then(Acks::default);
-            topics.push(Topic { name, logged, lane: Lane::default(), acks });
+            let acks = consumed.then(AckHistory::default);
+            topics.push(Topic { name, persisted, history: ProducerHistory::default(), acks });
         }
     }
     topics
 }
 
-/// Publishes and consumes until the broker goes, which `end` brings about.
-async fn live(at: &Addresses, topics: Vec<Topic>, end: impl Future<Output = ()>) -> Vec<Topic> {
+/// Publishes and consumes until the future `end` has stopped the broker.
+async fn run_load(at: &Addresses, topics: Vec<Topic>, end: impl Future<Output = ()>) -> Vec<Topic> {
     let mut publishers = JoinSet::new();
     let mut consumers = JoinSet::new();
     let mut shares: Vec<Vec<Topic>> = (0..PUBLISHERS).map(|_| Vec::new()).collect();
-    for (at_topic, mut topic) in topics.into_iter().enumerate() {
+    for (index, mut topic) in topics.into_iter().enumerate() {
         if let Some(acks) = topic.acks.take() {
-            // A connection carries a few topics, as a real worker's does.
+            // Each consumer has its own connection.
             let wire = Wire::connect(&at.broker).await;
             consumers.spawn(consume(wire, topic.name, acks));
         }
-        shares[at_topic % PUBLISHERS].push(topic);
+        shares[index % PUBLISHERS].push(topic);
     }
     for share in shares {
         publishers.spawn(publish(Wire::connect(&at.broker).await, share));
     }
     end.await;
     let mut topics = Vec::new();
-    while let Some(done) = within("the publishers to notice", publishers.join_next()).await {
+    while let Some(done) = within("the publishers to stop", publishers.join_next()).await {
         topics.extend(done.expect("no publisher panics"));
     }
-    while let Some(done) = within("the consumers to notice", consumers.join_next()).await {
+    while let Some(done) = within("the consumers to stop", consumers.join_next()).await {
         let (name, acks) =
             done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         let topic = topics.iter_mut().find(|topic: &&mut Topic| topic.name == name);
-        topic.expect("its publisher gave it back").acks = Some(acks);
+        topic.expect("its publisher returned the topic").acks = Some(acks);
     }
     topics
 }
 
-/// Publishes to each topic in turn, a few of them in flight at a time, until one is refused.
+/// Publishes in rounds, one concurrent message per topic, until a publish fails.
 async fn publish(wire: Wire, mut topics: Vec<Topic>) -> Vec<Topic> {
     let mut ids = BTreeMap::new();
     loop {
-        let mut going = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let share = std::mem::take(&mut topics);
         for mut topic in share {
             let (mut wire, id) = (wire.clone(), ids.get(topic.name).copied());
-            going.spawn(async move {
+            in_flight.spawn(async move {
                 let id = match id {
                     Some(id) => id,
                     None => match create(&mut wire, &topic).await {
@@ -134,42 +135,43 @@ async fn publish(wire: Wire, mut topics: Vec<Topic>) -> Vec<Topic> {
                         None => return (topic, None),
                     },
                 };
-                let sequence = topic.lane.tried;
-                topic.lane.tried += 1;
-                let message = message(topic.name, id, NAME, payload(NAME, sequence));
+                let sequence = topic.history.attempted;
+                topic.history.attempted += 1;
+                let message =
+                    message(topic.name, id, PRODUCER_NAME, payload(PRODUCER_NAME, sequence));
                 if wire.send(message).await.is_err() {
                     return (topic, None);
                 }
-                topic.lane.acknowledged.insert(sequence);
+                topic.history.acknowledged.insert(sequence);
                 (topic, Some(id))
             });
         }
-        let mut refused = false;
-        while let Some(done) = going.join_next().await {
+        let mut failed = false;
+        while let Some(done) = in_flight.join_next().await {
             let (topic, id) = done.expect("no publish panics");
             match id {
                 Some(id) => drop(ids.insert(topic.name, id)),
-                None => refused = true,
+                None => failed = true,
             }
             topics.push(topic);
         }
-        if refused {
+        if failed {
             return topics;
         }
     }
 }
 
-/// CreateProducer; a topic that is only passed on keeps the strategy it has.
+/// Creates a producer whose dispatch strategy matches the topic's, and returns its id.
 async fn create(wire: &mut Wire, topic: &Topic) -> Option<u64> {
-    if topic.logged {
-        return wire.create_producer(topic.name, NAME).await.ok();
+    if topic.persisted {
+        return wire.create_producer(topic.name, PRODUCER_NAME).await.ok();
     }
-    wire.create_fleeting_producer(topic.name, NAME).await.ok()
+    wire.create_fleeting_producer(topic.name, PRODUCER_NAME).await.ok()
 }
 
-/// Reads everything back and compares.
+/// Reads back every persisted topic and compares it with what the broker confirmed.
 async fn check(at: &Addresses, topics: Vec<Topic>) {
-    let mut left: Vec<Topic> = topics.into_iter().filter(|topic| topic.logged).collect();
+    let mut left: Vec<Topic> = topics.into_iter().filter(|topic| topic.persisted).collect();
     let mut reading = JoinSet::new();
     loop {
         while reading.len() < READERS
@@ -185,13 +187,15 @@ async fn check(at: &Addresses, topics: Vec<Topic>) {
 async fn check_topic(at: Addresses, topic: Topic) {
     let mut wire = Wire::connect(&at.broker).await;
     let log = read_all(&mut wire, &at, topic.name, AUDIT).await;
-    check_log(topic.name, &log, std::iter::once((NAME, &topic.lane)));
+    check_log(topic.name, &log, std::iter::once((PRODUCER_NAME, &topic.history)));
     let Some(mut acks) = topic.acks else { return };
     for (offset, payload) in read_all(&mut wire, &at, topic.name, WORKERS).await {
-        let first = acks.answered.insert(offset);
-        assert!(first, "{}: {payload} at {offset} came again after its ack", topic.name);
+        let first = acks.confirmed.insert(offset);
+        assert!(first, "{}: {payload} at {offset} was redelivered after its ack", topic.name);
     }
-    let came = |offset: &u64| acks.answered.contains(offset) || acks.asked.contains(offset);
-    let lost: Vec<u64> = log.iter().map(|(offset, _)| *offset).filter(|at| !came(at)).collect();
-    assert!(lost.is_empty(), "{}: never came to the consumer: {lost:?}", topic.name);
+    let delivered =
+        |offset: &u64| acks.confirmed.contains(offset) || acks.unconfirmed.contains(offset);
+    let lost: Vec<u64> =
+        log.iter().map(|(offset, _)| *offset).filter(|at| !delivered(at)).collect();
+    assert!(lost.is_empty(), "{}: never delivered: {lost:?}", topic.name);
 }

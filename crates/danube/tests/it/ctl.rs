@@ -1,4 +1,4 @@
-//! The operator's and the user's commands against a broker: what they print and what they do.
+//! Tests the output and the effects of `danube ctl`, `produce` and `consume` against a broker.
 
 use crate::harness::{Node, command, danube, danube_ok};
 use crate::wire::Control;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::process::{Child, Stdio};
 use tokio::task::block_in_place;
 
-/// Runs `danube ctl` against the node and requires success; stdout.
+/// Runs `danube ctl` against the node, asserts success and returns stdout.
 #[track_caller]
 fn ctl(node: &Node, arguments: &[&str]) -> String {
     danube_ok(&[&["ctl", "--endpoint", node.addresses().admin.as_str()], arguments].concat())
@@ -108,7 +108,7 @@ fn every_intent_and_alias_is_stored_as_documented() {
 }
 
 #[test]
-fn what_exists_is_not_created_again() {
+fn creating_an_existing_topic_fails_and_leaves_it_unchanged() {
     let node = Node::start();
     ctl(&node, &["topics", "create", "/default/once", "--intent", "audit_log"]);
     let again = danube(&[
@@ -127,7 +127,7 @@ fn what_exists_is_not_created_again() {
     assert!(described.contains("Intent: audit_log"), "{described}");
 }
 
-/// `danube consume` in the background.
+/// Starts `danube consume` in the background.
 fn consume(node: &Node, arguments: &[&str]) -> Child {
     command()
         .args(["consume", "-s", &node.addresses().broker])
@@ -140,7 +140,7 @@ fn consume(node: &Node, arguments: &[&str]) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_produced_is_consumed_as_json_lines() {
+async fn produced_messages_are_consumed_as_json_lines() {
     let node = block_in_place(Node::start);
     let topic = "/default/orders";
     block_in_place(|| ctl(&node, &["topics", "create", topic, "--intent", "event_stream"]));
@@ -161,8 +161,8 @@ async fn what_is_produced_is_consumed_as_json_lines() {
         let sent = produce(&["-m", "two\nlines", "--count", "2", "--interval", "0", "--reliable"]);
         assert_eq!(sent.lines().count(), 2, "{sent}");
         produce(&["-m", "größe", "--key", "k-1", "-a", "colour:blue,url:http://h:1/"]);
-        produce(&["--file", file.to_str().expect("a plain path")]);
-        consumer.wait_with_output().expect("our own child")
+        produce(&["--file", file.to_str().expect("a UTF-8 path")]);
+        consumer.wait_with_output().expect("a child process of this test")
     });
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{}: {stderr}", output.status);
@@ -211,14 +211,14 @@ async fn a_partitioned_topic_is_consumed_as_a_whole() {
             "--interval",
             "0",
         ]);
-        consumer.wait_with_output().expect("our own child")
+        consumer.wait_with_output().expect("a child process of this test")
     });
     assert!(output.status.success());
     let stdout = String::from_utf8(output.stdout).expect("text");
     assert_eq!(stdout.lines().count(), 4, "{stdout}");
     for partition in 0..2 {
-        let of_one = format!("topic={topic}-part-{partition} ");
-        assert_eq!(stdout.lines().filter(|line| line.contains(&of_one)).count(), 2, "{stdout}");
+        let prefix = format!("topic={topic}-part-{partition} ");
+        assert_eq!(stdout.lines().filter(|line| line.contains(&prefix)).count(), 2, "{stdout}");
     }
     assert!(stdout.lines().all(|line| line.ends_with("payload=hello")), "{stdout}");
 }

@@ -1,4 +1,4 @@
-//! The demo plays to its end, alone, and leaves nothing behind.
+//! Tests that `danube demo` runs to completion unattended and removes its temporary files.
 
 use crate::harness::{command, danube};
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,15 +11,15 @@ fn is_empty(dir: &TempDir) -> bool {
 }
 
 #[test]
-fn the_story_is_told_to_its_end() {
+fn the_demo_runs_to_completion() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let output = command().arg("demo").env("TMPDIR", dir.path()).output().expect("it runs");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    assert!(!stdout.contains('\u{1b}'), "no colours where nobody watches");
+    assert!(!stdout.contains('\u{1b}'), "no colours without a terminal");
     let mut rest = &*stdout;
-    for told in [
+    for expected in [
         "$ danube ctl topics create /default/thumbnails --intent task_queue",
         "fox.png           ok, it is on the disk",
         "worker-1  cat.png           killed",
@@ -31,14 +31,15 @@ fn the_story_is_told_to_its_end() {
         "drained: every message is finished",
         "Six jobs in, six jobs done, none lost and none done twice",
     ] {
-        let (_, after) = rest.split_once(told).unwrap_or_else(|| panic!("{told:?} in {stdout}"));
+        let (_, after) =
+            rest.split_once(expected).unwrap_or_else(|| panic!("{expected:?} in {stdout}"));
         rest = after;
     }
-    assert!(is_empty(&dir), "its files are gone");
+    assert!(is_empty(&dir), "temporary files are removed");
 }
 
 #[test]
-fn whoever_stops_it_finds_no_files_either() {
+fn an_interrupted_demo_removes_its_files() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let mut demo = command();
     demo.arg("demo").env("TMPDIR", dir.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -46,17 +47,17 @@ fn whoever_stops_it_finds_no_files_either() {
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     lines.next().expect("a line").expect("readable");
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("positive");
-    kill_process(pid, Signal::INT).expect("our own child");
-    // Somebody goes on reading what it may still tell.
+    kill_process(pid, Signal::INT).expect("a child process of this test");
+    // Drain stdout, so that the demo neither blocks nor fails on a closed pipe.
     lines.for_each(drop);
-    let output = child.wait_with_output().expect("our own child");
+    let output = child.wait_with_output().expect("a child process of this test");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let told = (output.status.code(), &*stderr);
-    assert_eq!(told, (Some(1), "error: the demo was stopped by SIGINT\n"));
+    let outcome = (output.status.code(), &*stderr);
+    assert_eq!(outcome, (Some(1), "error: the demo was stopped by SIGINT\n"));
     assert!(is_empty(&dir));
 }
 
 #[test]
-fn it_takes_no_arguments_but_one() {
+fn an_unknown_flag_is_a_usage_error() {
     assert_eq!(danube(&["demo", "--slow"]).code, 2);
 }

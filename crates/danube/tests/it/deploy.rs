@@ -1,19 +1,19 @@
-//! What `deploy/` ships, as far as it can be held against the product without running anything.
+//! Static checks of the Grafana dashboard and the Prometheus files in `deploy/`.
 
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// A file of the checkout.
+/// Reads a file by its path relative to the repository root.
 fn text(path: &str) -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Labels of each metric, by the names that queries use.
+/// Returns the label names of each metric, keyed by series name as used in queries.
 fn metrics() -> BTreeMap<String, Vec<String>> {
     let contract = danube_broker::metrics_contract();
-    let mut known = BTreeMap::new();
+    let mut labels_by_series = BTreeMap::new();
     for line in contract.lines() {
         let mut words = line.split(' ');
         let name = words.next().expect("a name").to_owned();
@@ -22,16 +22,16 @@ fn metrics() -> BTreeMap<String, Vec<String>> {
         match kind {
             "histogram" => {
                 for end in ["_bucket", "_sum", "_count"] {
-                    known.insert(format!("{name}{end}"), Vec::clone(&labels));
+                    labels_by_series.insert(format!("{name}{end}"), Vec::clone(&labels));
                 }
             }
-            _ => drop(known.insert(name, labels)),
+            _ => drop(labels_by_series.insert(name, labels)),
         }
     }
-    known
+    labels_by_series
 }
 
-/// The words of an expression that are names of our metrics.
+/// Returns the broker metric names that occur in `expression`.
 fn names(expression: &str) -> impl Iterator<Item = &str> {
     let words = expression.split(|c: char| !(c.is_alphanumeric() || c == '_'));
     words.filter(|word| word.starts_with("danube_") || word.starts_with("process_"))
@@ -49,20 +49,23 @@ fn expressions_of_dashboard() -> Vec<String> {
 
 #[test]
 fn dashboard_and_alerts_use_only_metrics_that_exist() {
-    let known = metrics();
+    let exported = metrics();
     let mut used = 0;
     let alerts = text("deploy/prometheus/alerts.yml");
     let tests = text("deploy/prometheus/alerts.test.yml");
     let mut expressions = expressions_of_dashboard();
     assert!(expressions.len() > 50, "{}", expressions.len());
-    // Prose may name a metric too, and then must name one that exists.
+    // Check whole lines, because metric names in alert descriptions must exist too.
     expressions.extend(alerts.lines().chain(tests.lines()).map(str::to_owned));
     for expression in &expressions {
         for name in names(expression) {
             let prose = ["_bucket", "_sum", "_count"]
                 .iter()
-                .any(|end| known.contains_key(&format!("{name}{end}")));
-            assert!(known.contains_key(name) || prose, "`{name}` in `{expression}` is no metric");
+                .any(|end| exported.contains_key(&format!("{name}{end}")));
+            assert!(
+                exported.contains_key(name) || prose,
+                "`{name}` in `{expression}` is not a metric"
+            );
             used += 1;
         }
     }
@@ -70,18 +73,18 @@ fn dashboard_and_alerts_use_only_metrics_that_exist() {
 }
 
 #[test]
-fn panels_have_names_of_their_own_and_do_not_overlap() {
+fn panels_have_unique_ids_and_titles_and_do_not_overlap() {
     let dashboard: Value = serde_json::from_str(&text("deploy/grafana/danube.json")).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
-    let place = |panel: &Value, key: &str| panel["gridPos"][key].as_u64().expect("a number");
+    let grid = |panel: &Value, key: &str| panel["gridPos"][key].as_u64().expect("a number");
     for (index, panel) in panels.iter().enumerate() {
-        assert!(place(panel, "x") + place(panel, "w") <= 24, "{}", panel["title"]);
+        assert!(grid(panel, "x") + grid(panel, "w") <= 24, "{}", panel["title"]);
         for other in &panels[..index] {
             assert_ne!(panel["id"], other["id"]);
             assert_ne!(panel["title"], other["title"]);
             let apart = |at: &str, len: &str| {
-                place(panel, at) + place(panel, len) <= place(other, at)
-                    || place(other, at) + place(other, len) <= place(panel, at)
+                grid(panel, at) + grid(panel, len) <= grid(other, at)
+                    || grid(other, at) + grid(other, len) <= grid(panel, at)
             };
             assert!(apart("x", "w") || apart("y", "h"), "{} {}", panel["title"], other["title"]);
         }
@@ -89,7 +92,7 @@ fn panels_have_names_of_their_own_and_do_not_overlap() {
 }
 
 #[test]
-fn the_prometheus_example_names_a_version_that_knows_its_keys() {
+fn the_prometheus_example_states_the_minimum_version_for_its_keys() {
     let example = text("deploy/prometheus/prometheus.yml");
     let (_, version) = example.split_once("Prometheus 2.").expect("it names a version");
     let minor: u32 =

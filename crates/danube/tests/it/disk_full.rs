@@ -1,6 +1,6 @@
-//! A disk that is really full (case U14): a broker whose journal is on a file system of 16 MiB.
+//! Tests a broker whose journal is on a 16 MiB tmpfs that fills up.
 //!
-//! Who may mount one, mounts it; who may not, does so in a namespace of his own.
+//! If the user cannot mount file systems, the tmpfs is mounted in a new user and mount namespace.
 
 use crate::harness::{Addresses, Node};
 use crate::wire::{Control, Wire, message, offset_of, within};
@@ -16,37 +16,38 @@ const BIG: &str = "/default/full-big";
 const SMALL: &str = "/default/full-small";
 /// Size of a large message, in bytes.
 const MIB: usize = 1 << 20;
-/// More large messages than fit.
+/// Number of large messages to publish; more than the file system can hold.
 const TRIES: usize = 24;
 
-/// A file system of 16 MiB for the journal of a broker, with a file in it that can go.
+/// A 16 MiB tmpfs for a broker's journal, with a filler file that can be deleted to free space.
 pub struct Tight {
-    at: TempDir,
-    /// Keeps the namespace in which it is mounted; `None`: it is mounted for all to see.
+    mount_point: TempDir,
+    /// The process that keeps the mount namespace alive, or `None` if no namespace was needed.
     holder: Option<Child>,
 }
 
 impl Tight {
     pub fn make() -> Tight {
-        let at = tempfile::tempdir().expect("a temporary directory can be made");
+        let mount_point = tempfile::tempdir().expect("a temporary directory can be made");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"])
-            .arg(at.path())
+            .arg(mount_point.path())
             .stdin(Stdio::null())
             .stderr(Stdio::null())
             .status();
         let holder = match mounted {
             Ok(status) if status.success() => None,
-            _ => Some(Tight::hold(at.path())),
+            _ => Some(Tight::mount_in_namespace(mount_point.path())),
         };
-        let tight = Tight { at, holder };
-        std::fs::write(tight.seen().join("filler"), vec![1; 6 * MIB]).expect("there is room");
-        tight
+        let disk = Tight { mount_point, holder };
+        std::fs::write(disk.path_from_host().join("filler"), vec![1; 6 * MIB])
+            .expect("space is free");
+        disk
     }
 
-    /// A process in whose namespace it is mounted; says so before this returns.
-    fn hold(at: &Path) -> Child {
-        println!("this user may not mount; mounting in a namespace of its own");
+    /// Mounts the tmpfs in a new namespace and returns the process that keeps the namespace alive.
+    fn mount_in_namespace(at: &Path) -> Child {
+        println!("mount failed; mounting in a new user namespace instead");
         let script = "PATH=/usr/sbin:/usr/bin:/sbin:/bin; \
                       mount -t tmpfs -o size=16m tmpfs \"$0\" && echo mounted && exec sleep 1000";
         let mut holder = Command::new("unshare")
@@ -55,17 +56,17 @@ impl Tight {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .expect("unshare of util-linux is there");
-        let mut said = String::new();
+            .expect("unshare of util-linux is installed");
+        let mut line = String::new();
         let stdout = holder.stdout.take().expect("piped");
-        BufReader::new(stdout).read_line(&mut said).expect("a pipe can be read");
-        assert_eq!(said, "mounted\n", "neither this user nor a namespace of its own may mount");
+        BufReader::new(stdout).read_line(&mut line).expect("a pipe can be read");
+        assert_eq!(line, "mounted\n", "cannot mount a tmpfs, even in a user namespace");
         holder
     }
 
-    /// The file system as this process sees it.
-    fn seen(&self) -> PathBuf {
-        let at = self.at.path();
+    /// Returns the path at which the test process can access the file system.
+    fn path_from_host(&self) -> PathBuf {
+        let at = self.mount_point.path();
         match &self.holder {
             Some(holder) => {
                 let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
@@ -76,8 +77,8 @@ impl Tight {
     }
 
     pub fn start(&self, flags: &[&str]) -> Node {
-        let wal_dir = self.at.path().join("wal");
-        let flags = [&["--wal-dir", wal_dir.to_str().expect("a plain path")], flags].concat();
+        let wal_dir = self.mount_point.path().join("wal");
+        let flags = [&["--wal-dir", wal_dir.to_str().expect("a UTF-8 path")], flags].concat();
         match &self.holder {
             Some(holder) => {
                 let pid = holder.id().to_string();
@@ -88,11 +89,12 @@ impl Tight {
         }
     }
 
-    /// Fills what is left to the last byte.
+    /// Fills the remaining space to the last byte.
     pub fn fill(&self) {
         let mut size = MIB;
         for part in 0.. {
-            match std::fs::write(self.seen().join(format!("rest-{part}")), vec![1; size]) {
+            match std::fs::write(self.path_from_host().join(format!("rest-{part}")), vec![1; size])
+            {
                 Ok(()) => {}
                 Err(_) if size > 1 => size /= 2,
                 Err(_) => return,
@@ -100,9 +102,9 @@ impl Tight {
         }
     }
 
-    /// Makes room again.
+    /// Frees space by deleting the filler files.
     fn free(&self) {
-        for entry in std::fs::read_dir(self.seen()).expect("listed") {
+        for entry in std::fs::read_dir(self.path_from_host()).expect("listed") {
             let path = entry.expect("an entry").path();
             if path.is_file() {
                 std::fs::remove_file(path).expect("removed");
@@ -115,22 +117,22 @@ impl Drop for Tight {
     fn drop(&mut self) {
         match &mut self.holder {
             Some(holder) => {
-                // The namespace goes with its last process. Both fail only when it is gone already.
+                // The namespace ends with its last process. Errors mean that it has already exited.
                 let _ = holder.kill();
                 let _ = holder.wait();
             }
             None => {
-                // Lazily: a broker that is still going must not keep the mount.
-                let _ = Command::new("umount").arg("-l").arg(self.at.path()).status();
+                // Unmount lazily, because a broker may still have files open.
+                let _ = Command::new("umount").arg("-l").arg(self.mount_point.path()).status();
             }
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
-    let tight = Tight::make();
-    let mut node = block_in_place(|| tight.start(&[]));
+async fn a_full_disk_rejects_publishes_and_recovers_when_space_is_freed() {
+    let disk = Tight::make();
+    let mut node = block_in_place(|| disk.start(&[]));
     let at = node.addresses().clone();
     let mut control = Control::connect(&at.admin).await;
     let mut wire = Wire::connect(&at.broker).await;
@@ -142,9 +144,9 @@ async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
     }
     let mut big = Publisher::create(&mut wire, BIG).await;
     let mut small = Publisher::create(&mut wire, SMALL).await;
-    small.send(&mut wire, 100).await.expect("there is room");
+    small.send(&mut wire, 100).await.expect("space is free");
 
-    // Until errors come, and a good while longer.
+    // Keep publishing well past the first error.
     let mut refused = 0;
     for _ in 0..TRIES {
         if let Err(status) = big.send(&mut wire, MIB).await {
@@ -154,15 +156,15 @@ async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
     }
     assert!(refused > 2 && big.acknowledged.len() > 2, "{refused} of {TRIES} are refused");
 
-    // What does not need much room, or none, works.
+    // Small publishes, reads and acks still work.
     let early = small.acknowledged.len();
-    small.send(&mut wire, 100).await.expect("a small message still has room");
+    small.send(&mut wire, 100).await.expect("a small message still fits");
     let seen = read(&mut wire, BIG, "now", big.acknowledged.len()).await;
-    assert_eq!(numbers(&seen), big.acknowledged, "no half message, none lost");
+    assert_eq!(numbers(&seen), big.acknowledged, "no partial or lost messages");
     assert_eq!(read(&mut wire, SMALL, "now", early + 1).await.len(), early + 1);
 
-    // Not one byte left: still no hang, and still no lie.
-    block_in_place(|| tight.fill());
+    // With no space left, a publish still must not hang or be acknowledged without being stored.
+    block_in_place(|| disk.fill());
     for _ in 0..3 {
         if let Err(status) = big.send(&mut wire, MIB).await {
             assert_is_retryable(&status);
@@ -170,7 +172,7 @@ async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
     }
 
     // Publishing resumes by itself.
-    block_in_place(|| tight.free());
+    block_in_place(|| disk.free());
     let before = big.acknowledged.len();
     within("publishing to resume", async {
         while big.send(&mut wire, MIB / 4).await.is_err() {
@@ -178,11 +180,11 @@ async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
         }
     })
     .await;
-    small.send(&mut wire, 100).await.expect("there is room again");
+    small.send(&mut wire, 100).await.expect("space is free again");
     let seen_after = read(&mut wire, BIG, "now", big.acknowledged.len() - before).await;
     let offsets: Vec<u64> = seen.iter().chain(&seen_after).map(|(offset, _)| *offset).collect();
     let expected: Vec<u64> = (0..big.acknowledged.len() as u64).collect();
-    assert_eq!(offsets, expected, "no offset is left out or used twice");
+    assert_eq!(offsets, expected, "no offset is skipped or used twice");
 
     block_in_place(|| {
         node.kill();
@@ -193,7 +195,7 @@ async fn a_full_disk_refuses_cleanly_and_goes_on_once_there_is_room() {
     drop(node);
 }
 
-/// After a restart everything acknowledged is there, once, and nothing else.
+/// Asserts that each topic holds exactly the acknowledged messages, once each.
 async fn check_all(at: &Addresses, big: &Publisher, small: &Publisher) {
     let mut wire = Wire::connect(&at.broker).await;
     for publisher in [big, small] {
@@ -237,15 +239,15 @@ impl Publisher {
     }
 }
 
-/// Receives and acknowledges `count` messages; offset and number of each.
+/// Receives and acknowledges `count` messages, and returns the offset and number of each.
 async fn read(wire: &mut Wire, topic: &str, subscription: &str, count: usize) -> Vec<(u64, u64)> {
     let id = wire.subscribe(topic, subscription, "c").await.expect("subscribed");
     let mut stream = wire.receive(id).await.expect("opened");
     let mut seen = Vec::new();
     while seen.len() < count {
         let next = within("a message", stream.message()).await;
-        let message = next.expect("the stream goes on").expect("it has not ended");
-        wire.ack(&message, subscription).await.expect("an ack needs little room");
+        let message = next.expect("no stream error").expect("the stream is open");
+        wire.ack(&message, subscription).await.expect("acks work on a full disk");
         let number = message.payload.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         seen.push((offset_of(&message), number.expect("a number")));
     }

@@ -1,11 +1,11 @@
-//! Other users cannot read a broker's messages and secrets, and can still read what is meant for them.
+//! Tests file permissions: messages and secrets are private, and shared files stay readable.
 
 use crate::harness::{Node, danube_ok};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// Runs the broker with the usual umask, whatever that of the test is.
+/// Wrapper command that runs the broker with umask 022, regardless of the test's own umask.
 const UMASK_022: [&str; 4] = ["sh", "-c", "umask 022 && exec \"$@\"", "sh"];
 
 fn mode(path: &Path) -> String {
@@ -24,10 +24,10 @@ fn new_and_existing_directories_become_private_and_shared_storage_does_not() {
     assert_eq!(mode(&wal.join("started")), "600");
     assert_eq!(mode(&home.path().join("volume")), "755");
 
-    // As earlier releases left them.
+    // Simulate a data directory with wider permissions, which a restart must tighten.
     assert!(node.terminate().success());
     for (path, mode) in paths.into_iter().zip([0o755, 0o755, 0o755, 0o644]) {
-        fs::set_permissions(path, Permissions::from_mode(mode)).expect("our own");
+        fs::set_permissions(path, Permissions::from_mode(mode)).expect("the test owns the file");
     }
     node.restart();
     assert_eq!(paths.map(|path| mode(path)), ["700", "700", "700", "600"]);
@@ -57,6 +57,6 @@ fn the_mcp_audit_log_is_created_private() {
     let log = home.path().join("audit.jsonl");
     let mut mcp = std::process::Command::new(UMASK_022[0]);
     mcp.args(&UMASK_022[1..]).args([crate::harness::DANUBE, "mcp", "--audit-log"]).arg(&log);
-    mcp.args(["--endpoint", &node.addresses().admin]).output().expect("it ends with its input");
+    mcp.args(["--endpoint", &node.addresses().admin]).output().expect("it exits when stdin closes");
     assert_eq!(mode(&log), "600");
 }

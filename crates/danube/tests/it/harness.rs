@@ -1,10 +1,10 @@
-//! A broker as a child process, and one-shot runs of the other commands.
+//! Runs a broker as a child process, and runs other `danube` commands to completion.
 //!
-//! [`Node`] starts `danube start` on free ports of a loopback address of its own, learns the
-//! ports from the ready line, and can be stopped, killed and started again on the same ports and
-//! the same data directory. Law: a node that goes out of scope leaves no process behind.
+//! [`Node`] runs `danube start` on free ports of a unique loopback address and reads the ports from
+//! the ready line. It can be stopped, killed and restarted with the same ports and data directory.
+//! Dropping a node kills its process.
 
-// Which of these are used depends on the tests compiled in.
+// Several test binaries include this file, and each uses only part of it.
 #![allow(dead_code)]
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,19 +20,19 @@ use tempfile::TempDir;
 /// The binary under test.
 pub const DANUBE: &str = env!("CARGO_BIN_EXE_danube");
 
-/// The addresses of the ready line, as URLs.
+/// The URLs that a broker prints in its ready line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Addresses {
     /// Where clients connect, such as `http://127.1.2.3:34567`.
     pub broker: String,
-    /// Where `danube ctl` connects: the same, unless the broker was given `--admin-addr`.
+    /// Where `danube ctl` connects. Equals `broker` unless `--admin-addr` is set.
     pub admin: String,
-    /// Where `/healthz`, `/readyz` and `/metrics` are.
+    /// Base URL of `/healthz`, `/readyz` and `/metrics`.
     pub http: String,
 }
 
 impl Addresses {
-    /// Reads the ready line.
+    /// Parses the `danube ready` line that a broker prints on stdout.
     fn parse(line: &str) -> Option<Addresses> {
         let fields = line.strip_prefix("danube ready ")?;
         let field = |key: &str| {
@@ -50,12 +50,12 @@ impl Addresses {
 pub struct Node {
     data_dir: PathBuf,
     flags: Vec<String>,
-    /// A program that starts the broker, and its arguments; empty: nothing in between.
-    under: Vec<String>,
+    /// Command and arguments that the broker is run through, such as `env` or `sh`; may be empty.
+    wrapper: Vec<String>,
     addresses: Addresses,
     running: Option<Running>,
     stderr: Arc<Mutex<String>>,
-    // Last, so that the process is gone before its directory is.
+    // Declared last, so that the process is killed before its directory is deleted.
     _home: Option<TempDir>,
 }
 
@@ -70,49 +70,53 @@ impl Node {
         Node::start_with(&[])
     }
 
-    /// As [`start`](Node::start), with more flags for `danube start`.
+    /// Starts a broker with a fresh data directory and extra flags for `danube start`.
     pub fn start_with(flags: &[&str]) -> Node {
         Node::start_under(&[], flags)
     }
 
-    /// As [`start_with`](Node::start_with), through a program that runs the broker in its place.
-    pub fn start_under(under: &[&str], flags: &[&str]) -> Node {
+    /// Starts a broker with a fresh data directory through `wrapper`, which must `exec` the broker.
+    pub fn start_under(wrapper: &[&str], flags: &[&str]) -> Node {
         let home = tempfile::tempdir().expect("a temporary directory can be made");
         let data_dir = home.path().join("data");
-        Node::start_at(data_dir, Some(home), under, flags)
+        Node::start_at(data_dir, Some(home), wrapper, flags)
     }
 
-    /// As [`start_under`](Node::start_under), with a data directory that the caller owns.
-    pub fn start_in(data_dir: &Path, under: &[&str], flags: &[&str]) -> Node {
-        Node::start_at(data_dir.to_path_buf(), None, under, flags)
+    /// Starts a broker through the command `wrapper`, with a data directory that the caller owns.
+    pub fn start_in(data_dir: &Path, wrapper: &[&str], flags: &[&str]) -> Node {
+        Node::start_at(data_dir.to_path_buf(), None, wrapper, flags)
     }
 
-    fn start_at(data_dir: PathBuf, home: Option<TempDir>, under: &[&str], flags: &[&str]) -> Node {
+    fn start_at(
+        data_dir: PathBuf,
+        home: Option<TempDir>,
+        wrapper: &[&str],
+        flags: &[&str],
+    ) -> Node {
         let flags: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let host = own_loopback_address();
+        let host = unique_loopback_address();
         let listen = [format!("{host}:0"), format!("{host}:0")];
         let stderr = Arc::default();
-        let under: Vec<String> = under.iter().map(|word| (*word).to_owned()).collect();
-        let (running, addresses) = spawn(&under, &data_dir, &listen, &flags, &stderr);
-        Node { data_dir, flags, under, addresses, running: Some(running), stderr, _home: home }
+        let wrapper: Vec<String> = wrapper.iter().map(|word| (*word).to_owned()).collect();
+        let (running, addresses) = spawn(&wrapper, &data_dir, &listen, &flags, &stderr);
+        Node { data_dir, flags, wrapper, addresses, running: Some(running), stderr, _home: home }
     }
 
-    /// The addresses it serves on; the same ones after a restart.
+    /// Returns the broker's addresses, which stay the same across restarts.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
-    /// Its data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// Its process id.
+    /// Returns the process id. Panics if the broker is stopped.
     pub fn pid(&self) -> u32 {
         self.running.as_ref().expect("the node is running").child.id()
     }
 
-    /// What it wrote to stderr so far, over all its lives.
+    /// Returns everything that the broker has written to stderr, across restarts.
     pub fn stderr(&self) -> String {
         self.stderr.lock().expect("a reader never panics").clone()
     }
@@ -120,51 +124,52 @@ impl Node {
     /// Sends a signal and does not wait.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
-        kill_process(pid.expect("a process id is positive"), signal).expect("our own child");
+        kill_process(pid.expect("a process id is positive"), signal)
+            .expect("a child process of this test");
     }
 
-    /// SIGTERM, then waits for the end.
+    /// Sends SIGTERM and waits for the broker to exit.
     pub fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait()
     }
 
-    /// SIGKILL, then waits for the end.
+    /// Sends SIGKILL and waits for the broker to exit.
     pub fn kill(&mut self) -> ExitStatus {
         self.signal(Signal::KILL);
         self.wait()
     }
 
-    /// Waits until it ends by itself or by a signal already sent.
+    /// Waits for the broker to exit, without sending a signal.
     pub fn wait(&mut self) -> ExitStatus {
         let mut running = self.running.take().expect("the node is running");
-        let status = running.child.wait().expect("our own child");
+        let status = running.child.wait().expect("a child process of this test");
         for reader in running.readers {
             reader.join().expect("a reader never panics");
         }
         status
     }
 
-    /// Takes all that it has on its disk away, to a directory that is not there yet, and has it begin with other flags;
-    /// it must be stopped.
+    /// Simulates the loss of the machine: moves the data directory to the new path `to` and
+    /// replaces the flags for the next start. The broker must be stopped.
     pub fn lose_machine(&mut self, to: &Path, flags: &[&str]) {
-        assert!(self.running.is_none(), "a machine that runs is not lost");
-        std::fs::rename(&self.data_dir, to).expect("it is there");
+        assert!(self.running.is_none(), "stop the node before removing its data");
+        std::fs::rename(&self.data_dir, to).expect("the data directory can be moved");
         self.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
     }
 
-    /// Has its next starts take these as well.
+    /// Adds flags for subsequent restarts.
     pub fn add_flags(&mut self, flags: &[&str]) {
         self.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
     }
 
-    /// Starts it again with the same data directory, ports and flags; it must be stopped.
+    /// Starts a stopped broker again with the same data directory, ports and flags.
     pub fn restart(&mut self) {
         assert!(self.running.is_none(), "stop the node before starting it again");
         let Addresses { broker, http, .. } = &self.addresses;
         let listen = [broker, http].map(|url| address(url).to_owned());
         let (running, addresses) =
-            spawn(&self.under, &self.data_dir, &listen, &self.flags, &self.stderr);
+            spawn(&self.wrapper, &self.data_dir, &listen, &self.flags, &self.stderr);
         assert_eq!(addresses, self.addresses, "a restart keeps the ports");
         self.running = Some(running);
     }
@@ -174,9 +179,9 @@ impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut running) = self.running.take() {
             if let (Ok(Some(status)), true) = (running.child.try_wait(), std::thread::panicking()) {
-                eprintln!("the broker has ended, and not by this test: {status}");
+                eprintln!("the broker exited unexpectedly: {status}");
             }
-            // Both fail only when it ended by itself, which is what is wanted here.
+            // Errors mean that the process has already exited.
             let _ = running.child.kill();
             let _ = running.child.wait();
         }
@@ -186,9 +191,9 @@ impl Drop for Node {
     }
 }
 
-/// Each node has a loopback address of its own, so that nobody takes its ports while it is down
-/// between a kill and a restart. All of 127.0.0.0/8 is loopback on Linux; elsewhere it is not.
-fn own_loopback_address() -> String {
+/// Returns a loopback address for one node, so that no other test takes its ports between a kill
+/// and a restart. Only Linux treats all of 127.0.0.0/8 as loopback; other systems use 127.0.0.1.
+fn unique_loopback_address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     if !cfg!(target_os = "linux") {
         return "127.0.0.1".into();
@@ -200,13 +205,13 @@ fn own_loopback_address() -> String {
 
 /// Starts the process and returns once it printed its ready line.
 fn spawn(
-    under: &[String],
+    wrapper: &[String],
     data_dir: &Path,
     listen: &[String; 2],
     flags: &[String],
     log: &Arc<Mutex<String>>,
 ) -> (Running, Addresses) {
-    let mut child = command_under(under)
+    let mut child = command_under(wrapper)
         .arg("start")
         .args(["--broker-addr", &listen[0], "--http-addr", &listen[1]])
         .arg("--data-dir")
@@ -233,10 +238,10 @@ fn spawn(
     stdout.read_line(&mut line).expect("a pipe can be read");
     let Some(addresses) = Addresses::parse(line.trim_end()) else {
         let _ = child.kill();
-        let status = child.wait().expect("our own child");
+        let status = child.wait().expect("a child process of this test");
         log_reader.join().expect("a reader never panics");
         let log = log.lock().expect("a reader never panics");
-        panic!("no ready line but {line:?}; {status}; stderr:\n{log}");
+        panic!("expected the ready line, got {line:?}; {status}; stderr:\n{log}");
     };
     // Nothing more is expected on stdout; reading on keeps the pipe from filling up.
     let rest_reader = std::thread::spawn(move || {
@@ -246,13 +251,13 @@ fn spawn(
     (Running { child, readers: vec![log_reader, rest_reader] }, addresses)
 }
 
-/// The binary with an environment free of `DANUBE_*` and of logging settings.
+/// Returns a command for the `danube` binary without inherited `DANUBE_*` and `RUST_LOG` variables.
 pub fn command() -> Command {
     command_under(&[])
 }
 
-fn command_under(under: &[String]) -> Command {
-    let mut command = match under.split_first() {
+fn command_under(wrapper: &[String]) -> Command {
+    let mut command = match wrapper.split_first() {
         Some((program, arguments)) => {
             let mut command = Command::new(program);
             command.args(arguments).arg(DANUBE);
@@ -265,17 +270,17 @@ fn command_under(under: &[String]) -> Command {
             command.env_remove(name);
         }
     }
-    // Tests run in parallel, and beside a developer's own broker: none takes the fixed port 50051.
+    // Do not bind the fixed port 50051: tests run in parallel, possibly next to a local broker.
     command.env("DANUBE_EXTRA_ADMIN_ADDR", "off");
     command
 }
 
-/// A URL without its scheme.
+/// Returns the `host:port` part of a URL that has no path.
 pub fn address(url: &str) -> &str {
     url.rsplit('/').next().expect("there is a last part")
 }
 
-/// What an HTTP GET of `url` answers, head and body. The scheme is `http` and the server closes.
+/// Sends an HTTP GET to an `http://` URL and returns the raw response, including headers.
 #[track_caller]
 pub fn get(url: &str) -> String {
     let rest = url.strip_prefix("http://").expect("a URL");
@@ -283,19 +288,17 @@ pub fn get(url: &str) -> String {
     let mut stream = TcpStream::connect(host).expect("the broker listens");
     let request = format!("GET /{path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("text");
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("text");
+    response
 }
 
-/// How a run ended.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Run {
-    /// Exit code; -1 after a signal.
+    /// Exit code, or -1 if the process was killed by a signal.
     pub code: i32,
-    /// All of stdout.
     pub stdout: String,
-    /// All of stderr.
     pub stderr: String,
 }
 
@@ -309,12 +312,12 @@ impl From<Output> for Run {
     }
 }
 
-/// Runs `danube` with these arguments to its end.
+/// Runs `danube` to completion.
 pub fn danube(arguments: &[&str]) -> Run {
     danube_with(arguments, &[])
 }
 
-/// Runs `danube` with these arguments and environment variables to its end.
+/// Runs `danube` to completion with extra environment variables.
 pub fn danube_with(arguments: &[&str], environment: &[(&str, &str)]) -> Run {
     command()
         .args(arguments)

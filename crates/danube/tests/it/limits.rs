@@ -1,4 +1,4 @@
-//! Limits of namespaces and topics, durability and retention: set, explained, and enforced at once.
+//! Tests that namespace and topic settings take effect immediately and appear in `topics explain`.
 
 use crate::harness::{Node, danube, danube_ok};
 use crate::wire::{Wire, message};
@@ -12,7 +12,7 @@ fn ctl(node: &Node, arguments: &[&str]) -> String {
     danube_ok(&[&["ctl", "--endpoint", node.addresses().admin.as_str()], arguments].concat())
 }
 
-/// Value and origin of a setting, as `explain` has them.
+/// Returns the value and the origin of a setting, as reported by `topics explain`.
 fn explained(node: &Node, topic: &str, name: &str) -> (String, String) {
     let text = ctl(node, &["topics", "explain", topic, "--output", "json"]);
     let found: Value = serde_json::from_str(&text).expect("JSON");
@@ -22,18 +22,18 @@ fn explained(node: &Node, topic: &str, name: &str) -> (String, String) {
     (text("value"), text("origin"))
 }
 
-fn told(value: &str, origin: &str) -> (String, String) {
+fn value_and_origin(value: &str, origin: &str) -> (String, String) {
     (value.to_owned(), origin.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_holds_at_once_at_the_level_that_speaks_last() {
+async fn the_most_specific_limit_applies_immediately() {
     let mut node = block_in_place(Node::start);
     let topic = "/default/jobs";
     block_in_place(|| ctl(&node, &["topics", "create", topic, "--intent", "event_stream"]));
     let name = "max_producers_per_topic";
     block_in_place(|| {
-        assert_eq!(explained(&node, topic, name), told("no limit", "broker default"));
+        assert_eq!(explained(&node, topic, name), value_and_origin("no limit", "broker default"));
     });
     let mut wire = Wire::connect(&node.addresses().broker).await;
     wire.create_producer(topic, "p1").await.expect("no limit yet");
@@ -42,23 +42,23 @@ async fn a_limit_holds_at_once_at_the_level_that_speaks_last() {
             &node,
             &["namespaces", "set-policies", "default", "--limit", "max_producers_per_topic=1"],
         );
-        assert_eq!(explained(&node, topic, name), told("1", "namespace policy"));
+        assert_eq!(explained(&node, topic, name), value_and_origin("1", "namespace policy"));
     });
-    let refused = wire.create_producer(topic, "p2").await.expect_err("one is enough");
+    let refused = wire.create_producer(topic, "p2").await.expect_err("the limit is one");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     block_in_place(|| {
         ctl(&node, &["topics", "configure", topic, "--limit", "max_producers_per_topic=2"]);
-        assert_eq!(explained(&node, topic, name), told("2", "override"));
+        assert_eq!(explained(&node, topic, name), value_and_origin("2", "override"));
     });
     wire.create_producer(topic, "p2").await.expect("two are allowed here");
-    wire.create_producer(topic, "p3").await.expect_err("and no third");
+    wire.create_producer(topic, "p3").await.expect_err("the limit is two");
     block_in_place(|| {
         node.kill();
         node.restart();
-        assert_eq!(explained(&node, topic, name), told("2", "override"));
+        assert_eq!(explained(&node, topic, name), value_and_origin("2", "override"));
         ctl(&node, &["topics", "configure", topic, "--unset", name]);
         ctl(&node, &["namespaces", "set-policies", "default", "--unset", name]);
-        assert_eq!(explained(&node, topic, name), told("no limit", "broker default"));
+        assert_eq!(explained(&node, topic, name), value_and_origin("no limit", "broker default"));
     });
 }
 
@@ -106,7 +106,7 @@ async fn consumers_subscriptions_sizes_and_rates_are_limited() {
     let send = |len: usize| message(topic, producer, "p", vec![b'x'; len]);
     let large = wire.send(send(200)).await.expect_err("too large");
     assert_eq!(large.code(), Code::InvalidArgument, "{large}");
-    wire.send(send(1)).await.expect("the first of this second");
+    wire.send(send(1)).await.expect("within the rate");
     let mut refused = None;
     for _ in 0..20 {
         if let Err(status) = wire.send(send(1)).await {
@@ -114,7 +114,7 @@ async fn consumers_subscriptions_sizes_and_rates_are_limited() {
             break;
         }
     }
-    let refused = refused.expect("more than two a second, also on a slow machine");
+    let refused = refused.expect("even a slow machine exceeds two publishes per second");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     assert!(refused.message().contains("max_publish_rate of 2 messages per second; retry after"));
     block_in_place(|| ctl(&node, &["topics", "configure", topic, "--unset", "max_publish_rate"]));
@@ -124,7 +124,7 @@ async fn consumers_subscriptions_sizes_and_rates_are_limited() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_hands_out_no_more_than_its_rate_and_all_in_the_end() {
+async fn a_subscription_delivers_all_messages_within_its_dispatch_rate() {
     let node = block_in_place(Node::start);
     let topic = "/default/jobs";
     block_in_place(|| {
@@ -137,29 +137,32 @@ async fn a_subscription_hands_out_no_more_than_its_rate_and_all_in_the_end() {
     let producer = wire.create_producer(topic, "p").await.expect("attached");
     let began = std::time::Instant::now();
     for n in 0..50_u32 {
-        wire.send(message(topic, producer, "p", n.to_string().into_bytes())).await.expect("taken");
+        wire.send(message(topic, producer, "p", n.to_string().into_bytes())).await.expect("stored");
     }
     for _ in 0..50 {
         crate::wire::within("a message", stream.message()).await.expect("open").expect("one");
     }
-    // A second's worth goes at once; the other 30 take a second and a half. Slowness cannot fail this.
+    // The first 20 are a burst and the other 30 take 1.5 s. A slow machine only takes longer.
     assert!(began.elapsed().as_millis() >= 1_400, "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn durability_can_be_set_for_one_topic_while_producers_are_there() {
+async fn the_sync_mode_of_a_topic_changes_while_producers_are_connected() {
     let node = block_in_place(Node::start);
     let topic = "/default/jobs";
     block_in_place(|| {
         ctl(&node, &["topics", "create", topic, "--intent", "task_queue"]);
-        assert_eq!(explained(&node, topic, "wal_sync_mode"), told("fsync_batch", "intent"));
+        assert_eq!(
+            explained(&node, topic, "wal_sync_mode"),
+            value_and_origin("fsync_batch", "intent")
+        );
     });
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let producer = wire.create_producer(topic, "p").await.expect("attached");
-    wire.send(message(topic, producer, "p", b"a".to_vec())).await.expect("taken");
+    wire.send(message(topic, producer, "p", b"a".to_vec())).await.expect("stored");
     block_in_place(|| {
         ctl(&node, &["topics", "configure", topic, "--wal-sync-mode", "async"]);
-        assert_eq!(explained(&node, topic, "wal_sync_mode"), told("async", "override"));
+        assert_eq!(explained(&node, topic, "wal_sync_mode"), value_and_origin("async", "override"));
         let text = ctl(&node, &["topics", "explain", topic]);
         assert!(
             text.contains("Publish: an acknowledged publish survives nothing for certain"),
@@ -185,7 +188,7 @@ async fn durability_can_be_set_for_one_topic_while_producers_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscription_made_ahead_keeps_what_is_published_before_its_first_consumer() {
+async fn a_subscription_retains_messages_published_before_its_first_consumer() {
     let mut node = block_in_place(Node::start);
     let topic = "/default/jobs";
     block_in_place(|| {
@@ -203,11 +206,11 @@ async fn a_subscription_made_ahead_keeps_what_is_published_before_its_first_cons
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_explain_says_of_the_size_is_what_refuses() {
+async fn explain_reports_the_enforced_max_message_size() {
     let node = block_in_place(Node::start);
     let topic = "/default/t";
     let mut wire = Wire::connect(&node.addresses().broker).await;
-    let producer = wire.create_producer(topic, "p").await.expect("made");
+    let producer = wire.create_producer(topic, "p").await.expect("created");
     let (size, _) = block_in_place(|| explained(&node, topic, "max_message_size"));
     let bytes = vec![0; size.parse().expect("a number")];
     let refused = wire.send(message(topic, producer, "p", bytes)).await.expect_err("too large");

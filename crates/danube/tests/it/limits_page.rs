@@ -67,7 +67,9 @@ fn crates() -> PathBuf {
 /// Returns each constant that a row names, by its file and its name, with the value of that row.
 fn documented() -> Vec<(PathBuf, String, u64)> {
     let mut found = Vec::new();
-    for row in include_str!("../../../../docs/limits.md").lines().filter(|it| it.starts_with('|')) {
+    for row in
+        include_str!("../../../../docs/limits.md").lines().filter(|line| line.starts_with('|'))
+    {
         let Some((_, constants)) = row.split_once("<!-- ") else { continue };
         let value = row.split(" | ").nth(1).expect("a second column");
         let (number, unit) = value.split_once(' ').unwrap_or((value, ""));
@@ -111,7 +113,7 @@ fn product_sources(directory: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// A limit that an error message states, as `{NAME_MAX}`, is one that users can run into.
+/// Treats each `{NAME_MAX}` in a format string as a user-visible limit that must be documented.
 #[test]
 fn every_limit_that_a_message_states_is_documented() {
     let documented: BTreeSet<_> =

@@ -1,12 +1,12 @@
-//! Producers and consumers that keep a broker busy and remember what they were promised.
+//! A load generator that records which publishes and acks the broker confirmed.
 //!
-//! A [`Load`] has topics of two intents, several producers on each, and a consumer that
-//! acknowledges. It runs until the broker goes, any number of times over the broker's lives; then
-//! [`Load::check`] compares what the log holds with what was promised.
+//! A [`Load`] has topics of three intents, each with several producers and one acknowledging
+//! consumer. It runs until the broker stops and can run again after each restart. [`Load::check`]
+//! then compares the log with the recorded confirmations.
 //!
-//! Law: every message is tried once only. So one that was acknowledged is in the log once, one
-//! whose answer never came is there at most once, and nothing else is there. The same holds for
-//! the consumer's acks: answered, it holds; asked and never answered, it may.
+//! Publishes are never retried. An acknowledged message must therefore be in the log exactly once,
+//! one without a response at most once, and no other message at all. Likewise, a confirmed ack must
+//! have taken effect, and an ack without a response may have.
 
 use crate::harness::Addresses;
 use crate::wire::{Control, Wire, message, offset_of, within};
@@ -16,51 +16,51 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::Streaming;
 
-/// Topics and what they are for: one that the kernel's cache protects, two that a sync protects.
+/// Topic names and intents. The first is written to the page cache; the other two are fsynced.
 pub const TOPICS: [(&str, &str); 3] = [
     ("/default/load-events", "event_stream"),
     ("/default/load-tasks", "task_queue"),
     ("/default/load-ledger", "audit_log"),
 ];
-/// Producers of each topic.
+/// Number of producers per topic.
 const PRODUCERS: usize = 3;
 /// The subscription that is read under load.
 pub const WORKERS: &str = "workers";
-/// The subscription that is made first and read last: it holds the whole log.
+/// The subscription that is read only by the final check, so that it retains the whole log.
 pub const AUDIT: &str = "audit";
 
-/// What one producer was promised.
+/// The publishes that one producer attempted, and those that the broker acknowledged.
 #[derive(Debug, Clone, Default)]
-pub struct Lane {
-    /// Sequence numbers tried: all below this.
-    pub tried: u64,
-    /// Those that were acknowledged.
+pub struct ProducerHistory {
+    /// Number of attempted publishes, which is also the next sequence number.
+    pub attempted: u64,
+    /// Sequence numbers of the acknowledged publishes.
     pub acknowledged: BTreeSet<u64>,
 }
 
-/// Who a producer is: its topic and its name.
-type Who = (&'static str, String);
+/// A producer's topic and name.
+type ProducerKey = (&'static str, String);
 
-/// A load on one broker, and the memory of it.
+/// A workload for one broker, with the history of its publishes and acks.
 #[derive(Debug, Default)]
 pub struct Load {
-    lanes: BTreeMap<Who, Lane>,
-    acks: BTreeMap<&'static str, Acks>,
-    /// How many messages were acknowledged, as it happens.
-    served: watch::Sender<u64>,
+    histories: BTreeMap<ProducerKey, ProducerHistory>,
+    acks: BTreeMap<&'static str, AckHistory>,
+    /// Running count of acknowledged publishes.
+    acknowledged_count: watch::Sender<u64>,
 }
 
-/// What the consumer of one topic was promised.
+/// The acks that the consumer of one topic sent.
 #[derive(Debug, Default)]
-pub struct Acks {
-    /// Offsets whose ack was answered.
-    pub answered: BTreeSet<u64>,
-    /// Offsets whose ack was asked for when the broker went.
-    pub asked: BTreeSet<u64>,
+pub struct AckHistory {
+    /// Offsets whose ack the broker confirmed.
+    pub confirmed: BTreeSet<u64>,
+    /// Offsets whose ack was in flight when the broker stopped.
+    pub unconfirmed: BTreeSet<u64>,
 }
 
 impl Load {
-    /// Makes the topics and their subscriptions.
+    /// Creates the topics and their subscriptions.
     pub async fn set_up(at: &Addresses) -> Load {
         let mut control = Control::connect(&at.admin).await;
         let mut wire = Wire::connect(&at.broker).await;
@@ -70,87 +70,100 @@ impl Load {
             for subscription in [AUDIT, WORKERS] {
                 wire.subscribe(topic, subscription, "c").await.expect("subscribed");
             }
-            load.acks.insert(topic, Acks::default());
+            load.acks.insert(topic, AckHistory::default());
             for producer in 0..PRODUCERS {
-                load.lanes.insert((topic, format!("p{producer}")), Lane::default());
+                load.histories.insert((topic, format!("p{producer}")), ProducerHistory::default());
             }
         }
         load
     }
 
-    /// Publishes and consumes until the broker goes, which `end` brings about.
+    /// Publishes and consumes until the future `end` has stopped the broker.
     pub async fn run(&mut self, at: &Addresses, end: impl Future<Output = ()>) {
         let mut producers = JoinSet::new();
         let mut consumers = JoinSet::new();
         for (topic, _) in TOPICS {
             let wire = Wire::connect(&at.broker).await;
-            for (who, lane) in self.lanes.iter().filter(|((of, _), _)| *of == topic) {
-                let served = self.served.clone();
-                producers.spawn(publish(wire.clone(), who.clone(), lane.clone(), served));
+            for (key, history) in
+                self.histories.iter().filter(|((producer_topic, _), _)| *producer_topic == topic)
+            {
+                let acknowledged_count = self.acknowledged_count.clone();
+                producers.spawn(publish(
+                    wire.clone(),
+                    key.clone(),
+                    history.clone(),
+                    acknowledged_count,
+                ));
             }
             let acks = self.acks.remove(topic).expect("made in set_up");
             consumers.spawn(consume(wire, topic, acks));
         }
         end.await;
-        while let Some(done) = within("the producers to notice", producers.join_next()).await {
-            let (who, lane) = done.expect("no producer panics");
-            self.lanes.insert(who, lane);
+        while let Some(done) = within("the producers to stop", producers.join_next()).await {
+            let (key, history) = done.expect("no producer panics");
+            self.histories.insert(key, history);
         }
-        while let Some(done) = within("the consumers to notice", consumers.join_next()).await {
+        while let Some(done) = within("the consumers to stop", consumers.join_next()).await {
             let (topic, acks) =
                 done.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
             self.acks.insert(topic, acks);
         }
     }
 
-    /// Resolves when `count` more messages than now are acknowledged.
-    pub fn in_the_middle(&self, count: u64) -> impl Future<Output = ()> + use<> {
-        let mut served = self.served.subscribe();
-        let goal = *served.borrow() + count;
+    /// Returns a future that resolves once `count` more publishes have been acknowledged.
+    pub fn after_acknowledged(&self, count: u64) -> impl Future<Output = ()> + use<> {
+        let mut acknowledged_count = self.acknowledged_count.subscribe();
+        let goal = *acknowledged_count.borrow() + count;
         async move {
-            let reached = served.wait_for(|served| *served >= goal);
-            within("messages to be acknowledged", reached).await.expect("the load is there");
+            let reached =
+                acknowledged_count.wait_for(|acknowledged_count| *acknowledged_count >= goal);
+            within("messages to be acknowledged", reached).await.expect("the load is not dropped");
         }
     }
 
-    /// How many messages were acknowledged so far.
+    /// Returns the number of publishes acknowledged so far.
     pub fn acknowledged(&self) -> usize {
-        self.lanes.values().map(|lane| lane.acknowledged.len()).sum()
+        self.histories.values().map(|history| history.acknowledged.len()).sum()
     }
 
-    /// Reads everything and compares.
+    /// Reads back every topic and asserts that no confirmed publish or ack was lost.
     pub async fn check(&mut self, at: &Addresses) {
         for (topic, _) in TOPICS {
             let mut wire = Wire::connect(&at.broker).await;
             let log = read_all(&mut wire, at, topic, AUDIT).await;
             self.check_log(topic, &log);
-            // The rest of what the consumer did not get to under load.
+            // Drain the messages that the consumer did not reach under load.
             let rest = read_all(&mut wire, at, topic, WORKERS).await;
-            let Acks { answered, asked } = self.acks.get_mut(topic).expect("made in set_up");
+            let AckHistory { confirmed, unconfirmed } =
+                self.acks.get_mut(topic).expect("made in set_up");
             for (offset, payload) in rest {
-                assert!(answered.insert(offset), "{topic}: {payload} at {offset} after its ack");
+                assert!(
+                    confirmed.insert(offset),
+                    "{topic}: {payload} at {offset} redelivered after its ack"
+                );
             }
             let lost = log.iter().map(|(offset, _)| offset);
             let lost: Vec<_> = lost
-                .filter(|offset| !answered.contains(offset) && !asked.contains(offset))
+                .filter(|offset| !confirmed.contains(offset) && !unconfirmed.contains(offset))
                 .collect();
-            assert!(lost.is_empty(), "{topic}: never came to the consumer: {lost:?}");
+            assert!(lost.is_empty(), "{topic}: never delivered: {lost:?}");
         }
     }
 
     fn check_log(&self, topic: &str, log: &[(u64, String)]) {
-        let lanes = self.lanes.iter().filter(|((of, _), _)| *of == topic);
-        check_log(topic, log, lanes.map(|((_, name), lane)| (name.as_str(), lane)));
+        let histories =
+            self.histories.iter().filter(|((producer_topic, _), _)| *producer_topic == topic);
+        check_log(topic, log, histories.map(|((_, name), history)| (name.as_str(), history)));
     }
 }
 
-/// Compares what a topic holds with what its producers were promised.
+/// Asserts that `log` has every acknowledged message once, in order, and no unpublished message.
 pub fn check_log<'a>(
     topic: &str,
     log: &[(u64, String)],
-    lanes: impl Iterator<Item = (&'a str, &'a Lane)>,
+    histories: impl Iterator<Item = (&'a str, &'a ProducerHistory)>,
 ) {
-    assert!(log.is_sorted_by(|a, b| a.0 < b.0), "{topic}: offsets grow");
+    assert!(log.is_sorted_by(|a, b| a.0 < b.0), "{topic}: offsets must increase");
     let mut found: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (offset, payload) in log {
         let (name, sequence) = parse(payload).unwrap_or_else(|| {
@@ -158,28 +171,30 @@ pub fn check_log<'a>(
         });
         found.entry(name).or_default().push(sequence);
     }
-    for (name, lane) in lanes {
+    for (name, history) in histories {
         let found = found.remove(name).unwrap_or_default();
         assert!(
             found.is_sorted_by(|a, b| a < b),
-            "{topic} {name}: out of order or twice: {found:?}"
+            "{topic} {name}: out of order or duplicated: {found:?}"
         );
-        assert!(found.last().is_none_or(|last| *last < lane.tried), "{topic} {name}: invented");
+        assert!(
+            found.last().is_none_or(|last| *last < history.attempted),
+            "{topic} {name}: never published"
+        );
         let found: BTreeSet<u64> = found.into_iter().collect();
-        let lost: Vec<_> = lane.acknowledged.difference(&found).collect();
+        let lost: Vec<_> = history.acknowledged.difference(&found).collect();
         assert!(lost.is_empty(), "{topic} {name}: acknowledged and lost: {lost:?}");
     }
-    assert!(found.is_empty(), "{topic}: from nobody: {:?}", found.keys());
+    assert!(found.is_empty(), "{topic}: unknown producers: {:?}", found.keys());
 }
 
-/// The payload of a message: who published it, its number, and something to fill frames of
-/// different sizes with.
+/// Builds a payload from the producer name, the sequence number and padding of varying length.
 pub fn payload(name: &str, sequence: u64) -> Vec<u8> {
     let filler = usize::try_from(sequence * 37 % 900).expect("small");
     format!("{name}/{sequence}/{}", "x".repeat(filler)).into_bytes()
 }
 
-/// The inverse; `None` for what [`payload`] never made.
+/// Returns the producer name and sequence number of a [`payload`], or `None` for any other text.
 pub fn parse(text: &str) -> Option<(&str, u64)> {
     let (name, rest) = text.split_once('/')?;
     let (sequence, _) = rest.split_once('/')?;
@@ -190,43 +205,47 @@ pub fn parse(text: &str) -> Option<(&str, u64)> {
 /// Publishes one message after another until one is not acknowledged.
 async fn publish(
     mut wire: Wire,
-    who: Who,
-    mut lane: Lane,
-    served: watch::Sender<u64>,
-) -> (Who, Lane) {
-    let (topic, name) = &who;
+    key: ProducerKey,
+    mut history: ProducerHistory,
+    acknowledged_count: watch::Sender<u64>,
+) -> (ProducerKey, ProducerHistory) {
+    let (topic, name) = &key;
     if let Ok(id) = wire.create_producer(topic, name).await {
         loop {
-            let sequence = lane.tried;
-            lane.tried += 1;
+            let sequence = history.attempted;
+            history.attempted += 1;
             let message = message(topic, id, name, payload(name, sequence));
             if wire.send(message).await.is_err() {
                 break;
             }
-            lane.acknowledged.insert(sequence);
-            served.send_modify(|count| *count += 1);
+            history.acknowledged.insert(sequence);
+            acknowledged_count.send_modify(|count| *count += 1);
         }
     }
-    (who, lane)
+    (key, history)
 }
 
-/// Acknowledges whatever comes until the stream ends.
-pub async fn consume(mut wire: Wire, topic: &'static str, mut acks: Acks) -> (&'static str, Acks) {
+/// Acknowledges every delivered message until the stream ends or an ack fails.
+pub async fn consume(
+    mut wire: Wire,
+    topic: &'static str,
+    mut acks: AckHistory,
+) -> (&'static str, AckHistory) {
     let Ok(id) = wire.subscribe(topic, WORKERS, "c").await else { return (topic, acks) };
     let Ok(mut stream) = wire.receive(id).await else { return (topic, acks) };
     while let Ok(Some(message)) = within("a message or the end", stream.message()).await {
         let offset = offset_of(&message);
-        assert!(!acks.answered.contains(&offset), "{topic}: {offset} came again after its ack");
+        assert!(!acks.confirmed.contains(&offset), "{topic}: {offset} redelivered after its ack");
         if wire.ack(&message, WORKERS).await.is_err() {
-            acks.asked.insert(offset);
+            acks.unconfirmed.insert(offset);
             break;
         }
-        acks.answered.insert(offset);
+        acks.confirmed.insert(offset);
     }
     (topic, acks)
 }
 
-/// All that a subscription still has, acknowledged.
+/// Receives and acknowledges a subscription's whole backlog, and returns offsets and payloads.
 pub async fn read_all(
     wire: &mut Wire,
     at: &Addresses,
@@ -239,10 +258,10 @@ pub async fn read_all(
     let mut all = Vec::new();
     let reading = async {
         loop {
-            // Short pauses only decide when to ask whether that was all.
+            // The timeout only triggers a backlog check, so a slow broker is read in full.
             match tokio::time::timeout(Duration::from_millis(100), stream.message()).await {
                 Ok(item) => {
-                    let message = item.expect("the stream goes on").expect("it has not ended");
+                    let message = item.expect("no stream error").expect("the stream is open");
                     wire.ack(&message, subscription).await.expect("acknowledged");
                     let text = String::from_utf8_lossy(&message.payload).into_owned();
                     all.push((offset_of(&message), text));

@@ -1,4 +1,5 @@
-//! A machine is gone with its disk, and another one goes on with what the shared store has.
+//! Tests that a new broker restores the log from remote storage after a machine and its disk are
+//! lost, and how the broker behaves when remote storage is unavailable or holds the only copy.
 
 use crate::crash::Random;
 use crate::harness::{Node, Run, danube, danube_ok};
@@ -11,12 +12,12 @@ use tempfile::TempDir;
 use tokio::task::block_in_place;
 use tonic::Code;
 
-/// Machines that are lost one after the other.
+/// Number of consecutive machine losses.
 const ROUNDS: u32 = 8;
-/// Longest life under load; short ones end before the store has anything of it.
-const LIFE_MAX_US: u64 = 700_000;
-/// Nothing a test waits for takes this long unless it hangs.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Maximum time under load before a kill. Short runs end before anything is uploaded.
+const UPTIME_MAX_US: u64 = 700_000;
+/// Timeout that only a hung test reaches.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn ctl(node: &Node, arguments: &[&str]) -> Run {
     danube(&[&["ctl", "--endpoint", &node.addresses().admin], arguments].concat())
@@ -27,40 +28,41 @@ fn ctl_ok(node: &Node, arguments: &[&str]) -> String {
     danube_ok(&[&["ctl", "--endpoint", &node.addresses().admin], arguments].concat())
 }
 
-fn store_in(node: &Node, shared: &Path) {
+fn use_shared_storage(node: &Node, shared: &Path) {
     let root = shared.to_str().expect("text");
     ctl_ok(node, &["cluster", "storage", "shared-fs", "--root", root]);
 }
 
-fn standing(node: &Node) -> Value {
+fn storage_status(node: &Node) -> Value {
     let text = ctl_ok(node, &["cluster", "storage", "status", "--output", "json"]);
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// Asks until the second home stands so.
-fn wait_until(node: &Node, what: &str, holds: impl Fn(&Value) -> bool) {
-    let begun = Instant::now();
+/// Polls `cluster storage status` until `condition` holds.
+fn wait_until(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) {
+    let started = Instant::now();
     loop {
-        let now = standing(node);
-        if holds(&now) {
+        let status = storage_status(node);
+        if condition(&status) {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "waited in vain until {what}: {now}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}: {status}");
     }
 }
 
-/// Until everything that was written before this call could be restored.
+/// Waits until everything written before this call is in remote storage.
 fn wait_until_shipped(node: &Node) {
-    let begun = Instant::now();
-    wait_until(node, "all is shipped", |now| {
-        let behind = now["behind_ms"].as_u64().map(Duration::from_millis);
-        behind.is_some_and(|behind| behind < begun.elapsed())
+    let started = Instant::now();
+    wait_until(node, "all is shipped", |status| {
+        let behind = status["behind_ms"].as_u64().map(Duration::from_millis);
+        behind.is_some_and(|behind| behind < started.elapsed())
     });
 }
 
-/// Files of the log in the data directory `data` that are in the store only.
+/// Counts the log files of the data directory `data` that are offloaded to remote storage.
 pub fn files_away(data: &Path) -> usize {
-    let names = std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|it| it.path());
+    let names =
+        std::fs::read_dir(data.join("wal")).expect("lists").flatten().map(|entry| entry.path());
     names.filter(|path| path.extension().is_some_and(|end| end == "away")).count()
 }
 
@@ -70,41 +72,41 @@ fn shared() -> (TempDir, String) {
     (dir, url)
 }
 
-/// How a broker begins that goes on with a log, whatever its owner does.
-fn restores(url: &str) -> [&str; 4] {
+/// Returns the flags that restore the log from `url` and fence its previous owner.
+fn restore_flags(url: &str) -> [&str; 4] {
     ["--restore-from", url, "--restore-owner", "ended"]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_tier_nothing_acknowledged_goes_with_any_machine() {
+async fn tier_persistence_loses_no_acknowledged_message_with_the_machine() {
     let (mut random, seed) = Random::seeded();
-    println!("moments from DANUBE_TEST_SEED={seed}");
+    println!("kill times from DANUBE_TEST_SEED={seed}");
     let (dir, url) = shared();
     let mut node = block_in_place(Node::start);
     let addresses = node.addresses().clone();
     let mut load = Load::set_up(&addresses).await;
     block_in_place(|| {
-        store_in(&node, dir.path());
+        use_shared_storage(&node, dir.path());
         for (topic, _) in TOPICS {
             ctl_ok(&node, &["topics", "configure", topic, "--persistence", "tier"]);
         }
         wait_until_shipped(&node);
     });
     let rounds =
-        std::env::var("DANUBE_TEST_ROUNDS").map_or(ROUNDS, |it| it.parse().expect("a number"));
+        std::env::var("DANUBE_TEST_ROUNDS").map_or(ROUNDS, |text| text.parse().expect("a number"));
     for round in 1..=rounds {
-        let life = if round % 4 == 0 { LIFE_MAX_US } else { random.below(LIFE_MAX_US) };
+        let uptime = if round % 4 == 0 { UPTIME_MAX_US } else { random.below(UPTIME_MAX_US) };
         let losing = async {
-            tokio::time::sleep(Duration::from_micros(life)).await;
+            tokio::time::sleep(Duration::from_micros(uptime)).await;
             block_in_place(|| node.kill());
         };
         load.run(&addresses, losing).await;
         block_in_place(|| {
             let lost = tempfile::tempdir().expect("a directory");
-            node.lose_machine(&lost.path().join("data"), &restores(&url));
+            node.lose_machine(&lost.path().join("data"), &restore_flags(&url));
             node.restart();
         });
-        println!("round {round}: lost after {life} us, {} acknowledged", load.acknowledged());
+        println!("round {round}: lost after {uptime} us, {} acknowledged", load.acknowledged());
     }
     assert!(load.acknowledged() > 0, "the broker served under load");
     load.check(&addresses).await;
@@ -117,91 +119,98 @@ async fn publish(node: &Node, topic: &str, text: &str) -> Result<(), tonic::Stat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_shipped_comes_back_with_all_that_belongs_to_it_and_the_old_owner_is_told() {
+async fn a_restore_recovers_messages_and_metadata_and_fences_the_old_owner() {
     let (dir, url) = shared();
     let lost = tempfile::tempdir().expect("a directory");
     let mut node = block_in_place(Node::start);
     block_in_place(|| {
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);
         ctl_ok(&node, &["topics", "create-subscription", "/default/jobs", "-s", "workers"]);
-        store_in(&node, dir.path());
+        use_shared_storage(&node, dir.path());
         ctl_ok(&node, &["topics", "storage-mode", "/default/jobs", "--mode", "cloud_tiered"]);
         ctl_ok(&node, &["namespaces", "create", "late"]);
         wait_until_shipped(&node);
     });
     publish(&node, "/default/jobs", "a job").await.expect("published");
     block_in_place(|| {
-        // A stop loses nothing, whatever the level.
+        // A graceful stop uploads everything, at any persistence level.
         node.terminate();
-        node.lose_machine(&lost.path().join("first"), &restores(&url));
+        node.lose_machine(&lost.path().join("first"), &restore_flags(&url));
         node.restart();
-        assert_eq!(standing(&node)["state"], "shipping", "or the next restore gives its offsets");
+        assert_eq!(
+            storage_status(&node)["state"],
+            "shipping",
+            "otherwise the next restore would reuse offsets"
+        );
         let jobs = ctl_ok(&node, &["topics", "peek", "/default/jobs", "--from", "earliest"]);
         assert!(jobs.contains("a job"), "{jobs}");
         let described = ctl_ok(&node, &["topics", "describe", "/default/jobs"]);
         assert!(described.contains("wal_shipped") && described.contains("workers"), "{described}");
         assert!(ctl_ok(&node, &["namespaces", "list"]).contains("late"));
         wait_until_shipped(&node);
-        // The same without a broker, and without disturbing this one.
+        // `danube tier` reads the same data from remote storage without disturbing the broker.
         let ls = danube_ok(&["tier", "ls", &url]);
         assert!(ls.contains("yes") && ls.contains("no") && ls.contains("a restore begins"), "{ls}");
         let cat = danube_ok(&["tier", "cat", &url, "/default/jobs"]);
         assert!(cat.contains(r#""payload":"a job""#), "{cat}");
         let verified = danube_ok(&["tier", "verify", &url]);
         assert!(verified.contains("all is whole: 2 topics with 1 offsets"), "{verified}");
-        // It has a log now, and the flag may stay.
+        // The broker now has a local log, so --restore-from is harmless on a restart.
         node.terminate();
         node.restart();
         wait_until_shipped(&node);
         node.terminate();
-        assert!(!node.stderr().contains("most recent log writes"), "each stop has shipped all");
-        // The machine that was taken for lost comes back.
+        assert!(
+            !node.stderr().contains("most recent log writes"),
+            "every stop uploaded the whole log"
+        );
+        // The machine that was presumed lost comes back.
         node.lose_machine(&lost.path().join("second"), &[]);
         std::fs::rename(lost.path().join("first"), node.data_dir())
             .expect("the directory is moved back");
         node.restart();
-        wait_until(&node, "it knows", |now| now["state"] == "ended");
-        let why = standing(&node)["why"].to_string();
+        wait_until(&node, "the broker is fenced", |status| status["state"] == "ended");
+        let why = storage_status(&node)["why"].to_string();
         assert!(why.contains("belongs to a broker on") && why.contains("--restore-from"), "{why}");
     });
-    let refused = publish(&node, "/default/jobs", "lost").await.expect_err("it is another's now");
+    let refused = publish(&node, "/default/jobs", "lost").await.expect_err("fenced");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_the_store_is_away_nothing_is_promised_and_nothing_is_lost() {
+async fn a_remote_storage_outage_rejects_publishes_that_depend_on_it() {
     let (dir, _) = shared();
-    let (root, away) = (dir.path().join("root"), dir.path().join("away"));
-    std::fs::create_dir(&root).expect("made");
+    let (root, unmounted) = (dir.path().join("root"), dir.path().join("away"));
+    std::fs::create_dir(&root).expect("created");
     let node = block_in_place(Node::start);
     block_in_place(|| {
-        store_in(&node, &root);
+        use_shared_storage(&node, &root);
         ctl_ok(&node, &["topics", "create", "/default/jobs", "--intent", "task_queue"]);
         ctl_ok(&node, &["topics", "create", "/default/here", "--dispatch-strategy", "reliable"]);
         wait_until_shipped(&node);
-        std::fs::rename(&root, &away).expect("unmounted");
+        std::fs::rename(&root, &unmounted).expect("unmounted");
     });
-    let begun = Instant::now();
+    let started = Instant::now();
     let refused = loop {
         match publish(&node, "/default/jobs", "shipped").await {
-            Ok(()) => assert!(begun.elapsed() < PATIENCE, "it is never refused"),
+            Ok(()) => assert!(started.elapsed() < TIMEOUT, "publishes were never rejected"),
             Err(status) => break status,
         }
     };
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let why = refused.message();
     assert!(why.contains("/default/jobs") && why.contains("wal_shipped, 5 s"), "{why}");
-    publish(&node, "/default/here", "local").await.expect("it promises no more than this disk");
-    let no = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
-    assert!(no.code != 0 && no.stderr.contains("/default/jobs"), "{no:?}");
-    assert!(!root.exists(), "nothing is written where its volume is not mounted");
-    std::fs::rename(&away, &root).expect("the directory is moved back");
+    publish(&node, "/default/here", "local").await.expect("a local topic is unaffected");
+    let rejected = block_in_place(|| ctl(&node, &["cluster", "storage", "local"]));
+    assert!(rejected.code != 0 && rejected.stderr.contains("/default/jobs"), "{rejected:?}");
+    assert!(!root.exists(), "the missing mount point is not recreated");
+    std::fs::rename(&unmounted, &root).expect("the directory is moved back");
     block_in_place(|| wait_until_shipped(&node));
-    publish(&node, "/default/jobs", "again").await.expect("all is well");
+    publish(&node, "/default/jobs", "again").await.expect("remote storage is back");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
+async fn offloaded_history_is_readable_and_prevents_disabling_remote_storage() {
     let (dir, _) = shared();
     let small = tempfile::tempdir().expect("a directory");
     let config = small.path().join("danube.yml");
@@ -218,36 +227,39 @@ async fn history_that_only_the_store_has_is_read_and_keeps_the_log_there() {
     let peek =
         ["topics", "peek", "/default/ledger", "--from", "earliest", "-n", "1", "--output", "json"];
     block_in_place(|| {
-        store_in(&node, dir.path());
+        use_shared_storage(&node, dir.path());
         let data = node.data_dir().to_owned();
-        let away = || files_away(&data);
-        wait_until(&node, "files have left", |_| away() > 0);
+        let offloaded = || files_away(&data);
+        wait_until(&node, "files are offloaded", |_| offloaded() > 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
-        let no = ctl(&node, &["cluster", "storage", "local", "--force"]);
-        assert!(no.code != 0 && no.stderr.contains("local_bytes_max to 0"), "{no:?}");
-        // With room for them they come back.
+        let rejected = ctl(&node, &["cluster", "storage", "local", "--force"]);
+        assert!(
+            rejected.code != 0 && rejected.stderr.contains("local_bytes_max to 0"),
+            "{rejected:?}"
+        );
+        // Without a local size limit, offloaded files are downloaded again.
         node.terminate();
         std::fs::write(&config, storage.replace("max: 1", "max: 0")).expect("written");
         node.restart();
-        wait_until(&node, "files are back", |_| away() == 0);
+        wait_until(&node, "files are downloaded", |_| offloaded() == 0);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"));
         ctl_ok(&node, &["cluster", "storage", "local", "--force"]);
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn how_much_stays_on_the_disk_is_said_while_the_broker_runs() {
+async fn local_retention_is_configured_at_runtime() {
     let (dir, _) = shared();
     let mut node = block_in_place(Node::start);
     let wal = |node: &Node, flags: &[&str]| ctl_ok(node, &[&["cluster", "wal"], flags].concat());
     block_in_place(|| {
-        let no =
+        let rejected =
             ctl(&node, &["cluster", "wal", "--rotate-max-bytes", "7", "--rotate-max-hours", "1"]);
-        assert!(no.code != 0 && no.stderr.contains("give 1048576 to"), "{no:?}");
+        assert!(rejected.code != 0 && rejected.stderr.contains("give 1048576 to"), "{rejected:?}");
         wal(&node, &["--rotate-max-bytes", "1048576"]);
-        let told = wal(&node, &["--retention-size-mb", "1"]);
+        let output = wal(&node, &["--retention-size-mb", "1"]);
         for line in ["rotate_max_bytes: 1048576", "rotate_max_hours: not set", "there is none"] {
-            assert!(told.contains(line), "{told}");
+            assert!(output.contains(line), "{output}");
         }
         ctl_ok(&node, &["topics", "create", "/default/ledger", "--intent", "audit_log"]);
     });
@@ -258,21 +270,21 @@ async fn how_much_stays_on_the_disk_is_said_while_the_broker_runs() {
     let peek = ["topics", "peek", "/default/ledger", "--from", "earliest", "-n", "1"];
     block_in_place(|| {
         let data = node.data_dir().to_owned();
-        // It is in the catalog.
+        // The settings are stored in the catalog and survive a restart.
         node.terminate();
         node.restart();
-        store_in(&node, dir.path());
-        wait_until(&node, "files have left", |_| files_away(&data) > 1);
+        use_shared_storage(&node, dir.path());
+        wait_until(&node, "files are offloaded", |_| files_away(&data) > 1);
         assert!(ctl_ok(&node, &peek).contains("0 xxx"), "it is read from the store");
-        let told = wal(&node, &["--clear-retention"]);
-        assert!(told.contains("size_mb: not set") && told.contains("1048576"), "{told}");
-        wait_until(&node, "files are back", |_| files_away(&data) == 0);
+        let output = wal(&node, &["--clear-retention"]);
+        assert!(output.contains("size_mb: not set") && output.contains("1048576"), "{output}");
+        wait_until(&node, "files are downloaded", |_| files_away(&data) == 0);
         assert!(!wal(&node, &["--rotate-max-bytes", "0"]).contains("1048576"));
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_branch_outlives_its_machine_and_topics_promise_what_the_store_was_given_for() {
+async fn a_branch_is_restored_and_topics_inherit_the_default_persistence() {
     let (dir, url) = shared();
     let lost = tempfile::tempdir().expect("a directory");
     let mut node = block_in_place(Node::start);
@@ -294,9 +306,9 @@ async fn a_branch_outlives_its_machine_and_topics_promise_what_the_store_was_giv
         let cost: Value = serde_json::from_str(&cost).expect("JSON");
         assert_eq!(cost["topics"][0]["topic"], "/default/jobs", "{cost}");
         ctl_ok(&node, &["topics", "branch", "/default/jobs", "/default/again", "--at-offset", "1"]);
-        // At once: what was answered is there.
+        // Kill immediately: a confirmed branch must already be in remote storage.
         node.kill();
-        node.lose_machine(&lost.path().join("data"), &restores(&url));
+        node.lose_machine(&lost.path().join("data"), &restore_flags(&url));
         node.restart();
         let again = ctl_ok(&node, &["topics", "peek", "/default/again", "-n", "9"]);
         assert!(again.contains("two") && !again.contains("three"), "{again}");

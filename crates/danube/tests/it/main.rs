@@ -1,6 +1,6 @@
-//! The binary seen from outside: its flags, its configuration, and a broker as a child process.
+//! Black-box tests of the `danube` binary: its flags, its configuration and a running broker.
 //!
-//! Every test starts the real `danube`; what one function decides is tested beside it.
+//! The tests run the real binary as a child process. Unit tests live next to the code they test.
 
 mod apply;
 mod bad_input;
@@ -8,8 +8,8 @@ mod bench;
 mod browser_origin;
 mod cases;
 mod cli;
+mod cli_usability;
 mod cluster;
-mod comforts;
 mod config;
 mod connections;
 mod console;
@@ -20,12 +20,12 @@ mod demo;
 mod deploy;
 mod disk_full;
 mod doctor;
-mod doors;
 mod failing_disk;
 mod file_modes;
 mod harness;
 mod limits;
 mod limits_page;
+mod listeners;
 mod load;
 mod lost_log;
 mod lost_machine;

@@ -1,5 +1,4 @@
-//! `danube produce` and `danube consume` beyond one message at a time: standard input, reading without a
-//! subscription, giving messages back.
+//! Tests `danube produce` from standard input, and `danube consume` with `--from` and `--nack`.
 
 use crate::harness::{Node, Run, command, danube_ok};
 use crate::tools::{next_offset, topics_json, topics_ok};
@@ -17,8 +16,8 @@ fn start(node: &Node, arguments: &[&str]) -> Child {
     client(node, arguments).spawn().expect("the binary was built for this test")
 }
 
-fn end(child: Child) -> Run {
-    child.wait_with_output().expect("our own child").into()
+fn wait_for_exit(child: Child) -> Run {
+    child.wait_with_output().expect("a child process of this test").into()
 }
 
 #[test]
@@ -28,25 +27,25 @@ fn each_line_of_standard_input_is_a_message() {
     let mut producer = start(&node, &["produce", "--topic", "/default/lines", "--key", "k"]);
     let mut input = producer.stdin.take().expect("piped");
     let mut output = BufReader::new(producer.stdout.take().expect("piped"));
-    // What is there goes, though more may come.
-    for (text, answer) in [("one\n", "offset=0"), ("\ntwo\r\n", "offset=1")] {
-        input.write_all(text.as_bytes()).expect("read");
+    // Each line is published immediately, without waiting for the end of the input.
+    for (text, expected) in [("one\n", "offset=0"), ("\ntwo\r\n", "offset=1")] {
+        input.write_all(text.as_bytes()).expect("written");
         let mut line = String::new();
         output.read_line(&mut line).expect("a pipe can be read");
-        assert!(line.trim_end().ends_with(answer), "{line}");
+        assert!(line.trim_end().ends_with(expected), "{line}");
     }
-    input.write_all(b"three").expect("read");
+    input.write_all(b"three").expect("written");
     drop(input);
-    let ended = end(producer);
-    assert!(ended.stderr.contains("sent 3 messages"), "{ended:?}");
+    let finished = wait_for_exit(producer);
+    assert!(finished.stderr.contains("sent 3 messages"), "{finished:?}");
     let kept = topics_json(&node, &["peek", "/default/lines"]);
     let kept: Vec<_> = kept.as_array().expect("a list").iter().map(|one| &one["payload"]).collect();
     assert_eq!(kept, ["one", "two", "three"]);
 }
 
-/// A long file is neither read as a whole nor answered line by line.
+/// Checks that the input is streamed, rather than read into memory as a whole.
 #[test]
-fn a_long_file_goes_through_in_order_and_takes_no_more_memory_for_it() {
+fn a_large_input_is_published_in_order_with_bounded_memory() {
     const LINES: u64 = 50_000;
     let node = Node::start();
     topics_ok(&node, &["create", "/default/log", "--intent", "event_stream"]);
@@ -56,16 +55,16 @@ fn a_long_file_goes_through_in_order_and_takes_no_more_memory_for_it() {
         .expect("the binary was built for this test");
     let mut input = std::io::BufWriter::new(producer.stdin.take().expect("piped"));
     for number in 0..LINES {
-        writeln!(input, "{number:0>2000}").expect("read");
+        writeln!(input, "{number:0>2000}").expect("written");
     }
-    input.flush().expect("read");
-    // All of it was read, and not yet all answered: as much as there ever is.
+    input.flush().expect("flushed");
+    // Sample peak memory now: nearly all input has been read, and the process is still running.
     let status = std::fs::read_to_string(format!("/proc/{}/status", producer.id()));
     drop(input);
-    let ended = end(producer);
+    let finished = wait_for_exit(producer);
     assert!(
-        ended.stderr.contains(&format!("sent {LINES} messages of 2000 bytes each")),
-        "{ended:?}"
+        finished.stderr.contains(&format!("sent {LINES} messages of 2000 bytes each")),
+        "{finished:?}"
     );
     assert_eq!(next_offset(&node, "/default/log"), LINES);
     let last = topics_json(&node, &["peek", "/default/log", "--start-offset", "49999"]);
@@ -78,7 +77,7 @@ fn a_long_file_goes_through_in_order_and_takes_no_more_memory_for_it() {
 }
 
 #[test]
-fn a_bad_line_stops_what_comes_after_it_and_says_which() {
+fn an_invalid_line_stops_publishing_and_is_reported_by_number() {
     let node = Node::start();
     let register = ["schemas", "register", "ids", "--schema-type", "avro", "--schema", "\"long\""];
     danube_ok(&[&["ctl", "--endpoint", &node.addresses().admin], &register[..]].concat());
@@ -86,65 +85,67 @@ fn a_bad_line_stops_what_comes_after_it_and_says_which() {
     let mut producer =
         start(&node, &["produce", "--topic", "/default/ids", "--schema-subject", "ids"]);
     let mut input = producer.stdin.take().expect("piped");
-    input.write_all(b"1\n2\nthree\n4\n").expect("read");
+    input.write_all(b"1\n2\nthree\n4\n").expect("written");
     drop(input);
-    let ended = end(producer);
-    assert!(ended.stderr.contains("line 3 is not JSON"), "{ended:?}");
-    assert_eq!((ended.code, ended.stdout.matches("offset=").count()), (4, 2), "{ended:?}");
+    let finished = wait_for_exit(producer);
+    assert!(finished.stderr.contains("line 3 is not JSON"), "{finished:?}");
+    assert_eq!((finished.code, finished.stdout.matches("offset=").count()), (4, 2), "{finished:?}");
     assert_eq!(next_offset(&node, "/default/ids"), 2);
 }
 
 #[test]
-fn reading_from_a_place_leaves_nothing_behind() {
+fn consuming_from_a_position_creates_no_subscription() {
     let node = Node::start();
     let topic = "/default/parts";
     topics_ok(&node, &["create", topic, "--intent", "event_stream", "--partitions", "2"]);
     let produce =
         ["produce", "--topic", topic, "--interval", "0", "--count", "4", "--message", "old"];
-    assert_eq!(end(start(&node, &produce)).code, 0);
+    assert_eq!(wait_for_exit(start(&node, &produce)).code, 0);
     let before = topics_json(&node, &["describe", topic]);
 
     let read = ["consume", "--topic", topic, "--from", "earliest", "--output", "jsonl"];
-    let all = end(start(&node, &[&read[..], &["--count", "4"]].concat()));
+    let all = wait_for_exit(start(&node, &[&read[..], &["--count", "4"]].concat()));
     assert_eq!((all.code, all.stdout.matches("\"old\"").count()), (0, 4), "{all:?}");
-    let one =
-        end(start(&node, &["consume", "--topic", topic, "--from", "offset:1", "--count", "1"]));
+    let one = wait_for_exit(start(
+        &node,
+        &["consume", "--topic", topic, "--from", "offset:1", "--count", "1"],
+    ));
     assert!(one.stdout.starts_with("offset=1 "), "{one:?}");
 
-    // What comes later is read too, by somebody who may be killed at any time.
+    // The reader also receives later messages, and killing it leaves no subscription behind.
     let mut reader = start(&node, &read);
     let mut lines = BufReader::new(reader.stdout.take().expect("piped")).lines();
     assert_eq!(lines.by_ref().take(4).filter_map(Result::ok).count(), 4);
     let produce = ["produce", "--topic", topic, "--message", "new"];
-    assert_eq!(end(start(&node, &produce)).code, 0);
+    assert_eq!(wait_for_exit(start(&node, &produce)).code, 0);
     let new = lines.next().expect("another").expect("text");
     assert!(new.contains("\"new\""), "{new}");
-    reader.kill().expect("our own child");
-    reader.wait().expect("our own child");
+    reader.kill().expect("a child process of this test");
+    reader.wait().expect("a child process of this test");
     let after = topics_json(&node, &["describe", topic]);
     assert_eq!(after["subscriptions"], before["subscriptions"]);
     assert_eq!(after["subscriptions"].as_array().map(Vec::len), Some(0));
 }
 
 #[test]
-fn a_subscription_that_is_made_begins_where_it_is_told_to() {
+fn from_sets_the_start_position_of_a_new_subscription_only() {
     let node = Node::start();
     let topic = "/default/orders";
     topics_ok(&node, &["create", topic, "--intent", "event_stream"]);
     let produce =
         ["produce", "--topic", topic, "--interval", "0", "--count", "3", "--message", "m"];
-    assert_eq!(end(start(&node, &produce)).code, 0);
+    assert_eq!(wait_for_exit(start(&node, &produce)).code, 0);
     let consume =
         ["consume", "--topic", topic, "--subscription", "s", "--from", "offset:1", "--count"];
-    let first = end(start(&node, &[&consume[..], &["1"]].concat()));
+    let first = wait_for_exit(start(&node, &[&consume[..], &["1"]].concat()));
     assert!(first.stdout.starts_with("offset=1 "), "{first:?}");
-    // From now on it is where it is.
-    let second = end(start(&node, &[&consume[..], &["1"]].concat()));
+    // The subscription now exists, so --from is ignored.
+    let second = wait_for_exit(start(&node, &[&consume[..], &["1"]].concat()));
     assert!(second.stdout.starts_with("offset=2 "), "{second:?}");
 }
 
 #[test]
-fn messages_can_be_given_back_on_either_wire() {
+fn messages_can_be_nacked_over_both_protocols() {
     let node = Node::start();
     for wire in ["native", "compatible"] {
         let topic = format!("/default/{wire}");
@@ -163,31 +164,37 @@ fn messages_can_be_given_back_on_either_wire() {
                 "1",
             ],
         );
-        assert_eq!(end(start(&node, &["produce", "--topic", &topic, "--message", "m"])).code, 0);
+        assert_eq!(
+            wait_for_exit(start(&node, &["produce", "--topic", &topic, "--message", "m"])).code,
+            0
+        );
         let consume = ["consume", "--topic", &topic, "--subscription", "s", "--wire", wire];
         let nack = ["--count", "2", "--nack", "out of paper"];
-        let twice = end(start(&node, &[&consume[..], &nack].concat()));
+        let twice = wait_for_exit(start(&node, &[&consume[..], &nack].concat()));
         assert_eq!((twice.code, twice.stdout.matches("payload=m").count()), (0, 2), "{twice:?}");
-        let letters = format!("{topic}-dlq");
-        while next_offset(&node, &letters) == 0 {}
-        let letter = topics_json(&node, &["peek", &letters]);
-        assert_eq!(letter[0]["attributes"]["x-failure-reason"], "out of paper");
+        let dlq = format!("{topic}-dlq");
+        while next_offset(&node, &dlq) == 0 {}
+        let dead_letters = topics_json(&node, &["peek", &dlq]);
+        assert_eq!(dead_letters[0]["attributes"]["x-failure-reason"], "out of paper");
     }
 }
 
 #[test]
-fn who_publishes_to_nobody_is_told() {
+fn publishing_to_a_topic_without_subscriptions_warns() {
     let node = Node::start();
-    let said = |topic: &str| {
-        let run = end(start(&node, &["produce", "--reliable", "--topic", topic, "--message", "m"]));
+    let publish = |topic: &str| {
+        let run = wait_for_exit(start(
+            &node,
+            &["produce", "--reliable", "--topic", topic, "--message", "m"],
+        ));
         assert_eq!(run.code, 0, "{run:?}");
         run.stderr
     };
-    let told = said("/default/new");
-    assert!(told.starts_with("warning: topic `/default/new` has no subscription"), "{told}");
+    let stderr = publish("/default/new");
+    assert!(stderr.starts_with("warning: topic `/default/new` has no subscription"), "{stderr}");
     topics_ok(&node, &["create-subscription", "/default/new", "-s", "s"]);
     topics_ok(&node, &["create", "/default/kept", "--intent", "event_stream"]);
     for topic in ["/default/new", "/default/kept"] {
-        assert!(!said(topic).contains("warning"), "{topic}");
+        assert!(!publish(topic).contains("warning"), "{topic}");
     }
 }

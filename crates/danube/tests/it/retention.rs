@@ -1,5 +1,5 @@
-//! What intents keep: of a work queue nothing that is finished, of an audit log everything, while
-//! journal files come and go.
+//! Tests retention across journal file rollovers: a task queue deletes acknowledged messages, and
+//! an audit log keeps all messages.
 
 use crate::harness::{Node, danube};
 use crate::wire::{Control, Wire, message, offset_of, within};
@@ -9,13 +9,13 @@ use tokio::task::block_in_place;
 
 const WORK: &str = "/default/kept-work";
 const AUDIT: &str = "/default/kept-audit";
-/// Messages of each topic, in several journal files.
+/// Number of messages per topic; enough to fill several journal files.
 const COUNT: u64 = 300;
 const SIZE: usize = 4 << 10;
 const CONFIG: &str = "storage:\n  journal_file_bytes: 262144\n";
 
-/// Offset of the first message that there is.
-fn first(node: &Node, topic: &str) -> Option<u64> {
+/// Returns the offset of the oldest retained message.
+fn first_offset(node: &Node, topic: &str) -> Option<u64> {
     let at = ["ctl", "--endpoint", node.addresses().admin.as_str(), "topics", "peek", topic];
     let run = danube(&[&at[..], &["--from", "earliest", "-n", "1", "--output", "json"]].concat());
     assert_eq!(run.code, 0, "{}", run.stderr);
@@ -24,11 +24,11 @@ fn first(node: &Node, topic: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_work_queue_keeps_nothing_finished_and_an_audit_log_everything() {
+async fn a_task_queue_deletes_acknowledged_messages_and_an_audit_log_keeps_them() {
     let dir = tempfile::tempdir().expect("a directory");
     let config = dir.path().join("danube.yml");
     std::fs::write(&config, CONFIG).expect("written");
-    let flags = ["--config-file", config.to_str().expect("a plain path")];
+    let flags = ["--config-file", config.to_str().expect("a UTF-8 path")];
     let mut node = block_in_place(|| Node::start_with(&flags));
     let at = node.addresses().clone();
     let mut control = Control::connect(&at.admin).await;
@@ -43,13 +43,14 @@ async fn a_work_queue_keeps_nothing_finished_and_an_audit_log_everything() {
             payload.resize(SIZE, b'x');
             wire.send(message(topic, producer, "p", payload)).await.expect("published");
             let next = within("a message", stream.message()).await;
-            let message = next.expect("the stream goes on").expect("it has not ended");
+            let message = next.expect("no stream error").expect("the stream is open");
             assert_eq!(offset_of(&message), number);
             wire.ack(&message, "s").await.expect("acknowledged");
         }
     }
-    within("what is finished to go", async {
-        while block_in_place(|| first(&node, WORK)).is_some_and(|offset| offset < COUNT / 2) {
+    within("acknowledged messages to be deleted", async {
+        while block_in_place(|| first_offset(&node, WORK)).is_some_and(|offset| offset < COUNT / 2)
+        {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     })
@@ -58,17 +59,17 @@ async fn a_work_queue_keeps_nothing_finished_and_an_audit_log_everything() {
         node.kill();
         node.restart();
     });
-    assert_eq!(block_in_place(|| first(&node, AUDIT)), Some(0));
+    assert_eq!(block_in_place(|| first_offset(&node, AUDIT)), Some(0));
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let consumer = wire.subscribe(AUDIT, "auditor", "c").await.expect("subscribed");
     let seek = ["topics", "seek", AUDIT, "-s", "auditor", "--to", "earliest"];
     let at = ["ctl", "--endpoint", node.addresses().admin.as_str()];
-    let sought = block_in_place(|| danube(&[&at[..], &seek].concat()));
-    assert_eq!(sought.code, 0, "{}", sought.stderr);
+    let seek_run = block_in_place(|| danube(&[&at[..], &seek].concat()));
+    assert_eq!(seek_run.code, 0, "{}", seek_run.stderr);
     let mut stream = wire.receive(consumer).await.expect("opened");
     for number in 0..COUNT {
         let next = within("a message", stream.message()).await;
-        let message = next.expect("the stream goes on").expect("it has not ended");
+        let message = next.expect("no stream error").expect("the stream is open");
         assert_eq!(offset_of(&message), number, "an audit log has everything");
         wire.ack(&message, "auditor").await.expect("acknowledged");
     }

@@ -1,4 +1,4 @@
-//! Schemas from the command line: registering, checking, enforcing, encoding and decoding.
+//! Tests schemas through the CLI: registration, compatibility, enforcement, encoding and decoding.
 
 mod payloads;
 
@@ -6,19 +6,19 @@ use crate::harness::{Node, Run, danube};
 use serde_json::{Value, json};
 use std::path::Path;
 
-/// Runs `danube ctl`, whatever comes of it.
+/// Runs `danube ctl` against the node without checking the exit code.
 fn ctl(node: &Node, line: &[&str]) -> Run {
     let endpoint = node.addresses().admin.clone();
     danube(&[&["ctl", "--endpoint", endpoint.as_str()], line].concat())
 }
 
-fn fine(ran: Run) -> String {
-    assert_eq!(ran.code, 0, "{ran:?}");
-    ran.stdout
+fn stdout_of(run: Run) -> String {
+    assert_eq!(run.code, 0, "{run:?}");
+    run.stdout
 }
 
-fn document(ran: Run) -> Value {
-    serde_json::from_str(&fine(ran)).expect("JSON")
+fn json_of(run: Run) -> Value {
+    serde_json::from_str(&stdout_of(run)).expect("JSON")
 }
 
 fn write(dir: &Path, name: &str, text: &str) -> String {
@@ -31,7 +31,7 @@ const ORDER: &str = r#"{"type":"record","name":"Order","fields":[
     {"name":"id","type":"long"},{"name":"note","type":["null","string"],"default":null}]}"#;
 
 #[test]
-fn the_registry_from_register_to_history() {
+fn a_schema_is_registered_checked_deleted_and_recorded_in_the_history() {
     let node = Node::start();
     let dir = tempfile::tempdir().expect("a directory");
     let first = write(dir.path(), "order.avsc", ORDER);
@@ -52,7 +52,7 @@ fn the_registry_from_register_to_history() {
             ],
         )
     };
-    let text = fine(register(&first));
+    let text = stdout_of(register(&first));
     assert!(text.contains("Version: 1") && text.contains("Fingerprint: sha256:"), "{text}");
     let again = register(&first);
     assert!(again.stderr.contains("equivalent to version 1"), "{again:?}");
@@ -64,8 +64,8 @@ fn the_registry_from_register_to_history() {
         let line = ["schemas", "check", "orders", "--schema-type", "avro", "--file", file];
         ctl(&node, &[&line, more].concat())
     };
-    let verdict = check(&breaking, &[]);
-    assert_eq!(verdict.code, 1, "{verdict:?}");
+    let result = check(&breaking, &[]);
+    assert_eq!(result.code, 1, "{result:?}");
     for part in [
         "INCOMPATIBLE: orders (version 1), mode backward",
         "Order.id",
@@ -73,31 +73,31 @@ fn the_registry_from_register_to_history() {
         "+ string",
         "cannot read what was written",
     ] {
-        assert!(verdict.stdout.contains(part), "{part}: {}", verdict.stdout);
+        assert!(result.stdout.contains(part), "{part}: {}", result.stdout);
     }
-    let verdict = check(&breaking, &["--output", "json"]);
-    assert_eq!(verdict.code, 1);
-    let verdict: Value = serde_json::from_str(&verdict.stdout).expect("JSON");
+    let result = check(&breaking, &["--output", "json"]);
+    assert_eq!(result.code, 1);
+    let result: Value = serde_json::from_str(&result.stdout).expect("JSON");
     assert_eq!(
-        (&verdict["compatible"], &verdict["breaks"][0]["version"]),
+        (&result["compatible"], &result["breaks"][0]["version"]),
         (&json!(false), &json!(1))
     );
     assert_eq!(check(&breaking, &["--mode", "none"]).code, 0);
     assert_eq!(check(&first, &[]).code, 0);
 
-    fine(ctl(&node, &["schemas", "set-compatibility", "orders", "--mode", "full"]));
-    let promise =
-        document(ctl(&node, &["schemas", "get-compatibility", "orders", "--output", "json"]));
+    stdout_of(ctl(&node, &["schemas", "set-compatibility", "orders", "--mode", "full"]));
+    let compatibility =
+        json_of(ctl(&node, &["schemas", "get-compatibility", "orders", "--output", "json"]));
     assert_eq!(
-        (&promise["compatibility_mode"], &promise["json_level"]),
+        (&compatibility["compatibility_mode"], &compatibility["json_level"]),
         (&json!("full"), &json!("lenient"))
     );
-    let got = document(ctl(&node, &["schemas", "get", "--subject", "orders", "--output", "json"]));
+    let got = json_of(ctl(&node, &["schemas", "get", "--subject", "orders", "--output", "json"]));
     assert_eq!(got["definition"], ORDER);
     let by_id = ctl(&node, &["schemas", "get", "--id", &got["schema_id"].to_string()]);
-    assert!(fine(by_id).contains("\"name\":\"Order\""));
-    assert!(fine(ctl(&node, &["schemas", "versions", "orders"])).contains("danube-ctl"));
-    let listed = fine(ctl(&node, &["schemas", "list-subjects"]));
+    assert!(stdout_of(by_id).contains("\"name\":\"Order\""));
+    assert!(stdout_of(ctl(&node, &["schemas", "versions", "orders"])).contains("danube-ctl"));
+    let listed = stdout_of(ctl(&node, &["schemas", "list-subjects"]));
     assert!(
         listed.contains("orders") && listed.contains("full") && listed.contains("shop"),
         "{listed}"
@@ -105,9 +105,9 @@ fn the_registry_from_register_to_history() {
 
     let delete = ["schemas", "delete", "orders", "--version", "1"];
     assert_eq!(ctl(&node, &delete).code, 2, "not without --confirm");
-    fine(ctl(&node, &[&delete[..], &["--confirm"]].concat()));
+    stdout_of(ctl(&node, &[&delete[..], &["--confirm"]].concat()));
     assert_eq!(ctl(&node, &["schemas", "versions", "orders"]).code, 1);
-    let history = document(ctl(&node, &["schemas", "history", "orders", "--output", "json"]));
+    let history = json_of(ctl(&node, &["schemas", "history", "orders", "--output", "json"]));
     let events: Vec<&str> = history
         .as_array()
         .expect("a list")
@@ -118,19 +118,22 @@ fn the_registry_from_register_to_history() {
 }
 
 #[test]
-fn a_topic_enforces_and_says_so_and_a_restart_knows_it() {
+fn schema_enforcement_is_reported_and_survives_a_restart() {
     let mut node = Node::start();
     let dir = tempfile::tempdir().expect("a directory");
     let file = write(dir.path(), "order.avsc", ORDER);
     let topic = "/default/orders";
-    fine(ctl(&node, &["schemas", "register", "orders", "--schema-type", "avro", "--file", &file]));
+    stdout_of(ctl(
+        &node,
+        &["schemas", "register", "orders", "--schema-type", "avro", "--file", &file],
+    ));
     let absent = ctl(&node, &["topics", "create", topic, "--schema-subject", "none"]);
     assert_eq!(absent.code, 1);
     assert!(absent.stderr.contains("not found"), "{absent:?}");
-    fine(ctl(&node, &["topics", "create", topic, "--dispatch-strategy", "reliable"]));
+    stdout_of(ctl(&node, &["topics", "create", topic, "--dispatch-strategy", "reliable"]));
     assert_eq!(ctl(&node, &["topics", "get-schema-config", topic]).code, 1);
     assert_eq!(ctl(&node, &["topics", "set-validation-policy", topic, "--policy", "warn"]).code, 1);
-    fine(ctl(
+    stdout_of(ctl(
         &node,
         &[
             "topics",
@@ -145,10 +148,10 @@ fn a_topic_enforces_and_says_so_and_a_restart_knows_it() {
     ));
     node.terminate();
     node.restart();
-    let config = document(ctl(&node, &["topics", "get-schema-config", topic, "--output", "json"]));
+    let config = json_of(ctl(&node, &["topics", "get-schema-config", topic, "--output", "json"]));
     assert_eq!(config["validation_policy"], "enforce");
     assert_eq!(config["enable_payload_validation"], true);
-    let described = fine(ctl(&node, &["topics", "describe", topic]));
+    let described = stdout_of(ctl(&node, &["topics", "describe", topic]));
     for line in [
         "Schema: orders",
         "Schema Type: avro",
@@ -160,14 +163,14 @@ fn a_topic_enforces_and_says_so_and_a_restart_knows_it() {
     let bare = danube(&["produce", "-s", &node.addresses().broker, "-t", topic, "-m", "x"]);
     assert_eq!(bare.code, 1, "{bare:?}");
     assert!(bare.stderr.contains("no schema_id") && bare.stderr.contains("orders"), "{bare:?}");
-    fine(ctl(&node, &["topics", "set-validation-policy", topic, "--policy", "none"]));
-    fine(danube(&["produce", "-s", &node.addresses().broker, "-t", topic, "-m", "x"]));
-    let history = fine(ctl(&node, &["schemas", "history", "--topic", topic]));
+    stdout_of(ctl(&node, &["topics", "set-validation-policy", topic, "--policy", "none"]));
+    stdout_of(danube(&["produce", "-s", &node.addresses().broker, "-t", topic, "-m", "x"]));
+    let history = stdout_of(ctl(&node, &["schemas", "history", "--topic", topic]));
     assert_eq!(history.matches("configured").count(), 2, "{history}");
 }
 
 #[test]
-fn json_lines_go_out_encoded_and_come_back_decoded() {
+fn json_lines_are_encoded_on_produce_and_decoded_on_consume() {
     let node = Node::start();
     let dir = tempfile::tempdir().expect("a directory");
     let avsc = write(dir.path(), "order.avsc", ORDER);
@@ -223,10 +226,10 @@ fn json_lines_go_out_encoded_and_come_back_decoded() {
             ];
             danube(&[&line, more].concat())
         };
-        fine(ctl(&node, &["topics", "create", &topic, "--dispatch-strategy", "reliable"]));
+        stdout_of(ctl(&node, &["topics", "create", &topic, "--dispatch-strategy", "reliable"]));
         let endpoint = node.addresses().admin.clone();
-        // A subscription begins with what comes after it.
-        let waits = std::thread::spawn({
+        // A new subscription receives only later messages, so subscribe before publishing.
+        let consumer = std::thread::spawn({
             let (broker, topic) = (broker.clone(), topic.clone());
             move || {
                 danube(&[
@@ -250,8 +253,8 @@ fn json_lines_go_out_encoded_and_come_back_decoded() {
             .stdout
             .contains("live")
         {}
-        fine(produce(&lines));
-        let received = fine(waits.join().expect("does not panic"));
+        stdout_of(produce(&lines));
+        let received = stdout_of(consumer.join().expect("does not panic"));
         let received: Vec<Value> =
             received.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         assert_eq!(received[1]["payload"], second, "{received:?}");
@@ -259,11 +262,11 @@ fn json_lines_go_out_encoded_and_come_back_decoded() {
             (&received[1]["encoding"], &received[1]["schema_version"]),
             (&json!(kind), &json!(1))
         );
-        let peeked = document(ctl(&node, &["topics", "peek", &topic, "--output", "json"]));
+        let peeked = json_of(ctl(&node, &["topics", "peek", &topic, "--output", "json"]));
         assert_eq!((&peeked[1]["payload"], &peeked[1]["encoding"]), (&second, &json!(kind)));
-        // The bytes themselves are not JSON.
-        fine(ctl(&node, &["topics", "seek", &topic, "-s", "live", "--to", "earliest"]));
-        let raw = fine(consume(&["-m", "live", "--no-decode"]));
+        // With --no-decode, the payload is the encoded bytes and not JSON.
+        stdout_of(ctl(&node, &["topics", "seek", &topic, "-s", "live", "--to", "earliest"]));
+        let raw = stdout_of(consume(&["-m", "live", "--no-decode"]));
         assert!(!raw.contains("\"encoding\":\"avro\"") && !raw.contains("\"note\""), "{raw}");
         assert_eq!(
             danube(&[
@@ -282,7 +285,7 @@ fn json_lines_go_out_encoded_and_come_back_decoded() {
             .code,
             1
         );
-        fine(danube(&[
+        stdout_of(danube(&[
             "produce",
             "-s",
             &broker,

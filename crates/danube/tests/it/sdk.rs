@@ -1,5 +1,5 @@
-//! The client library against the real broker: what is acknowledged is there once, whatever
-//! happens to the process, and what the application never saw costs nothing.
+//! Tests the Rust SDK against a real broker: acknowledged messages are stored exactly once across
+//! broker kills, prefetched messages do not count as delivery attempts, and schemas round-trip.
 
 use crate::harness::{Node, danube_ok};
 use danube_sdk::{Client, Consumer, Error, NewMessage, Position, SchemaChoice};
@@ -9,12 +9,12 @@ use std::future::Future;
 use std::time::Duration;
 use tokio::task::block_in_place;
 
-/// Nothing here takes this long, unless it never comes.
-const NEVER: Duration = Duration::from_secs(60);
+/// Timeout that only a hung test reaches.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn comes<T>(what: &str, future: impl Future<Output = T>) -> T {
-    let came = tokio::time::timeout(NEVER, future).await;
-    came.unwrap_or_else(|_| panic!("{what} never came"))
+async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+    let result = tokio::time::timeout(TIMEOUT, future).await;
+    result.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
 fn connect(node: &Node) -> Client {
@@ -27,7 +27,7 @@ fn connect(node: &Node) -> Client {
 async fn read(consumer: &Consumer, count: usize) -> Vec<(u64, u32, String)> {
     let mut messages = Vec::new();
     while messages.len() < count {
-        let message = comes("a message", consumer.next()).await.expect("received");
+        let message = within("a message", consumer.next()).await.expect("received");
         let text = String::from_utf8(message.payload().to_vec()).expect("text");
         messages.push((message.offset(), message.attempt(), text));
         drop(consumer.ack(&message));
@@ -43,7 +43,7 @@ fn create(node: &Node, topic: &str, intent: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_acknowledged_is_there_once_after_kills_under_load() {
+async fn acknowledged_messages_are_stored_once_across_kills_under_load() {
     const MESSAGES: usize = 3_000;
     let mut node = Node::start();
     create(&node, "/default/t", "task_queue");
@@ -54,7 +54,7 @@ async fn what_is_acknowledged_is_there_once_after_kills_under_load() {
         let mut receipts = Vec::new();
         for n in 0..MESSAGES {
             let message = NewMessage::new(format!("{n}"));
-            receipts.push(producer.enqueue(message).await.expect("room"));
+            receipts.push(producer.enqueue(message).await.expect("enqueued"));
             if n % 100 == 0 {
                 tokio::task::yield_now().await;
             }
@@ -67,37 +67,37 @@ async fn what_is_acknowledged_is_there_once_after_kills_under_load() {
     });
     for _ in 0..3 {
         let first = client.consumer("/default/t", "watch").start(Position::Earliest);
-        let first = comes("the watch", first.subscribe()).await.expect("subscribed");
-        comes("a message", first.next()).await.expect("received");
+        let first = within("the consumer", first.subscribe()).await.expect("subscribed");
+        within("a message", first.next()).await.expect("received");
         block_in_place(|| {
             node.kill();
             node.restart();
         });
         drop(first);
     }
-    let offsets = comes("all receipts", publishing).await.expect("no panic");
-    let strays: Vec<_> = offsets.windows(2).filter(|pair| pair[0] + 1 != pair[1]).collect();
-    assert!(strays.is_empty() && offsets[0] == 0, "once, and in order: {strays:?}");
+    let offsets = within("all receipts", publishing).await.expect("no panic");
+    let gaps: Vec<_> = offsets.windows(2).filter(|pair| pair[0] + 1 != pair[1]).collect();
+    assert!(gaps.is_empty() && offsets[0] == 0, "offsets must be consecutive from 0: {gaps:?}");
 
     let reader = client.consumer("/default/t", "read").exclusive().start(Position::Earliest);
-    let reader = comes("the reader", reader.subscribe()).await.expect("subscribed");
+    let reader = within("the reader", reader.subscribe()).await.expect("subscribed");
     let mut read = Vec::new();
     while read.len() as u64 <= offsets[MESSAGES - 1] {
-        let message = comes("a message", reader.next()).await.expect("received");
-        assert_eq!(message.offset(), read.len() as u64, "in order, nothing left out");
+        let message = within("a message", reader.next()).await.expect("received");
+        assert_eq!(message.offset(), read.len() as u64, "in order, without gaps");
         read.push(String::from_utf8(message.payload().to_vec()).expect("text"));
         drop(reader.ack(&message));
     }
     for (n, offset) in offsets.iter().enumerate() {
-        assert_eq!(read[*offset as usize], n.to_string(), "what a receipt said is true");
+        assert_eq!(read[*offset as usize], n.to_string(), "the receipt has the message's offset");
     }
-    comes("the close", reader.close()).await;
+    within("the close", reader.close()).await;
 }
 
-/// One consumer works off many queues by a pattern, some of which are made meanwhile, and the broker is killed
-/// again and again: everything that was stored comes, and nothing comes again after its ack was answered.
+/// Consumes many queues through one pattern subscription while queues are being created and the
+/// broker is killed repeatedly. Every message must arrive, and none again after a confirmed ack.
 #[tokio::test(flavor = "multi_thread")]
-async fn many_queues_keep_their_promises_over_one_session_and_kills() {
+async fn a_pattern_consumer_receives_every_message_across_kills() {
     const MESSAGES: usize = 3_000;
     const QUEUES: usize = 30;
     let mut node = Node::start();
@@ -107,7 +107,7 @@ async fn many_queues_keep_their_promises_over_one_session_and_kills() {
         async move {
             let (mut producers, mut receipts) = (Vec::new(), Vec::new());
             for n in 0..MESSAGES {
-                // One more queue every now and then, until there are all.
+                // Create another queue every 50 messages, up to `QUEUES`.
                 if n % 50 == 0 && producers.len() < QUEUES {
                     let topic = format!("/default/fleet/{}", producers.len());
                     let producer = client.producer(&topic).name("p").reliable().open().await;
@@ -115,7 +115,7 @@ async fn many_queues_keep_their_promises_over_one_session_and_kills() {
                 }
                 let message = NewMessage::new(format!("{n}"));
                 let producer = &producers[n % producers.len()];
-                receipts.push(producer.enqueue(message).await.expect("room"));
+                receipts.push(producer.enqueue(message).await.expect("enqueued"));
                 if n % 20 == 0 {
                     tokio::task::yield_now().await;
                 }
@@ -124,20 +124,24 @@ async fn many_queues_keep_their_promises_over_one_session_and_kills() {
             assert!(stored.iter().all(Result::is_ok), "all are stored in the end");
         }
     });
-    let fleet = client.consumer("/default/fleet/*", "workers").start(Position::Earliest);
-    let fleet = comes("the fleet", fleet.subscribe()).await.expect("subscribed");
-    let (mut came, mut done, mut kills) = (BTreeSet::new(), BTreeSet::new(), 0);
-    while came.len() < MESSAGES {
-        let batch = comes("messages", fleet.next_batch(100, NEVER)).await.expect("received");
-        assert!(!batch.is_empty(), "{} of {MESSAGES} came", came.len());
+    let workers = client.consumer("/default/fleet/*", "workers").start(Position::Earliest);
+    let workers = within("the consumer", workers.subscribe()).await.expect("subscribed");
+    let (mut received, mut done, mut kills) = (BTreeSet::new(), BTreeSet::new(), 0);
+    while received.len() < MESSAGES {
+        let batch = within("messages", workers.next_batch(100, TIMEOUT)).await.expect("received");
+        assert!(!batch.is_empty(), "{} of {MESSAGES} received", received.len());
         let mut acks = Vec::new();
         for message in &batch {
             let text = String::from_utf8(message.payload().to_vec()).expect("text");
-            assert!(!done.contains(&text), "{text} of {} came after its ack", message.topic());
-            came.insert(text.clone());
-            acks.push((text, fleet.ack(message)));
+            assert!(
+                !done.contains(&text),
+                "{text} of {} redelivered after its ack",
+                message.topic()
+            );
+            received.insert(text.clone());
+            acks.push((text, workers.ack(message)));
         }
-        if came.len() > (kills + 1) * MESSAGES / 4 {
+        if received.len() > (kills + 1) * MESSAGES / 4 {
             kills += 1;
             block_in_place(|| {
                 node.kill();
@@ -145,63 +149,65 @@ async fn many_queues_keep_their_promises_over_one_session_and_kills() {
             });
         }
         for (text, ack) in acks {
-            // Where the answer was lost the message may come again, or not.
-            if comes("the answer", ack).await.is_ok() {
+            // If the ack response was lost, the message may or may not be redelivered.
+            if within("the response", ack).await.is_ok() {
                 done.insert(text);
             }
         }
     }
     assert_eq!(kills, 3);
-    comes("all receipts", publishing).await.expect("no panic");
-    comes("the close", fleet.close()).await;
+    within("all receipts", publishing).await.expect("no panic");
+    within("the close", workers.close()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_waits_in_a_buffer_goes_back_uncounted() {
+async fn prefetched_messages_are_returned_on_close_without_counting_an_attempt() {
     let node = Node::start();
     create(&node, "/default/t", "task_queue");
     let client = connect(&node);
     let producer = client.producer("/default/t").open().await.expect("opened");
     let consumer = client.consumer("/default/t", "s").start(Position::Earliest);
-    let first = comes("the first", consumer.subscribe()).await.expect("subscribed");
+    let first = within("the first", consumer.subscribe()).await.expect("subscribed");
     for n in 0..10 {
         producer.send(format!("{n}"), None).await.expect("stored");
     }
-    let one = comes("a message", first.next()).await.expect("received");
-    comes("the ack", first.ack(&one)).await.expect("settled");
-    comes("the close", first.close()).await;
+    let one = within("a message", first.next()).await.expect("received");
+    within("the ack", first.ack(&one)).await.expect("settled");
+    within("the close", first.close()).await;
 
     let second = client.consumer("/default/t", "s").subscribe();
-    let second = comes("the second", second).await.expect("subscribed");
+    let second = within("the second", second).await.expect("subscribed");
     let rest: Vec<_> = read(&second, 9).await;
     let expected: Vec<_> = (1..10).map(|n| (n, 1, n.to_string())).collect();
-    assert_eq!(rest, expected, "in order, and all of them for the first time");
-    comes("the close", second.close()).await;
-    comes("the close", producer.close()).await.expect("nothing failed");
+    assert_eq!(rest, expected, "in order, and each as attempt 1");
+    within("the close", second.close()).await;
+    within("the close", producer.close()).await.expect("nothing failed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_nack_comes_again_and_a_lost_lease_is_told() {
+async fn a_nacked_message_is_redelivered_and_a_late_ack_reports_a_lost_lease() {
     let node = Node::start();
     create(&node, "/default/t", "task_queue");
     let client = connect(&node);
     let producer = client.producer("/default/t").open().await.expect("opened");
     let consumer = client.consumer("/default/t", "s").start(Position::Earliest);
-    let consumer = comes("the consumer", consumer.subscribe()).await.expect("subscribed");
+    let consumer = within("the consumer", consumer.subscribe()).await.expect("subscribed");
     producer.send("job", None).await.expect("stored");
-    let first = comes("a message", consumer.next()).await.expect("received");
-    let extended = comes("the answer", consumer.extend(&first, Duration::from_secs(90))).await;
+    let first = within("a message", consumer.next()).await.expect("received");
+    let extended = within("the response", consumer.extend(&first, Duration::from_secs(90))).await;
     assert!(extended.expect("granted").is_some_and(|granted| granted > Duration::from_secs(5)));
-    comes("the answer", consumer.nack(&first, Duration::ZERO, "not now")).await.expect("settled");
-    let lost = comes("the answer", consumer.ack(&first)).await.expect_err("it is nacked");
+    within("the response", consumer.nack(&first, Duration::ZERO, "not now"))
+        .await
+        .expect("settled");
+    let lost = within("the response", consumer.ack(&first)).await.expect_err("it is nacked");
     assert!(matches!(lost, Error::LeaseLost { .. }), "{lost}");
-    let second = comes("a message", consumer.next()).await.expect("received");
+    let second = within("a message", consumer.next()).await.expect("received");
     assert_eq!((second.offset(), second.attempt()), (first.offset(), 2));
-    comes("the answer", consumer.ack(&second)).await.expect("settled");
+    within("the response", consumer.ack(&second)).await.expect("settled");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_name_takes_over_and_the_older_one_is_told() {
+async fn a_producer_with_the_same_name_fences_the_older_one() {
     let node = Node::start();
     create(&node, "/default/t", "event_stream");
     let client = connect(&node);
@@ -210,28 +216,28 @@ async fn the_same_name_takes_over_and_the_older_one_is_told() {
     let other = connect(&node);
     let newer = other.producer("/default/t").name("p").open().await.expect("opened");
     newer.send("2", None).await.expect("stored");
-    let fenced = comes("an answer", older.send("3", None)).await.expect_err("fenced");
+    let fenced = within("the response", older.send("3", None)).await.expect_err("fenced");
     assert!(matches!(fenced, Error::Fenced { .. }), "{fenced}");
     let id = newer.send("4", None).await.expect("stored");
-    assert_eq!(id.offset(), 2, "what the older one sent is not there");
+    assert_eq!(id.offset(), 2, "the fenced producer's message was not stored");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_that_keeps_nothing_is_streamed_too() {
+async fn a_realtime_topic_works_over_the_native_protocol() {
     let node = Node::start();
     create(&node, "/default/t", "realtime");
     let client = connect(&node);
     let producer = client.producer("/default/t").open().await.expect("opened");
     let consumer = client.consumer("/default/t", "s").subscribe();
-    let consumer = comes("the consumer", consumer).await.expect("subscribed");
-    producer.send("beat", None).await.expect("handed on");
-    let message = comes("a message", consumer.next()).await.expect("received");
+    let consumer = within("the consumer", consumer).await.expect("subscribed");
+    producer.send("beat", None).await.expect("published");
+    let message = within("a message", consumer.next()).await.expect("received");
     assert_eq!(&message.payload()[..], b"beat");
-    comes("nothing", consumer.ack(&message)).await.expect("nothing to do");
+    within("the ack", consumer.ack(&message)).await.expect("the ack is a no-op");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_commands_speak_both_wires_to_each_other() {
+async fn produce_and_consume_interoperate_across_both_protocols() {
     let node = Node::start();
     create(&node, "/default/t", "task_queue");
     let broker = node.addresses().broker.as_str();
@@ -253,7 +259,7 @@ async fn the_commands_speak_both_wires_to_each_other() {
             let sent = danube_ok(&[&produce[..], &rest].concat());
             assert_eq!(sent.lines().count(), 2);
             assert!(sent.starts_with("sent topic=/default/t request="), "{sent}");
-            let out = consumer.wait_with_output().expect("our own child");
+            let out = consumer.wait_with_output().expect("a child process of this test");
             let out = String::from_utf8(out.stdout).expect("text");
             assert_eq!(out.lines().count(), 2, "{out}");
             assert!(out.contains("key=k attributes=n:1 payload=hello"), "{out}");
@@ -261,7 +267,7 @@ async fn the_commands_speak_both_wires_to_each_other() {
     });
 }
 
-/// Registers a definition; its schema's id, and its version.
+/// Registers a schema definition and returns its schema id and version.
 async fn register(node: &Node, subject: &str, kind: &str, definition: &str) -> (u64, u32) {
     use danube_wire::proto::danube_schema::RegisterSchemaRequest;
     use danube_wire::proto::danube_schema::schema_registry_client::SchemaRegistryClient;
@@ -279,7 +285,7 @@ async fn register(node: &Node, subject: &str, kind: &str, definition: &str) -> (
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_travel_by_the_schema_they_were_written_by_and_what_it_referred_to_then() {
+async fn typed_values_use_the_writer_schema_and_its_pinned_references() {
     #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
     struct Order {
         id: i64,
@@ -298,7 +304,7 @@ async fn values_travel_by_the_schema_they_were_written_by_and_what_it_referred_t
     let order = r#"{"type": "record", "name": "shop.Order", "fields": [
         {"name": "id", "type": "long"}, {"name": "ship_to", "type": "shop.Address"}]}"#;
     let id = register(&node, "orders", "avro", order).await;
-    // A later version of what it refers to changes nothing for what is registered.
+    // A newer version of the referenced schema does not affect the registered one.
     let floor = r#"{"name": "floor", "type": "int", "default": 0}"#;
     let latest =
         register(&node, "shop.Address", "avro", &address(&[floor, street].join(","))).await;
@@ -311,21 +317,21 @@ async fn values_travel_by_the_schema_they_were_written_by_and_what_it_referred_t
     let order = Order { id: 7, ship_to: Address { street: "Main".into() } };
     orders.send(&order).await.expect("stored");
     let consumer = client.consumer("/default/t", "s").start(Position::Earliest).subscribe();
-    let consumer = comes("the consumer", consumer).await.expect("subscribed").typed::<Order>();
-    let message = comes("a message", consumer.next()).await.expect("received");
-    assert_eq!(message.message().payload(), &b"\x0e\x08Main"[..], "a bare datum of Avro");
+    let consumer = within("the consumer", consumer).await.expect("subscribed").typed::<Order>();
+    let message = within("a message", consumer.next()).await.expect("received");
+    assert_eq!(message.message().payload(), &b"\x0e\x08Main"[..], "an Avro datum without a header");
     assert_eq!(message.value().expect("an order"), &order);
-    let schema = message.schema().expect("it is named");
+    let schema = message.schema().expect("the message has a schema");
     assert_eq!((schema.id(), schema.version(), schema.kind()), (id.0, id.1, "avro"));
 
     let producer = client.producer("/default/t").name("other");
     let producer = producer.schema(SchemaChoice::latest("orders")).open().await.expect("opened");
-    let refused = producer.typed::<u32>().send(&7).await.expect_err("no order").to_string();
+    let refused = producer.typed::<u32>().send(&7).await.expect_err("not an order").to_string();
     assert!(refused.contains("version 1 of schema `orders`"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_message_names_its_schema_and_is_read_as_it_says() {
+async fn a_message_identifies_its_schema_and_is_decoded_with_it() {
     let node = Node::start();
     let list = r#"{"type": "array", "items": {"type": "integer"}}"#;
     let registered = register(&node, "orders", "json_schema", list).await;
@@ -334,12 +340,12 @@ async fn a_message_names_its_schema_and_is_read_as_it_says() {
     let producer = producer.schema(SchemaChoice::latest("orders")).open().await.expect("opened");
     let lists = producer.typed::<Vec<u32>>();
     let consumer = client.consumer("/default/t", "s").start(Position::Earliest).subscribe();
-    let consumer = comes("the consumer", consumer).await.expect("subscribed");
+    let consumer = within("the consumer", consumer).await.expect("subscribed");
     let consumer = consumer.typed::<Vec<u32>>();
     lists.send(&vec![1, 2]).await.expect("stored");
-    let message = comes("a message", consumer.next()).await.expect("received");
+    let message = within("a message", consumer.next()).await.expect("received");
     assert_eq!(message.value().expect("a list"), &[1, 2]);
-    let schema = message.schema().expect("it is named");
+    let schema = message.schema().expect("the message has a schema");
     assert_eq!((schema.id(), schema.version()), registered);
     assert_eq!((schema.subject(), schema.kind()), ("orders", "json_schema"));
 }

@@ -1,5 +1,4 @@
-//! TLS and secrets of a broker, as who connects meets them, and attacks on what listens before anybody is
-//! known.
+//! Tests a broker's TLS and secret handling, and its defences against unauthenticated clients.
 
 use crate::harness::{Node, address, danube, danube_with, get};
 use crate::wire::{Wire, within};
@@ -19,15 +18,15 @@ use tokio::task::block_in_place;
 use tonic::{Code, Request};
 use zeroize::Zeroizing;
 
-/// TLS over `stream` with who is known by `ca` as `host`.
-fn encrypt(
+/// Performs a TLS handshake over `stream`, verifying the server as `host` against the CA `ca`.
+fn handshake(
     stream: TcpStream,
     ca: &[u8],
     host: &str,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca).expect("a certificate")).expect("an authority");
-    #[expect(deprecated, reason = "as the broker: the other provider wants a C build")]
+    #[expect(deprecated, reason = "same provider as the broker; the other one needs a C build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -45,26 +44,26 @@ fn encrypt(
 
 fn connect(url: &str, ca: &[u8]) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let (host, _) = address(url).rsplit_once(':').expect("a port");
-    encrypt(TcpStream::connect(address(url))?, ca, host)
+    handshake(TcpStream::connect(address(url))?, ca, host)
 }
 
-/// What an HTTP GET answers over a connection that is there.
-fn ask(stream: impl Read + Write, path: &str) -> String {
-    ask_with(stream, path, "")
+/// Sends an HTTP GET over an open connection and returns the raw response.
+fn http_get(stream: impl Read + Write, path: &str) -> String {
+    http_get_with(stream, path, "")
 }
 
-/// The same with more headers, each with its line's end.
-fn ask_with(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
+/// Sends an HTTP GET with extra `headers`, each ending in CRLF, and returns the raw response.
+fn http_get_with(mut stream: impl Read + Write, path: &str, headers: &str) -> String {
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Connection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("written");
-    let mut answer = Vec::new();
-    // Some end without a word; what was said counts.
-    let _ = stream.read_to_end(&mut answer);
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = Vec::new();
+    // The server may close without a TLS close_notify. Use the bytes received until then.
+    let _ = stream.read_to_end(&mut response);
+    String::from_utf8_lossy(&response).into_owned()
 }
 
-/// What has a secured broker answer `/metrics` to everybody.
+/// Environment setting that makes a secured broker serve `/metrics` without authentication.
 const OPEN_METRICS: &str = "DANUBE_AUTH__OPEN_METRICS=true";
 
 fn metric(node: &Node, series: &str) -> f64 {
@@ -74,19 +73,19 @@ fn metric(node: &Node, series: &str) -> f64 {
 }
 
 #[test]
-fn attack_38_a_first_start_makes_its_secrets_the_next_keeps_them_and_none_is_told() {
+fn attack_38_secrets_are_generated_once_and_never_disclosed() {
     let mut node = Node::start_with(&["--auth-mode", "auto-tls", "--log-level", "trace"]);
     let tls = node.data_dir().join("tls");
     let files = || {
         let files = read_dir(&tls).expect("it was made").map(|file| file.expect("readable").path());
         let mut files: Vec<_> =
-            files.map(|path| (path.clone(), read(path).expect("ours"))).collect();
+            files.map(|path| (path.clone(), read(path).expect("readable"))).collect();
         files.sort();
         files
     };
-    let made = files();
-    let mode = |path: &Path| path.metadata().expect("there").permissions().mode() & 0o777;
-    let names = made.iter().map(|(path, _)| {
+    let generated = files();
+    let mode = |path: &Path| path.metadata().expect("the file exists").permissions().mode() & 0o777;
+    let names = generated.iter().map(|(path, _)| {
         (path.file_name().and_then(|name| name.to_str()).expect("text"), mode(path))
     });
     assert_eq!(
@@ -103,25 +102,27 @@ fn attack_38_a_first_start_makes_its_secrets_the_next_keeps_them_and_none_is_tol
 
     let at = node.addresses().clone();
     assert!(at.broker.starts_with("https://") && at.http.starts_with("https://"), "{at:?}");
-    let ca = read(tls.join("ca.pem")).expect("there");
-    let told = ask(connect(&at.broker, &ca).expect("the broker is known"), "/");
-    assert!(told.contains("This port speaks gRPC"), "{told}");
-    assert!(ask(connect(&at.http, &ca).expect("as well"), "/readyz").starts_with("HTTP/1.1 200"));
+    let ca = read(tls.join("ca.pem")).expect("readable");
+    let response = http_get(connect(&at.broker, &ca).expect("a trusted certificate"), "/");
+    assert!(response.contains("This port speaks gRPC"), "{response}");
+    assert!(
+        http_get(connect(&at.http, &ca).expect("trusted"), "/readyz").starts_with("HTTP/1.1 200")
+    );
 
-    let tokens = TokenKey::new(&Zeroizing::new(read(tls.join("jwt.secret")).expect("there")));
-    let token = read_to_string(tls.join("bootstrap_admin.token")).expect("there");
+    let tokens = TokenKey::new(&Zeroizing::new(read(tls.join("jwt.secret")).expect("readable")));
+    let token = read_to_string(tls.join("bootstrap_admin.token")).expect("readable");
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
-    let now = danube_core::WallMs(u64::try_from(now.as_millis()).expect("before the end"));
-    let read = tokens.expect("long enough").verify(&token, now).expect("good");
+    let now = danube_core::WallMs(u64::try_from(now.as_millis()).expect("fits in u64"));
+    let read = tokens.expect("long enough").verify(&token, now).expect("a valid token");
     assert_eq!(read.principal.name.to_string(), "bootstrap-admin");
 
     node.terminate();
     node.restart();
-    assert_eq!(files(), made, "nothing was made anew");
+    assert_eq!(files(), generated, "no file was regenerated");
     let bearer = format!("Authorization: Bearer {}\r\n", token.trim());
-    let mut told = ask_with(connect(&at.http, &ca).expect("known"), "/metrics", &bearer);
-    assert!(told.contains("danube_tls_certificate_days_left"));
-    let secret = read_to_string(tls.join("cluster_ca.secret")).expect("there");
+    let mut output = http_get_with(connect(&at.http, &ca).expect("trusted"), "/metrics", &bearer);
+    assert!(output.contains("danube_tls_certificate_days_left"));
+    let secret = read_to_string(tls.join("cluster_ca.secret")).expect("readable");
     let (ca, wrong) = (tls.join("ca.pem").display().to_string(), format!("{}x", token.trim()));
     let ctl = |token: &str| {
         danube(&[
@@ -145,18 +146,18 @@ fn attack_38_a_first_start_makes_its_secrets_the_next_keeps_them_and_none_is_tol
     );
     assert!(
         printed.stderr.contains(address(&at.broker)),
-        "a start fails at a port that is taken: {printed:?}"
+        "the start fails because the port is in use: {printed:?}"
     );
-    told += &format!("{printed:?} {:?} {:?} {}", ctl(&wrong), ctl(token.trim()), node.stderr());
-    for (path, content) in made.iter().filter(|(path, _)| mode(path) == 0o600) {
+    output += &format!("{printed:?} {:?} {:?} {}", ctl(&wrong), ctl(token.trim()), node.stderr());
+    for (path, content) in generated.iter().filter(|(path, _)| mode(path) == 0o600) {
         let secret = String::from_utf8_lossy(content);
         let line = secret.lines().nth(1).unwrap_or(&secret);
-        assert!(!told.contains(line.trim()), "{} was told", path.display());
+        assert!(!output.contains(line.trim()), "{} was disclosed", path.display());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_16_plain_text_at_a_port_that_speaks_tls_is_told_so() {
+async fn attack_16_plaintext_on_a_tls_port_is_rejected_with_a_hint() {
     let node = block_in_place(|| Node::start_with(&["--auth-mode", "auto-tls"]));
     let at = node.addresses().clone();
     let plain = |url: &str| format!("http://{}", address(url));
@@ -166,45 +167,54 @@ async fn attack_16_plain_text_at_a_port_that_speaks_tls_is_told_so() {
     let (message, ca) = (refused.message(), node.data_dir().join("tls/ca.pem"));
     assert!(message.contains("https://") && message.contains(&*ca.to_string_lossy()), "{message}");
     block_in_place(|| {
-        let told = get(&plain(&at.broker));
-        assert!(told.starts_with("HTTP/1.1 400") && told.contains("https://"), "{told}");
-        // Probes have no certificate and no token, and on this machine nobody is on the way.
+        let response = get(&plain(&at.broker));
+        assert!(
+            response.starts_with("HTTP/1.1 400") && response.contains("https://"),
+            "{response}"
+        );
+        // Probes have no certificate or token, and loopback traffic cannot be intercepted.
         for (path, status) in [("healthz", 200), ("readyz", 200), ("metrics", 401)] {
-            let told = get(&format!("{}/{path}", plain(&at.http)));
-            assert!(told.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {told}");
+            let response = get(&format!("{}/{path}", plain(&at.http)));
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {response}");
         }
     });
 }
 
 #[test]
-fn figures_name_topics_and_are_for_who_may_look_them_up() {
+fn metrics_require_a_valid_token() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let tls = node.data_dir().join("tls");
-    let (ca, at) = (read(tls.join("ca.pem")).expect("there"), node.addresses().clone());
+    let (ca, at) = (read(tls.join("ca.pem")).expect("readable"), node.addresses().clone());
     let metrics = |authorization: &str| {
-        let stream = connect(&at.http, &ca).expect("the broker is known");
-        ask_with(stream, "/metrics", authorization)
+        let stream = connect(&at.http, &ca).expect("a trusted certificate");
+        http_get_with(stream, "/metrics", authorization)
     };
-    let token = read_to_string(tls.join("bootstrap_admin.token")).expect("there");
-    let told = metrics(&format!("Authorization: Bearer {}\r\n", token.trim()));
-    assert!(told.starts_with("HTTP/1.1 200") && told.contains("danube_"), "{told}");
+    let token = read_to_string(tls.join("bootstrap_admin.token")).expect("readable");
+    let response = metrics(&format!("Authorization: Bearer {}\r\n", token.trim()));
+    assert!(response.starts_with("HTTP/1.1 200") && response.contains("danube_"), "{response}");
     for wrong in ["", "Authorization: Bearer x\r\n", "Authorization: Basic eDp5\r\n"] {
-        let told = metrics(wrong);
-        assert!(told.starts_with("HTTP/1.1 401") && told.contains("tokens issue"), "{told}");
-        assert!(told.contains("www-authenticate: Bearer") && !told.contains("danube_"), "{told}");
+        let response = metrics(wrong);
+        assert!(
+            response.starts_with("HTTP/1.1 401") && response.contains("tokens issue"),
+            "{response}"
+        );
+        assert!(
+            response.contains("www-authenticate: Bearer") && !response.contains("danube_"),
+            "{response}"
+        );
     }
 }
 
-/// A certificate for `node`, made with a key of its own.
-fn pair(host: &str, now: u64) -> (PemKeyPair, String) {
+/// Issues a certificate with a new key for `host`, and returns it with the CA certificate.
+fn issue_certificate(host: &str, now: u64) -> (PemKeyPair, String) {
     let authority = ClusterSecret::new(&"s".repeat(32)).expect("long enough").authority();
     let host = ServerName::try_from(host.to_owned()).expect("an address");
     let now = danube_core::WallMs(now);
     (authority.issue(&[host], now), authority.certificate(now))
 }
 
-/// Files for mode `tls` in `home`, and the flags that name them.
-fn given(home: &Path, pem: &PemKeyPair, authority: &str, secret: &str) -> [String; 5] {
+/// Writes the files for auth mode `tls` to `home` and returns the flags that refer to them.
+fn tls_flags(home: &Path, pem: &PemKeyPair, authority: &str, secret: &str) -> [String; 5] {
     let file = |name: &str, text: &str| {
         write(home.join(name), text).expect("it can be written");
         home.join(name).display().to_string()
@@ -220,14 +230,14 @@ fn given(home: &Path, pem: &PemKeyPair, authority: &str, secret: &str) -> [Strin
 
 fn now() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("after 1970");
-    u64::try_from(now.as_millis()).expect("before the end")
+    u64::try_from(now.as_millis()).expect("fits in u64")
 }
 
 #[test]
-fn attack_9_a_secret_that_can_be_guessed_starts_no_broker() {
+fn attack_9_a_short_jwt_secret_prevents_startup() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
-    let (pem, authority) = pair("127.0.0.1", now());
-    let flags = given(home.path(), &pem, &authority, "guess-me");
+    let (pem, authority) = issue_certificate("127.0.0.1", now());
+    let flags = tls_flags(home.path(), &pem, &authority, "guess-me");
     let start = ["start", "--broker-addr=127.0.0.1:0", "--http-addr=127.0.0.1:0", "--data-dir"];
     let dir = home.path().join("data").display().to_string();
     let flags = flags.iter().map(String::as_str);
@@ -237,25 +247,25 @@ fn attack_9_a_secret_that_can_be_guessed_starts_no_broker() {
 }
 
 #[test]
-fn attack_17_a_certificate_that_cannot_be_shown_replaces_nothing() {
+fn attack_17_an_invalid_certificate_does_not_replace_the_current_one() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let [cert, key] = ["cert.pem", "key.pem"].map(|name| home.path().join(name));
     let (now, host) = (now(), "127.0.0.1");
-    let (first, authority) = pair(host, now);
-    let flags = given(home.path(), &first, &authority, &"k".repeat(32));
+    let (first, authority) = issue_certificate(host, now);
+    let flags = tls_flags(home.path(), &first, &authority, &"k".repeat(32));
     let node = Node::start_under(&["env", OPEN_METRICS], &flags.each_ref().map(String::as_str));
-    let shown = || {
+    let presented = || {
         let stream = TcpStream::connect(address(&node.addresses().broker)).expect("it listens");
-        let stream = encrypt(stream, authority.as_bytes(), host).expect("it is known");
-        stream.conn.peer_certificates().expect("one is shown")[0].to_vec()
+        let stream = handshake(stream, authority.as_bytes(), host).expect("a trusted certificate");
+        stream.conn.peer_certificates().expect("a certificate")[0].to_vec()
     };
-    let of = |pem: &PemKeyPair| {
+    let der = |pem: &PemKeyPair| {
         let read = CertificateDer::from_pem_slice(pem.certificate.as_bytes());
         read.expect("a certificate").to_vec()
     };
-    assert_eq!(shown(), of(&first));
+    assert_eq!(presented(), der(&first));
 
-    let (second, _) = pair(host, now);
+    let (second, _) = issue_certificate(host, now);
     let half = &second.certificate[..second.certificate.len() / 2];
     for (refused, certificate) in [(1.0, "garbage"), (2.0, half), (3.0, &second.certificate)] {
         write(&cert, certificate).expect("it can be written");
@@ -263,23 +273,23 @@ fn attack_17_a_certificate_that_cannot_be_shown_replaces_nothing() {
         while metric(&node, "danube_tls_certificates_refused_total{}") < refused {
             std::thread::yield_now();
         }
-        assert_eq!(shown(), of(&first), "{certificate}");
+        assert_eq!(presented(), der(&first), "{certificate}");
     }
     write(&key, &*second.key).expect("it can be written");
     node.signal(Signal::HUP);
-    while shown() != of(&second) {
+    while presented() != der(&second) {
         std::thread::yield_now();
     }
     assert!(metric(&node, "danube_tls_certificate_days_left{}") > 360.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_18_half_open_connections_leave_room_for_others() {
-    let under = ["env", OPEN_METRICS, "sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
-    let node = block_in_place(|| Node::start_under(&under, &["--auth-mode", "auto-tls"]));
+async fn attack_18_half_open_connections_do_not_lock_out_other_clients() {
+    let wrapper = ["env", OPEN_METRICS, "sh", "-c", "ulimit -n 256 && exec \"$@\"", "sh"];
+    let node = block_in_place(|| Node::start_under(&wrapper, &["--auth-mode", "auto-tls"]));
     let at: SocketAddr = address(&node.addresses().broker).parse().expect("an address");
-    let ca = read(node.data_dir().join("tls/ca.pem")).expect("there");
-    // More than there may be in all.
+    let ca = read(node.data_dir().join("tls/ca.pem")).expect("readable");
+    // Open more connections than the total limit on pending handshakes.
     let idle = block_in_place(|| {
         (0..100).map(|_| TcpStream::connect(at).expect("it listens")).collect::<Vec<_>>()
     });
@@ -289,8 +299,11 @@ async fn attack_18_half_open_connections_leave_room_for_others() {
     block_in_place(|| {
         let other = other.into_std().expect("a socket");
         other.set_nonblocking(false).expect("a socket");
-        let told = ask(encrypt(other, &ca, &at.ip().to_string()).expect("there is room"), "/");
-        assert!(told.contains("This port speaks gRPC"), "{told}");
+        let response = http_get(
+            handshake(other, &ca, &at.ip().to_string()).expect("another address is accepted"),
+            "/",
+        );
+        assert!(response.contains("This port speaks gRPC"), "{response}");
         let refused = metric(&node, "danube_tls_handshakes_failed_total{reason=\"too_many\"}");
         assert!(refused > 50.0, "{refused}");
     });
@@ -306,27 +319,27 @@ async fn attack_18_giant_headers_are_refused_and_a_long_token_is_not() {
         request.metadata_mut().insert("authorization", "x".repeat(len).parse().expect("text"));
         request
     };
-    // The broker itself says that the request lacks a topic.
-    let read = within("an answer", wire.producers.create_producer(with_header(9 << 10))).await;
+    // INVALID_ARGUMENT shows that the request passed the transport and reached the handler.
+    let read = within("a response", wire.producers.create_producer(with_header(9 << 10))).await;
     assert_eq!(read.expect_err("it names no topic").code(), Code::InvalidArgument);
-    let giant = within("an answer", wire.producers.create_producer(with_header(1 << 20))).await;
+    let giant = within("a response", wire.producers.create_producer(with_header(1 << 20))).await;
     assert_ne!(giant.expect_err("it is too long").code(), Code::InvalidArgument);
     let mut other = Wire::connect(&node.addresses().broker).await;
     other.create_producer("/default/t", "p").await.expect("others are served");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn attack_18_what_would_grow_when_unpacked_is_refused() {
+async fn attack_18_compressed_requests_are_rejected() {
     let node = block_in_place(Node::start);
     let mut wire = Wire::connect(&node.addresses().broker).await;
     let mut request = Request::new(danube_wire::proto::danube::ProducerRequest::default());
     request.metadata_mut().insert("grpc-encoding", "gzip".parse().expect("text"));
-    let refused = within("an answer", wire.producers.create_producer(request)).await;
-    assert_eq!(refused.expect_err("it is packed").code(), Code::Unimplemented);
+    let refused = within("a response", wire.producers.create_producer(request)).await;
+    assert_eq!(refused.expect_err("compression is not supported").code(), Code::Unimplemented);
 }
 
 #[test]
-fn attack_18_who_resets_streams_as_fast_as_he_opens_them_is_cut_off() {
+fn attack_18_http2_rapid_reset_closes_the_connection() {
     let node = Node::start();
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         let len = u32::try_from(payload.len()).expect("short").to_be_bytes();
@@ -336,23 +349,23 @@ fn attack_18_who_resets_streams_as_fast_as_he_opens_them_is_cut_off() {
     let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     sent.extend(frame(4, 0, 0, &[]));
     for stream in (1..2_000).step_by(2) {
-        // GET / of host `a`, whole; then CANCEL.
+        // A complete `GET /` for host `a`, followed by RST_STREAM with CANCEL.
         sent.extend(frame(1, 5, stream, &[0x82, 0x86, 0x84, 0x41, 1, b'a']));
         sent.extend(frame(3, 0, stream, &8_u32.to_be_bytes()));
     }
     let mut stream = TcpStream::connect(address(&node.addresses().broker)).expect("it listens");
-    // Cut off while it sends, or after.
+    // The broker may close the connection during or after the write.
     let _ = stream.write_all(&sent);
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response);
     // GOAWAY ends with the reason: ENHANCE_YOUR_CALM.
-    let calm = answer.windows(4).any(|bytes| bytes == 11_u32.to_be_bytes());
-    assert!(calm, "{answer:?}");
+    let calm = response.windows(4).any(|bytes| bytes == 11_u32.to_be_bytes());
+    assert!(calm, "{response:?}");
     assert!(get(&node.addresses().broker).starts_with("HTTP/1.1 404"), "others are served");
 }
 
 #[test]
-fn what_is_missing_or_wrong_starts_no_open_broker() {
+fn invalid_auth_settings_prevent_startup() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let dir = home.path().join("data").display().to_string();
     let start = |flags: &[&str], environment: &[(&str, &str)]| {
@@ -361,7 +374,7 @@ fn what_is_missing_or_wrong_starts_no_open_broker() {
         danube_with(&[&listen, flags].concat(), environment)
     };
     let canary = "canary-canary-canary";
-    for (flags, environment, why) in [
+    for (flags, environment, expected) in [
         (&["--tls-cert=c.pem"][..], &[][..], "is for auth mode `tls`, and this broker has `none`"),
         (&["--auth-mode=tls"], &[], "needs --tls-cert"),
         (&["--auth-mode=tsl"], &[], "is no mode"),
@@ -374,7 +387,7 @@ fn what_is_missing_or_wrong_starts_no_open_broker() {
         ),
     ] {
         let run = start(flags, environment);
-        assert!(run.code == 2 && run.stderr.contains(why), "{flags:?} {run:?}");
+        assert!(run.code == 2 && run.stderr.contains(expected), "{flags:?} {run:?}");
         assert!(!run.stderr.contains(canary), "{run:?}");
     }
 }

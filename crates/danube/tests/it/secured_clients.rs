@@ -1,8 +1,8 @@
-//! Commands with a broker that speaks TLS and wants tokens, as somebody uses them who has just started it.
+//! Tests the CLI against a newly started broker that requires TLS and tokens.
 
 use crate::harness::{Node, Run, address, danube_with};
 
-/// A broker, its files, and a place for contexts.
+/// A broker in `auto-tls` mode, with a temporary directory for the CLI's context file.
 struct Secured {
     node: Node,
     home: tempfile::TempDir,
@@ -51,7 +51,7 @@ fn a_context_is_enough_for_every_command() {
     assert!(ok("ctl consume -t /default/jobs -m s -l 2").contains("two"));
     assert!(ok("ctl consume -t /default/jobs -m s -l 1 --wire compatible").contains("three"));
 
-    // The same without a context.
+    // Flags and environment variables work in place of a context.
     let flags = format!("-s {at} --ca {ca} --token-file {token}");
     ok(&format!("produce -t /default/jobs -m four {flags}"));
     ok(&format!("bench publish --count 10 --warm-up 1 --in-flight 4 {flags}"));
@@ -64,12 +64,12 @@ fn a_context_is_enough_for_every_command() {
 }
 
 #[test]
-fn who_is_not_let_in_is_told_what_to_do() {
+fn tls_and_authentication_errors_state_the_remedy() {
     let secured = Secured::start();
     let at = &secured.node.addresses().broker;
     let (ca, token) = (secured.file("ca.pem"), secured.file("bootstrap_admin.token"));
     let plain = at.replace("https://", "http://");
-    for (flags, code, says) in [
+    for (flags, code, expected) in [
         (plain, 1, "https://"),
         (at.clone(), 3, "tls/ca.pem"),
         (format!("{at} --ca {ca}"), 1, "--token-file"),
@@ -83,7 +83,7 @@ fn who_is_not_let_in_is_told_what_to_do() {
             format!("consume -l 1 -s {flags}"),
         ] {
             let run = secured.run(&line, &[]);
-            assert!(run.code == code && run.stderr.contains(says), "{line}: {run:?}");
+            assert!(run.code == code && run.stderr.contains(expected), "{line}: {run:?}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! Who may do what, by the official command lines.
+//! Tests `danube ctl security`: roles, bindings, tokens and the audit log.
 
 use crate::harness::{Node, danube, danube_ok, danube_with};
 use serde_json::{Value, json};
 
-/// Runs `danube ctl security` against the node as it is typed, and requires success; stdout.
+/// Runs `danube ctl security` with the words of `line`, asserts success and returns stdout.
 #[track_caller]
 fn security(node: &Node, line: &str) -> String {
     let start = ["ctl", "--endpoint", node.addresses().admin.as_str(), "security"];
@@ -11,7 +11,7 @@ fn security(node: &Node, line: &str) -> String {
 }
 
 #[test]
-fn roles_and_bindings_are_made_read_and_removed() {
+fn roles_and_bindings_are_created_read_and_deleted() {
     let node = Node::start();
     let read = |line: &str| -> Value {
         serde_json::from_str(&security(&node, &format!("{line} --output json"))).expect("JSON")
@@ -40,13 +40,13 @@ fn roles_and_bindings_are_made_read_and_removed() {
     assert_eq!(read("bindings list --on /default/other"), json!([]));
 
     let check = "check --principal service_account:my-app --permission Produce --resource";
-    let yes = security(&node, &format!("{check} /default/my-topic"));
-    assert_eq!(yes, "yes: binding b1 gives producer, support on topic /default/my-topic\n");
+    let allowed = security(&node, &format!("{check} /default/my-topic"));
+    assert_eq!(allowed, "yes: binding b1 gives producer, support on topic /default/my-topic\n");
     let line = ["ctl", "--endpoint", &node.addresses().admin, "security"].into_iter();
     let line: Vec<&str> = line.chain(check.split_whitespace()).chain(["default"]).collect();
-    let no = danube(&line);
-    assert_eq!((no.code, no.stdout.as_str()), (1, ""));
-    assert!(no.stderr.contains("bind one of the roles admin, producer:"), "{}", no.stderr);
+    let denied = danube(&line);
+    assert_eq!((denied.code, denied.stdout.as_str()), (1, ""));
+    assert!(denied.stderr.contains("bind one of the roles admin, producer:"), "{}", denied.stderr);
 
     security(&node, &format!("bindings delete b1 {at}"));
     security(&node, "roles delete support");
@@ -55,7 +55,7 @@ fn roles_and_bindings_are_made_read_and_removed() {
 }
 
 #[test]
-fn a_token_is_made_and_read_without_a_broker() {
+fn a_token_is_created_and_validated_without_a_broker() {
     let secret = "a secret of thirty-two characters";
     let environment = [("DANUBE_JWT_SECRET_KEY", secret)];
     let tokens = |line: &str| {
@@ -82,7 +82,7 @@ fn a_token_is_made_and_read_without_a_broker() {
 }
 
 #[test]
-fn the_audit_log_says_who_did_what_and_that_nobody_changed_it() {
+fn the_audit_log_records_the_principal_and_is_verified_against_a_seal() {
     let node = Node::start_with(&["--auth-mode", "auto-tls"]);
     let tls = node.data_dir().join("tls");
     let file = |name: &str| tls.join(name).display().to_string();
@@ -100,9 +100,9 @@ fn the_audit_log_says_who_did_what_and_that_nobody_changed_it() {
         assert!(line.contains(part), "{part} in {tail:?}");
     }
 
-    let whole = ctl("security audit verify");
-    let seal = whole.stdout.lines().find_map(|line| line.strip_prefix("seal: "));
-    let seal = seal.unwrap_or_else(|| panic!("no seal in {whole:?}"));
+    let verified = ctl("security audit verify");
+    let seal = verified.stdout.lines().find_map(|line| line.strip_prefix("seal: "));
+    let seal = seal.unwrap_or_else(|| panic!("no seal in {verified:?}"));
     assert_eq!(ctl("topics delete /default/t").code, 0);
     let later = ctl(&format!("security audit verify --seal {seal}"));
     assert!(later.code == 0 && !later.stdout.contains(seal), "{later:?}");

@@ -1,7 +1,7 @@
-//! SIGTERM and Ctrl-C: drains and stops by itself, and loses nothing that was acknowledged.
+//! Tests that on SIGTERM or SIGINT the broker drains, exits and loses no acknowledged message.
 //!
-//! The broker ends with an error when it cannot drain within 5 seconds, so exit code 0 is the
-//! assertion about time.
+//! The broker exits with an error if it cannot drain within 5 seconds, so asserting exit code 0
+//! also checks the shutdown time.
 
 use crate::harness::Node;
 use crate::load::Load;
@@ -16,9 +16,9 @@ async fn nothing_acknowledged_is_lost_by_sigterm_under_load() {
     let mut load = Load::set_up(&addresses).await;
     for signal in [Signal::TERM, Signal::INT, Signal::TERM] {
         let before = load.acknowledged();
-        let in_the_middle = load.in_the_middle(300);
+        let under_load = load.after_acknowledged(300);
         let stopping = async {
-            in_the_middle.await;
+            under_load.await;
             node.signal(signal);
             let status = block_in_place(|| node.wait());
             assert!(status.success(), "after {signal:?}: {status}; stderr:\n{}", node.stderr());

@@ -1,4 +1,5 @@
-//! Workers and requests of the client library against the real broker. What the broker does for tasks is tried in `python/tests`.
+//! Tests the Rust SDK's workers and request-reply against a real broker. The broker's own task
+//! features are tested in `python/tests`.
 
 use crate::harness::{Node, danube_ok};
 use crate::wire::within;
@@ -7,15 +8,15 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 pub const JOBS: &str = "/default/jobs";
-const NEVER: Duration = Duration::from_secs(60);
+const LONG_TIME: Duration = Duration::from_secs(60);
 
-/// A worker whose tasks end as the test says; one whose [`End`] is dropped panics.
+/// A worker whose task outcomes the test decides. Dropping an [`OutcomeSender`] panics its handler.
 pub struct Puppet {
     pub worker: Worker,
-    pub started: mpsc::Receiver<(Task, End)>,
+    pub started: mpsc::Receiver<(Task, OutcomeSender)>,
 }
 
-type End = oneshot::Sender<Outcome>;
+type OutcomeSender = oneshot::Sender<Outcome>;
 
 impl Puppet {
     pub async fn start(client: &Client, topic: &str) -> Puppet {
@@ -30,14 +31,14 @@ impl Puppet {
         Puppet { worker: worker.await.expect("starts"), started }
     }
 
-    pub async fn next(&mut self) -> (Task, End) {
-        within("a task", self.started.recv()).await.expect("it works")
+    pub async fn next(&mut self) -> (Task, OutcomeSender) {
+        within("a task", self.started.recv()).await.expect("the worker is running")
     }
 
-    /// The next task, which ends so.
+    /// Waits for the next task, completes it with `outcome` and returns it.
     pub async fn end(&mut self, outcome: Outcome) -> Task {
         let (task, end) = self.next().await;
-        end.send(outcome).expect("it runs");
+        end.send(outcome).expect("the handler is running");
         task
     }
 }
@@ -49,7 +50,7 @@ async fn start() -> (Node, Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_task_is_parked_through_a_crash_given_back_and_cancelled_with_its_child() {
+async fn a_task_is_parked_across_a_crash_released_and_cancelled_with_its_child() {
     let (mut node, client) = start().await;
     let id = client.submit(JOBS, NewMessage::new("plan")).await.expect("stored").to_string();
     let mut puppet = Puppet::start(&client, JOBS).await;
@@ -57,7 +58,7 @@ async fn a_task_is_parked_through_a_crash_given_back_and_cancelled_with_its_chil
     task.progress("half", Some(b"page 7".into())).await.expect("kept");
     assert!(matches!(task.progress("", Some(vec![0; 65_537])).await, Err(Error::Refused { .. })));
     node.kill();
-    end.send(Outcome::Park(Park::new("may I?"))).expect("it runs");
+    end.send(Outcome::Park(Park::new("may I?"))).expect("the handler is running");
     node.restart();
     within("the end of the lease", task.cancelled()).await;
     client.resume(&id, "yes").await.expect("it is parked");
@@ -72,28 +73,38 @@ async fn a_task_is_parked_through_a_crash_given_back_and_cancelled_with_its_chil
     );
     task.submit(JOBS, NewMessage::new("child")).await.expect("stored");
     assert_eq!(client.cancel_task_tree(JOBS, &id, None).await, Ok(1));
-    within("the end of the function", end.closed()).await;
+    within("the handler to be dropped", end.closed()).await;
     client.submit(JOBS, NewMessage::new("other")).await.expect("stored");
     assert_eq!(puppet.end(Outcome::Done).await.payload(), "other");
     danube_ok(&["ctl", "--endpoint", &node.addresses().broker, "topics", "delete", JOBS, "--yes"]);
-    assert!(within("its end", puppet.worker.ended()).await.to_string().contains("was deleted"));
+    assert!(
+        within("the worker to stop", puppet.worker.ended())
+            .await
+            .to_string()
+            .contains("was deleted")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_broker_understands_every_option() {
+async fn the_broker_applies_every_submit_option() {
     let (_node, client) = start().await;
     let limited = |text| {
-        NewMessage::new(text).fairness_key("k").weight(2).concurrency(1).rate(9, 60 * NEVER).cost(9)
+        NewMessage::new(text)
+            .fairness_key("k")
+            .weight(2)
+            .concurrency(1)
+            .rate(9, 60 * LONG_TIME)
+            .cost(9)
     };
     let same = |text| {
         NewMessage::new(text)
             .dedup("d", Keep::Latest)
-            .dedup_window(NEVER)
+            .dedup_window(LONG_TIME)
             .priority(Priority::Urgent)
     };
     let last = NewMessage::new("last").priority(Priority::Bulk);
     for message in [
-        NewMessage::new("later").delay(NEVER),
+        NewMessage::new("later").delay(LONG_TIME),
         last,
         limited("a"),
         limited("b"),
@@ -109,24 +120,23 @@ async fn the_broker_understands_every_option() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_caller_hears_the_reply_or_why_there_is_none() {
+async fn a_request_returns_the_reply_or_the_reason_for_its_failure() {
     let (_node, client) = start().await;
-    let ask = || client.request_reply(JOBS, "/default/replies", "?", None, NEVER);
-    assert!(matches!(ask().await, Err(Error::NoResponder { .. })));
+    let request = || client.request_reply(JOBS, "/default/replies", "?", None, LONG_TIME);
+    assert!(matches!(request().await, Err(Error::NoResponder { .. })));
     let mut puppet = Puppet::start(&client, JOBS).await;
-    let (reply, _) = tokio::join!(ask(), puppet.end(Outcome::Reply("!".into())));
+    let (reply, _) = tokio::join!(request(), puppet.end(Outcome::Reply("!".into())));
     assert_eq!(reply.expect("answered").payload(), "!");
-    let (reply, ()) = tokio::join!(ask(), async { drop(puppet.next().await) });
+    let (reply, ()) = tokio::join!(request(), async { drop(puppet.next().await) });
     assert_eq!(
         reply.expect_err("a panic").to_string(),
         "request `/default/jobs@1` failed: the worker panicked"
     );
-    puppet.worker.close(NEVER).await;
+    puppet.worker.close(LONG_TIME).await;
     let dying = client.consumer(JOBS, "workers").subscribe().await.expect("subscribes");
-    let lets_it_run_out =
-        async { dying.extend(&dying.next().await?, Duration::from_millis(1)).await };
+    let expire_lease = async { dying.extend(&dying.next().await?, Duration::from_millis(1)).await };
     assert!(matches!(
-        tokio::join!(ask(), lets_it_run_out),
+        tokio::join!(request(), expire_lease),
         (Err(Error::ResponderLost { .. }), Ok(_))
     ));
 }

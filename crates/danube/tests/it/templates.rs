@@ -1,4 +1,4 @@
-//! Topics that nobody made: the first use makes them what a template says, whatever client it is.
+//! Tests that topics are created from a matching template on first use, over both protocols.
 
 use crate::harness::{Node, danube, danube_ok};
 use crate::wire::{Wire, connect, message, within};
@@ -25,10 +25,10 @@ fn json(node: &Node, arguments: &[&str]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_first_use_from_either_wire_makes_what_the_template_says() {
+async fn first_use_over_either_protocol_creates_a_topic_from_its_template() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let [config, manifest] = ["danube.yml", "templates.yml"].map(|name| home.path().join(name));
-    // A template is a permission of its own.
+    // A matching template allows topic creation even when `auto_create_topics` is off.
     std::fs::write(&config, "auto_create_topics: false\n").expect("written");
     std::fs::write(&manifest, TEMPLATES).expect("written");
     let [config, manifest] = [&config, &manifest].map(|path| path.to_str().expect("text"));
@@ -36,23 +36,23 @@ async fn the_first_use_from_either_wire_makes_what_the_template_says() {
     ctl(&node, &["apply", "-f", manifest]);
 
     let url = &node.addresses().broker;
-    let mut official = Wire::connect(url).await;
-    let id = official.create_fleeting_producer("/agents/emea/planner", "p").await.expect("made");
-    official.send(message("/agents/emea/planner", id, "p", b"plan".to_vec())).await.expect("sent");
-    // Consumers of the official clients ask for partitions before they subscribe.
+    let mut upstream = Wire::connect(url).await;
+    let id = upstream.create_fleeting_producer("/agents/emea/planner", "p").await.expect("created");
+    upstream.send(message("/agents/emea/planner", id, "p", b"plan".to_vec())).await.expect("sent");
+    // Consumers of the upstream clients look up partitions before they subscribe.
     let mut discovery = DiscoveryClient::new(connect(url).await);
     let request = TopicLookupRequest { request_id: 1, topic: "/agents/emea/live".into() };
     let found = within("TopicPartitions", discovery.topic_partitions(request)).await;
     assert_eq!(found.expect("answered").into_inner().partitions, ["/agents/emea/live"]);
-    official.subscribe("/agents/emea/live", "s", "c").await.expect("made");
+    upstream.subscribe("/agents/emea/live", "s", "c").await.expect("created");
 
     let client = Client::builder(url.clone()).build().expect("a URL");
     let consumer = within("a consumer", client.consumer("/agents/inbox", "s").subscribe()).await;
-    let consumer = consumer.expect("made");
+    let consumer = consumer.expect("created");
     let producer = within("a producer", client.producer("/agents/outbox").open()).await;
-    let producer = producer.expect("made");
+    let producer = producer.expect("created");
     within("a receipt", producer.send("hello", None)).await.expect("stored");
-    let refused = official.create_producer("/default/other", "p").await.expect_err("no template");
+    let refused = upstream.create_producer("/default/other", "p").await.expect_err("no template");
     assert!(refused.message().contains("no template matches it"), "{refused}");
 
     for (topic, intent, template) in [
@@ -76,5 +76,8 @@ async fn the_first_use_from_either_wire_makes_what_the_template_says() {
     let drift = block_in_place(|| danube(&["ctl", "--endpoint", admin, "drift"]));
     assert_eq!(drift.code, 1, "{drift:?}");
     assert!(drift.stdout.contains("/agents/**"), "{drift:?}");
-    assert!(ctl(&node, &["topics", "list"]).contains("/agents/inbox"), "what it made stays");
+    assert!(
+        ctl(&node, &["topics", "list"]).contains("/agents/inbox"),
+        "topics outlive their template"
+    );
 }

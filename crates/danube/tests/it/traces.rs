@@ -1,5 +1,5 @@
-//! Traces: an OTLP receiver in this process gets one connected trace from the application's publish
-//! over the broker to its ack, on both wires, and nothing of messages that belong to none.
+//! Tests trace export with an in-process OTLP collector. On both protocols, a traced message yields
+//! one connected trace from publish to ack, and an untraced message yields no spans.
 
 use crate::harness::Node;
 use crate::wire::{Control, Wire, message, within};
@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status};
 
 const TOPIC: &str = "/default/traced";
 
-/// Keeps the spans that it is sent, with the name of the service that sent them.
+/// An OTLP collector that records each span with the name of the service that sent it.
 #[derive(Clone, Default)]
 struct Receiver(Arc<Mutex<Vec<(String, Span)>>>);
 
@@ -37,23 +37,23 @@ impl TraceService for Receiver {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        let mut kept = self.0.lock().expect("nobody panics here");
+        let mut recorded = self.0.lock().expect("not poisoned");
         for resource in request.into_inner().resource_spans {
             let attributes = resource.resource.unwrap_or_default().attributes;
-            let name = attributes.into_iter().find(|it| it.key == "service.name");
-            let name = match name.and_then(|it| it.value?.value) {
+            let name = attributes.into_iter().find(|attribute| attribute.key == "service.name");
+            let name = match name.and_then(|attribute| attribute.value?.value) {
                 Some(Value::StringValue(name)) => name,
                 _ => String::new(),
             };
             let spans = resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            kept.extend(spans.map(|span| (name.clone(), span)));
+            recorded.extend(spans.map(|span| (name.clone(), span)));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
 }
 
 impl Receiver {
-    /// Listens; answers where.
+    /// Starts serving on a free port and returns the URL.
     async fn listen(&self) -> String {
         format!("http://{}", self.listen_with(Server::builder()).await)
     }
@@ -68,11 +68,11 @@ impl Receiver {
     }
 
     fn spans(&self) -> Vec<(String, Span)> {
-        self.0.lock().expect("nobody panics here").clone()
+        self.0.lock().expect("not poisoned").clone()
     }
 }
 
-/// An application with traces of its own.
+/// Returns the tracer provider of a client application named `shop`.
 fn application(endpoint: &str) -> SdkTracerProvider {
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
     SdkTracerProvider::builder()
@@ -82,8 +82,8 @@ fn application(endpoint: &str) -> SdkTracerProvider {
 }
 
 fn text(span: &Span, key: &str) -> String {
-    let found = span.attributes.iter().find(|it| it.key == key);
-    match found.and_then(|it| it.value.as_ref()?.value.as_ref()) {
+    let found = span.attributes.iter().find(|attribute| attribute.key == key);
+    match found.and_then(|attribute| attribute.value.as_ref()?.value.as_ref()) {
         Some(Value::StringValue(text)) => text.clone(),
         Some(Value::IntValue(number)) => number.to_string(),
         other => panic!("{key} of {} is {other:?}", span.name),
@@ -103,7 +103,7 @@ async fn one_trace_goes_from_publish_to_ack() {
     let client = Client::connect(&at.broker).await.expect("connected");
     let consumer = client.consumer(TOPIC, "workers").subscribe().await.expect("opened");
     let producer = client.producer(TOPIC).open().await.expect("opened");
-    // Around it, messages that belong to no trace.
+    // Send an untraced message before and after the traced one.
     producer.send("before", None).await.expect("stored");
     let order = Context::new().with_span(tracer.start_with_context("order", &Context::new()));
     let trace_id = order.span().span_context().trace_id().to_bytes().to_vec();
@@ -133,7 +133,7 @@ async fn one_trace_goes_from_publish_to_ack() {
         }
     }
     block_in_place(|| provider.shutdown()).expect("sent");
-    // Its end sends what the broker still has.
+    // The broker flushes its remaining spans on shutdown.
     let status = block_in_place(|| node.terminate());
     assert!(status.success(), "{status}: {}", node.stderr());
 
@@ -144,21 +144,25 @@ async fn one_trace_goes_from_publish_to_ack() {
     let sorted: BTreeSet<String> =
         names.iter().map(|name| name.replace(&format!(" {TOPIC}"), "")).collect();
     assert_eq!(sorted.iter().map(String::as_str).collect::<Vec<_>>(), expected, "{names:?}");
-    assert_eq!(spans.len(), expected.len(), "no span of the others: {names:?}");
+    assert_eq!(spans.len(), expected.len(), "untraced messages have no spans: {names:?}");
 
     let ids: BTreeSet<&[u8]> = spans.iter().map(|(_, span)| &span.span_id[..]).collect();
     for (_, span) in &spans {
         assert_eq!(span.trace_id, trace_id, "{} is in the trace", span.name);
         let is_root = span.name == "order";
         assert_eq!(span.parent_span_id.is_empty(), is_root, "{}", span.name);
-        assert!(is_root || ids.contains(&span.parent_span_id[..]), "{} hangs loose", span.name);
+        assert!(
+            is_root || ids.contains(&span.parent_span_id[..]),
+            "{} has an unknown parent",
+            span.name
+        );
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano, "{}", span.name);
     }
-    let of = |name: &str| {
+    let find_span = |name: &str| {
         let found = spans.iter().find(|(_, span)| span.name.starts_with(name));
         &found.expect("seen above").1
     };
-    let (published, delivered) = (of("publish"), of("deliver"));
+    let (published, delivered) = (find_span("publish"), find_span("deliver"));
     for span in [published, delivered] {
         assert_eq!(text(span, "messaging.destination.name"), TOPIC);
         assert_eq!(text(span, "messaging.danube.message.offset"), "1");
@@ -169,7 +173,7 @@ async fn one_trace_goes_from_publish_to_ack() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_compatible_wire_carries_a_trace_too_and_a_nack_is_told() {
+async fn the_compatible_protocol_propagates_traces_and_records_nacks() {
     let receiver = Receiver::default();
     let endpoint = receiver.listen().await;
     let mut node = block_in_place(|| Node::start_with(&["--otlp-endpoint", &endpoint]));
@@ -192,9 +196,9 @@ async fn the_compatible_wire_carries_a_trace_too_and_a_nack_is_told() {
     }
     for index in 0..5 {
         let next = within("a message", stream.message()).await;
-        let message = next.expect("the stream goes on").expect("it has not ended");
+        let message = next.expect("no stream error").expect("the stream is open");
         if index == 0 {
-            wire.nack(&message, "s").await.expect("refused");
+            wire.nack(&message, "s").await.expect("nacked");
         } else {
             wire.ack(&message, "s").await.expect("acknowledged");
         }
@@ -217,13 +221,13 @@ async fn the_compatible_wire_carries_a_trace_too_and_a_nack_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_collector_that_is_not_there_costs_no_message() {
+async fn an_unreachable_collector_does_not_affect_publishing() {
     let mut node = block_in_place(|| {
-        // A port that nobody listens on.
+        // Find a port with no listener.
         let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let nobody = format!("http://{}", free.local_addr().expect("bound"));
+        let endpoint = format!("http://{}", free.local_addr().expect("bound"));
         drop(free);
-        Node::start_with(&["--otlp-endpoint", &nobody])
+        Node::start_with(&["--otlp-endpoint", &endpoint])
     });
     let at = node.addresses().clone();
     Control::connect(&at.admin).await.create_topic(TOPIC, "task_queue").await;
@@ -240,9 +244,9 @@ async fn a_collector_that_is_not_there_costs_no_message() {
 
 /// Runs a broker with these variables for one traced publish, and returns its log.
 async fn publish_traced(variables: &[String], flags: &[&str]) -> String {
-    let under: Vec<&str> =
+    let wrapper: Vec<&str> =
         ["env"].into_iter().chain(variables.iter().map(String::as_str)).collect();
-    let mut node = block_in_place(|| Node::start_under(&under, flags));
+    let mut node = block_in_place(|| Node::start_under(&wrapper, flags));
     let at = node.addresses().clone();
     Control::connect(&at.admin).await.create_topic(TOPIC, "task_queue").await;
     let mut wire = Wire::connect(&at.broker).await;
@@ -291,7 +295,7 @@ async fn traces_reach_a_collector_over_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn variables_that_cannot_be_followed_turn_traces_off_and_the_broker_starts() {
+async fn unusable_otel_variables_disable_tracing_but_not_startup() {
     let receiver = Receiver::default();
     let endpoint = receiver.listen().await;
     let secure =

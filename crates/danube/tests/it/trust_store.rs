@@ -1,4 +1,4 @@
-//! Object stores on a machine without CA certificates.
+//! Tests object store access on a machine without CA certificates.
 
 use crate::harness::{Run, danube_with};
 use axum::http::StatusCode;
@@ -16,7 +16,7 @@ fn doctor(endpoint: &str) -> Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn plain_http_needs_no_ca_certificates_and_https_says_that_they_are_missing() {
+async fn plain_http_needs_no_ca_certificates_and_https_reports_them_missing() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let at = listener.local_addr().expect("bound");
     let store = axum::Router::new().fallback(async || (StatusCode::FORBIDDEN, "the store's reply"));

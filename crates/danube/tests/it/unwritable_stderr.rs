@@ -1,21 +1,21 @@
-//! stderr that cannot be written: a full disk behind it, or a pipe that was closed. The broker
-//! starts, serves, and stops as ever.
+//! Tests that the broker starts, serves and stops normally when stderr is a full disk or a closed
+//! pipe.
 
 use crate::harness::{Node, danube_ok, get};
 use crate::wire::{Wire, message};
 use tokio::task::block_in_place;
 
-/// Serves and stops while it has much to log, with stderr redirected by the shell.
+/// Runs a broker with debug logging and stderr redirected, and checks that it serves and stops.
 async fn serves_with(redirection: &str) {
     let script = format!("exec \"$@\" {redirection}");
-    let under = ["bash", "-c", &script, "bash"];
-    let mut node = block_in_place(|| Node::start_under(&under, &["--log-level", "debug"]));
+    let wrapper = ["bash", "-c", &script, "bash"];
+    let mut node = block_in_place(|| Node::start_under(&wrapper, &["--log-level", "debug"]));
     let at = node.addresses().clone();
     let mut wire = Wire::connect(&at.broker).await;
     for topic in ["/default/one", "/default/two"] {
         let id = wire.create_producer(topic, "p").await.expect("created");
         wire.send(message(topic, id, "p", b"hello".to_vec())).await.expect("stored");
-        // It says so in its log.
+        // Unloading a topic writes a log line.
         block_in_place(|| {
             danube_ok(&["ctl", "--endpoint", &at.admin, "topics", "unload", topic]);
         });
@@ -24,17 +24,17 @@ async fn serves_with(redirection: &str) {
     }
     block_in_place(|| {
         assert!(get(&format!("{}/readyz", at.http)).starts_with("HTTP/1.1 200"));
-        assert!(node.terminate().success(), "it stops in order");
+        assert!(node.terminate().success(), "a graceful shutdown");
     });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_behind_stderr_stops_nothing() {
+async fn the_broker_serves_with_stderr_on_a_full_disk() {
     serves_with("2>/dev/full").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_pipe_behind_stderr_stops_nothing() {
+async fn the_broker_serves_with_stderr_on_a_closed_pipe() {
     serves_with("2> >(head -n 1 >/dev/null)").await;
 }
 
@@ -44,6 +44,6 @@ fn a_command_whose_stderr_is_full_keeps_its_exit_code() {
     let status = std::process::Command::new("bash")
         .args(["-c", script, crate::harness::DANUBE])
         .status()
-        .expect("bash is there");
-    assert_eq!(status.code(), Some(2), "a wrong directory, and no panic");
+        .expect("bash is installed");
+    assert_eq!(status.code(), Some(2), "a usage error, not a panic");
 }

@@ -1,4 +1,4 @@
-//! The compatible wire and our control service, in the few calls that these tests need.
+//! Minimal gRPC clients for the upstream-compatible API and the control service.
 
 use danube_wire::connect::{Channel, Connector};
 use danube_wire::proto::control::control_client::ControlClient;
@@ -16,24 +16,24 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Status, Streaming};
 
-/// Nothing a test waits for takes this long unless it hangs.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Timeout that only a hung test reaches.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Awaits `future`; panics when it hangs.
+/// Awaits `future`, and panics with a message that names `what` if it times out.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(PATIENCE, future).await {
+    match tokio::time::timeout(TIMEOUT, future).await {
         Ok(output) => output,
-        Err(_) => panic!("waited {PATIENCE:?} in vain for {what}"),
+        Err(_) => panic!("timed out after {TIMEOUT:?} waiting for {what}"),
     }
 }
 
-/// A connection of its own.
+/// Opens a new connection to `url`.
 pub async fn connect(url: &str) -> Channel {
     let connector = Connector::default();
     within("a connection", connector.connect(url)).await.expect("the broker serves")
 }
 
-/// The client port.
+/// Producer and consumer clients of the upstream-compatible API, on one connection.
 #[derive(Clone)]
 pub struct Wire {
     pub producers: ProducerServiceClient,
@@ -45,7 +45,7 @@ impl Wire {
         Wire::over(connect(url).await)
     }
 
-    /// Over a connection that is there.
+    /// Creates the clients on an existing connection.
     pub fn over(channel: Channel) -> Wire {
         Wire {
             producers: ProducerServiceClient::new(channel.clone()),
@@ -53,12 +53,12 @@ impl Wire {
         }
     }
 
-    /// CreateProducer for a Reliable topic; the producer's id.
+    /// Creates a producer with reliable dispatch and returns its id.
     pub async fn create_producer(&mut self, topic: &str, name: &str) -> Result<u64, Status> {
         self.create_producer_as(topic, name, DispatchStrategy::Reliable).await
     }
 
-    /// CreateProducer for a topic that is not kept; the producer's id.
+    /// Creates a producer with non-reliable dispatch and returns its id.
     pub async fn create_fleeting_producer(
         &mut self,
         topic: &str,
@@ -80,15 +80,15 @@ impl Wire {
             dispatch_strategy: strategy.into(),
             ..ProducerRequest::default()
         };
-        let answer = within("CreateProducer", self.producers.create_producer(request)).await?;
-        Ok(answer.into_inner().producer_id)
+        let response = within("CreateProducer", self.producers.create_producer(request)).await?;
+        Ok(response.into_inner().producer_id)
     }
 
     pub async fn send(&mut self, message: StreamMessage) -> Result<(), Status> {
         within("SendMessage", self.producers.send_message(message)).await.map(drop)
     }
 
-    /// Subscribe; the consumer's id.
+    /// Subscribes as an exclusive consumer and returns the consumer id.
     pub async fn subscribe(
         &mut self,
         topic: &str,
@@ -103,8 +103,8 @@ impl Wire {
             subscription_type: SubscriptionType::Exclusive.into(),
             key_filters: Vec::new(),
         };
-        let answer = within("Subscribe", self.consumers.subscribe(request)).await?;
-        Ok(answer.into_inner().consumer_id)
+        let response = within("Subscribe", self.consumers.subscribe(request)).await?;
+        Ok(response.into_inner().consumer_id)
     }
 
     pub async fn receive(&mut self, consumer_id: u64) -> Result<Streaming<StreamMessage>, Status> {
@@ -137,7 +137,7 @@ impl Wire {
     }
 }
 
-/// A message as a client builds it.
+/// Builds a message to publish, as an upstream client does.
 pub fn message(topic: &str, producer_id: u64, producer: &str, payload: Vec<u8>) -> StreamMessage {
     StreamMessage {
         request_id: 7,
@@ -149,12 +149,12 @@ pub fn message(topic: &str, producer_id: u64, producer: &str, payload: Vec<u8>) 
     }
 }
 
-/// Offset of a delivered message.
+/// Returns the offset of a delivered message.
 pub fn offset_of(message: &StreamMessage) -> u64 {
     message.msg_id.as_ref().expect("present on delivery").topic_offset
 }
 
-/// The admin port.
+/// A client of the control service on the admin address.
 pub struct Control(ControlClient);
 
 impl Control {
@@ -173,15 +173,17 @@ impl Control {
 
     pub async fn describe(&mut self, topic: &str) -> DescribeTopicResponse {
         let request = DescribeTopicRequest { name: topic.into() };
-        let answer = within("DescribeTopic", self.0.describe_topic(request)).await;
-        answer.expect("described").into_inner()
+        let response = within("DescribeTopic", self.0.describe_topic(request)).await;
+        response.expect("described").into_inner()
     }
 
-    /// Messages of a subscription that are not finished.
+    /// Returns the number of unacknowledged messages of a subscription.
     pub async fn backlog(&mut self, topic: &str, subscription: &str) -> u64 {
         let described = self.describe(topic).await.subscriptions;
         let found = described.iter().find(|s| s.name == subscription);
-        found.unwrap_or_else(|| panic!("subscription {subscription} of {topic} is there")).backlog
+        found
+            .unwrap_or_else(|| panic!("subscription {subscription} of {topic} does not exist"))
+            .backlog
     }
 
     /// Waits until a consumer has a stream open.
@@ -196,6 +198,6 @@ impl Control {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.expect("the consumer connects");
+        tokio::time::timeout(TIMEOUT, waiting).await.expect("the consumer connects");
     }
 }

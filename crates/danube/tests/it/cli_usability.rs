@@ -1,11 +1,12 @@
-//! What makes the operators' tool pleasant: contexts, forms of output, completions, man pages.
+//! Tests the CLI's contexts, output formats, aliases, `--watch`, completions, man pages and
+//! confirmation prompts.
 
 use crate::harness::{Node, Run, command, danube, danube_ok};
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// A run with these variables set.
-fn with(variables: &[(&str, &str)], arguments: &[&str]) -> Run {
+/// Runs `danube` with extra environment variables.
+fn run_with_env(variables: &[(&str, &str)], arguments: &[&str]) -> Run {
     let mut command = command();
     command.args(arguments).stdin(Stdio::null());
     command.envs(variables.iter().copied());
@@ -13,13 +14,13 @@ fn with(variables: &[(&str, &str)], arguments: &[&str]) -> Run {
 }
 
 #[test]
-fn a_context_names_a_cluster_and_flags_and_environment_come_first() {
+fn a_context_selects_a_cluster_unless_flags_or_environment_override_it() {
     let (node, other) = (Node::start(), Node::start());
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     let file = home.path().join("deep/contexts.yml");
     let file = file.to_str().expect("text");
     let run = |arguments: &[&str], more: &[(&str, &str)]| {
-        with(&[&[("DANUBE_CONTEXT_FILE", file)], more].concat(), arguments)
+        run_with_env(&[&[("DANUBE_CONTEXT_FILE", file)], more].concat(), arguments)
     };
     let ok = |arguments: &[&str]| {
         let run = run(arguments, &[]);
@@ -61,13 +62,16 @@ fn a_result_can_be_a_table_json_or_yaml_and_has_no_colours() {
     let yaml = danube_ok(&["ctl", "--endpoint", admin, "topics", "list", "--output", "yaml"]);
     assert!(yaml.contains(": /default/t"), "{yaml}");
     for arguments in [&["topics", "list"][..], &["topics", "describe", "/default/t"], &["topcs"]] {
-        let run = with(&[("NO_COLOR", "1")], &[&["ctl", "--endpoint", admin], arguments].concat());
+        let run = run_with_env(
+            &[("NO_COLOR", "1")],
+            &[&["ctl", "--endpoint", admin], arguments].concat(),
+        );
         assert!(!format!("{}{}", run.stdout, run.stderr).contains('\x1b'), "{run:?}");
     }
 }
 
 #[test]
-fn names_of_the_old_tools_and_guesses_are_understood() {
+fn command_aliases_work_and_typos_get_a_suggestion() {
     let node = Node::start();
     let admin = node.addresses().admin.as_str();
     for arguments in [
@@ -88,7 +92,7 @@ fn names_of_the_old_tools_and_guesses_are_understood() {
 }
 
 #[test]
-fn watching_prints_again_when_something_changed_and_only_reads() {
+fn watch_reprints_on_change_and_rejects_mutating_commands() {
     let node = Node::start();
     let admin = node.addresses().admin.as_str();
     let write = danube(&["ctl", "--endpoint", admin, "namespaces", "create", "a", "--watch=1"]);
@@ -107,12 +111,12 @@ fn watching_prints_again_when_something_changed_and_only_reads() {
     danube_ok(&["ctl", "--endpoint", admin, "namespaces", "create", "later"]);
     let second = documents.next().expect("another").expect("JSON");
     assert!(second.contains(&"later".to_owned()));
-    watching.kill().expect("our own child");
-    watching.wait().expect("our own child");
+    watching.kill().expect("a child process of this test");
+    watching.wait().expect("a child process of this test");
 }
 
-/// What a shell is offered for the last of these words.
-fn offered(node: &Node, words: &[&str]) -> Vec<String> {
+/// Returns the shell completions for the last of `words`.
+fn completions(node: &Node, words: &[&str]) -> Vec<String> {
     let mut command = command();
     command.env("DANUBE_COMPLETE", "bash").env("_CLAP_COMPLETE_INDEX", words.len().to_string());
     command.env("DANUBE_ADMIN_ENDPOINT", &node.addresses().admin);
@@ -123,7 +127,7 @@ fn offered(node: &Node, words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn shells_complete_commands_flags_and_what_there_is() {
+fn shells_complete_commands_flags_and_resource_names() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = danube_ok(&["completions", shell]);
         assert!(script.contains("DANUBE_COMPLETE") && script.contains("danube"), "{shell}");
@@ -144,15 +148,15 @@ fn shells_complete_commands_flags_and_what_there_is() {
         (&["consume", "--topic", "/default/jobs", "--subscription", "w"], &["workers"]),
         (&["produce", "-t", "/default/jobs-"], &["/default/jobs-dlq"]),
         (&["ctl", "consume", "-t", "/default/jobs", "--subscription-type", "ex"], &["exclusive"]),
-        // Nobody answers there, so there are no names, and no error in the middle of a line.
+        // An unreachable broker yields no candidates and prints no error into the command line.
         (&["ctl", "--endpoint", "127.0.0.1:1", "topics", "describe", "/"], &[]),
     ] {
-        assert_eq!(offered(&node, words), expected, "{words:?}");
+        assert_eq!(completions(&node, words), expected, "{words:?}");
     }
 }
 
 #[test]
-fn man_is_given_pages() {
+fn man_pages_are_generated() {
     let home = tempfile::tempdir().expect("a temporary directory can be made");
     danube_ok(&["man", home.path().to_str().expect("text")]);
     let page = std::fs::read_to_string(home.path().join("danube-ctl-topics-create.1"));
@@ -160,36 +164,40 @@ fn man_is_given_pages() {
     assert!(home.path().join("danube-ctl-apply.1").exists());
 }
 
-/// `script` gives a command a terminal, as a person has one.
+/// Uses `script` to run each command in a pseudo-terminal.
 #[test]
-fn who_sits_at_a_terminal_is_asked_before_something_cannot_be_undone() {
+fn destructive_commands_ask_for_confirmation_on_a_terminal() {
     let node = Node::start();
     let ctl = ["ctl", "--endpoint", &node.addresses().admin, "topics"];
     danube_ok(&[&ctl[..], &["create", "/default/t", "--intent", "event_stream"]].concat());
     let delete = [&ctl[..], &["delete", "/default/t"]].concat();
-    let typed = |line: &[&str], answer: &str| {
+    let run_in_terminal = |line: &[&str], answer: &str| {
         let program = command().get_program().to_string_lossy().into_owned();
         let line = format!("{program} {}", line.join(" "));
         let mut shell = Command::new("script");
         shell.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
-        let mut shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("there");
-        shell.stdin.take().expect("piped").write_all(answer.as_bytes()).expect("read");
+        let mut shell = shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("script is installed");
+        shell.stdin.take().expect("piped").write_all(answer.as_bytes()).expect("written");
         Run::from(shell.wait_with_output().expect("ended"))
     };
     let question =
         "topic `/default/t` will be deleted, with all its messages and subscriptions. Go on? [y/N]";
     for answer in ["n\n", "\n", "of course\n"] {
-        let asked = typed(&delete, answer);
-        assert!(asked.code == 1 && asked.stdout.contains(question), "{asked:?}");
-        assert!(asked.stdout.contains("nothing was done"), "{asked:?}");
+        let run = run_in_terminal(&delete, answer);
+        assert!(run.code == 1 && run.stdout.contains(question), "{run:?}");
+        assert!(run.stdout.contains("nothing was done"), "{run:?}");
     }
     let purge = [&ctl[..], &["purge", "/default/t"]].concat();
-    let looked = typed(&[&purge[..], &["--dry-run"]].concat(), "");
-    assert!(looked.code == 0 && !looked.stdout.contains("Go on?"), "{looked:?}");
-    let agreed = typed(&[&purge[..], &["--yes"]].concat(), "");
-    assert!(agreed.code == 0 && !agreed.stdout.contains("Go on?"), "{agreed:?}");
-    // Nobody is asked who cannot answer.
+    let dry_run = run_in_terminal(&[&purge[..], &["--dry-run"]].concat(), "");
+    assert!(dry_run.code == 0 && !dry_run.stdout.contains("Go on?"), "{dry_run:?}");
+    let confirmed = run_in_terminal(&[&purge[..], &["--yes"]].concat(), "");
+    assert!(confirmed.code == 0 && !confirmed.stdout.contains("Go on?"), "{confirmed:?}");
+    // Without a terminal there is no prompt.
     danube_ok(&purge);
-    let asked = typed(&delete, "y\n");
-    assert!(asked.code == 0 && asked.stdout.contains("deleted topic /default/t"), "{asked:?}");
+    let run = run_in_terminal(&delete, "y\n");
+    assert!(run.code == 0 && run.stdout.contains("deleted topic /default/t"), "{run:?}");
 }
