@@ -1,7 +1,6 @@
-//! What `danube version --json` tells of the build: commit, compiler, target, and the date of a build
-//! that was given one.
+//! Captures the commit, compiler, target and build date that `danube version --json` reports.
 //!
-//! Law: the same commit gives the same binary, so a date comes from `SOURCE_DATE_EPOCH` alone.
+//! The date comes only from `SOURCE_DATE_EPOCH`, so that builds are reproducible.
 
 use std::process::Command;
 
@@ -10,23 +9,23 @@ fn main() {
     println!("cargo:rerun-if-env-changed=DANUBE_COMMIT");
     println!("cargo:rerun-if-env-changed=SOURCE_DATE_EPOCH");
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    // Only what is shipped names its commit: a debug build would be made anew with each.
+    // Only release builds embed the commit; debug builds would be recompiled after every commit.
     let is_release = variable("PROFILE").as_deref() == Some("release");
     let commit = variable("DANUBE_COMMIT").or_else(|| if is_release { commit() } else { None });
     let rustc = variable("RUSTC").and_then(|rustc| output(&rustc, &["--version"]));
-    tell("DANUBE_BUILD_COMMIT", commit);
-    tell("DANUBE_BUILD_RUSTC", rustc);
-    tell("DANUBE_BUILD_TARGET", variable("TARGET"));
-    tell("DANUBE_BUILD_EPOCH", variable("SOURCE_DATE_EPOCH"));
+    set_build_env("DANUBE_BUILD_COMMIT", commit);
+    set_build_env("DANUBE_BUILD_RUSTC", rustc);
+    set_build_env("DANUBE_BUILD_TARGET", variable("TARGET"));
+    set_build_env("DANUBE_BUILD_EPOCH", variable("SOURCE_DATE_EPOCH"));
 }
 
-fn tell(name: &str, value: Option<String>) {
+fn set_build_env(name: &str, value: Option<String>) {
     println!("cargo:rustc-env={name}={}", value.unwrap_or_default());
 }
 
-/// The commit that is checked out, where there is git and a checkout.
+/// Returns the checked-out commit, or `None` without git or a checkout.
 fn commit() -> Option<String> {
-    // Both change when another commit is checked out.
+    // Rerun the script when another commit is checked out, which changes these files.
     for file in ["HEAD", "logs/HEAD"] {
         let path = output("git", &["rev-parse", "--git-path", file])?;
         if std::path::Path::new(&path).exists() {
@@ -37,7 +36,7 @@ fn commit() -> Option<String> {
 }
 
 fn output(program: &str, arguments: &[&str]) -> Option<String> {
-    let done = Command::new(program).args(arguments).output().ok()?;
-    let text = String::from_utf8(done.stdout).ok()?;
-    (done.status.success() && !text.trim().is_empty()).then(|| text.trim().to_owned())
+    let result = Command::new(program).args(arguments).output().ok()?;
+    let text = String::from_utf8(result.stdout).ok()?;
+    (result.status.success() && !text.trim().is_empty()).then(|| text.trim().to_owned())
 }

@@ -9,13 +9,13 @@ use tonic::Status;
 
 /// Default broker address. The credentials decide whether TLS is used.
 pub const DEFAULT_ADDRESS: &str = "127.0.0.1:6650";
-/// Where administration is tried next if no address was given: the admin port of the first release.
+/// Fallback for admin operations when no address was given: the first release's admin port.
 const FALLBACK_ADMIN_ADDRESS: &str = "127.0.0.1:50051";
 
 /// Flags that select a broker.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Broker {
-    /// The broker's client address [default: under `ctl` what --endpoint or the context says, else
+    /// The broker's client address [default: with `ctl`, --endpoint or the context's address, else
     /// 127.0.0.1:6650]
     #[arg(short, long, value_name = "URL", env = "DANUBE_SERVICE_ADDR")]
     pub service_addr: Option<String>,
@@ -77,7 +77,7 @@ impl Target {
 
 pub use danube_ops::channel::{call, is_retryable};
 
-/// Converts a gRPC status to a command failure. `doing` describes the failed action.
-pub fn failure(doing: &str, status: &Status) -> Failure {
-    danube_ops::channel::error(doing, status).into()
+/// Converts a gRPC status to a command failure. `context` describes the failed action.
+pub fn failure(context: &str, status: &Status) -> Failure {
+    danube_ops::channel::error(context, status).into()
 }

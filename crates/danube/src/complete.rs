@@ -50,24 +50,24 @@ pub fn script(shell: &str) -> std::io::Result<String> {
 fn with_names(command: Command) -> Command {
     let command = command.mut_args(|argument| {
         let value = argument.get_value_names().and_then(<[_]>::first).map(|name| name.as_str());
-        let named = match (argument.get_id().as_str(), value) {
+        let kind = match (argument.get_id().as_str(), value) {
             ("subscription", _) => ResourceKind::Subscription,
             (_, Some("TOPIC")) => ResourceKind::Topic,
             (_, Some("NAMESPACE")) => ResourceKind::Namespace,
             (_, Some("SUBJECT")) => ResourceKind::Subject,
             _ => return argument,
         };
-        argument.add(ArgValueCandidates::new(move || candidates(named)))
+        argument.add(ArgValueCandidates::new(move || candidates(kind)))
     });
     command.mut_subcommands(with_names)
 }
 
-fn candidates(named: ResourceKind) -> Vec<CompletionCandidate> {
+fn candidates(kind: ResourceKind) -> Vec<CompletionCandidate> {
     let names = || {
-        let typed = PartialCommand::read()?;
+        let partial = PartialCommand::read()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-        let asking = async { tokio::time::timeout(TIME_MAX, names(named, typed)).await };
-        runtime.block_on(asking).ok()?.ok()
+        let request = async { tokio::time::timeout(TIME_MAX, names(kind, partial)).await };
+        runtime.block_on(request).ok()?.ok()
     };
     names().into_iter().flatten().map(CompletionCandidate::new).collect()
 }
@@ -86,13 +86,13 @@ impl PartialCommand {
         let text = |matches: &ArgMatches, name: &str| {
             matches.try_get_one::<String>(name).ok().flatten().cloned()
         };
-        let (command, of_command) = matches.subcommand()?;
-        let mut last = of_command;
+        let (command, command_matches) = matches.subcommand()?;
+        let mut last = command_matches;
         while let Some((_, next)) = last.subcommand() {
             last = next;
         }
         let broker = match last.try_get_one::<String>("service_addr") {
-            Ok(None) | Err(_) if command == "ctl" => ctl::target_of(of_command).ok()?,
+            Ok(None) | Err(_) if command == "ctl" => ctl::target_of(command_matches).ok()?,
             Ok(_) => Broker::from_arg_matches(last).ok()?.target().ok()?,
             Err(_) => return None,
         };
@@ -101,12 +101,12 @@ impl PartialCommand {
     }
 }
 
-async fn names(named: ResourceKind, typed: PartialCommand) -> Result<BTreeSet<String>, OpError> {
-    let session = typed.broker.session();
-    let failed = |status| danube_ops::channel::error("no names", &status);
-    Ok(match named {
+async fn names(kind: ResourceKind, partial: PartialCommand) -> Result<BTreeSet<String>, OpError> {
+    let session = partial.broker.session();
+    let failed = |status| danube_ops::channel::error("cannot list names", &status);
+    Ok(match kind {
         ResourceKind::Subscription => {
-            let Some(topic) = typed.topic else { return Ok(BTreeSet::new()) };
+            let Some(topic) = partial.topic else { return Ok(BTreeSet::new()) };
             let request = TopicRequest { name: topic.to_string() };
             let response = call(session.topics().await?.list_subscriptions(request)).await;
             response.map_err(failed)?.subscriptions.into_iter().collect()

@@ -62,21 +62,22 @@ fn accept(disk: &dyn Disk, dir: &Path) -> Result<(), Failure> {
     let log = if is_data_dir { dir.join("wal") } else { dir.to_path_buf() };
     started::accept(disk, &log).map_err(refused)?;
     output::line(format!(
-        "the next start of the broker takes the log in {} as it is; offsets of its topics go on above all \
-         that there were, and what is lost stays lost",
+        "the next broker start will accept the log in {} as it is; new offsets continue above all \
+         earlier ones, and lost messages are not recovered",
         log.display()
     ))
 }
 
 fn exit_status(before: &DoctorReport, after: &DoctorReport, repaired: bool) -> Result<(), Failure> {
-    let damage = |report: &DoctorReport| report.problems.iter().filter(|it| it.is_damage).count();
+    let damage =
+        |report: &DoctorReport| report.problems.iter().filter(|problem| problem.is_damage).count();
     let (found, left) = (damage(before), damage(after));
     match (found, left, repaired) {
         (0, 0, _) => Ok(()),
         (_, 0, true) => Err(Failure::refused(format!("damage was found and repaired in {}", places(found)))
-            .help("what is lost is listed above; start the broker, and keep `quarantine/` until you are sure")),
+            .help("lost data is listed above; start the broker, and keep `quarantine/` until you have checked your topics")),
         (_, left, true) => Err(Failure::refused(format!("damage that cannot be repaired is left in {}", places(left)))
-            .help("restore the files named above from a copy, or delete the topics that they stop")),
+            .help("restore the files named above from a backup, or delete the affected topics")),
         (found, _, false) => Err(Failure::refused(format!("damage was found in {}", places(found)))
             .help("run it again with --repair, after making a copy of the directory if you can")),
     }
@@ -89,7 +90,7 @@ fn places(count: usize) -> String {
 fn refused(error: OpenError) -> Failure {
     match &error {
         OpenError::Locked { .. } => Failure::refused(error.to_string())
-            .help("stop the broker first; a doctor does not operate on the living"),
+            .help("stop the broker first; `danube doctor` needs exclusive access to the log"),
         _ => Failure::refused(error.to_string()),
     }
 }
@@ -108,8 +109,8 @@ impl DataDirLayout {
             return Err(Failure::usage(format!("`{}` is not a directory", data_dir.display()))
                 .help("give the --data-dir that the broker was started with"));
         }
-        let below = data_dir.join("wal");
-        let journal = if below.is_dir() { below } else { data_dir.to_path_buf() };
+        let wal_dir = data_dir.join("wal");
+        let journal = if wal_dir.is_dir() { wal_dir } else { data_dir.to_path_buf() };
         let is_journal = std::fs::read_dir(&journal).is_ok_and(|entries| {
             entries.flatten().any(|entry| {
                 let name = entry.file_name();
@@ -131,12 +132,12 @@ impl DataDirLayout {
         match &self.catalog {
             Some((path, bytes)) => {
                 format!(
-                    "catalog   {} ({bytes} bytes): topics, subscriptions, policies; not looked into",
+                    "catalog   {} ({bytes} bytes): topics, subscriptions, policies; not checked",
                     path.display()
                 )
             }
             None => format!(
-                "catalog   not in {}; without it the log does not know its topics' names",
+                "catalog   not found in {}; topic names are stored only in the catalog",
                 self.data_dir.display()
             ),
         }
@@ -145,7 +146,7 @@ impl DataDirLayout {
 
 fn text(layout: &DataDirLayout, report: &DoctorReport) -> String {
     let mut lines = vec![format!("journal   {}", layout.journal.display()), layout.catalog_text()];
-    let mut files = Table::new(&["file", "bytes", "what it is"]);
+    let mut files = Table::new(&["file", "bytes", "description"]);
     for file in &report.files {
         let name = file.path.strip_prefix(&layout.journal).unwrap_or(&file.path);
         files.row([name.display().to_string(), file.bytes.to_string(), file.what.clone()]);
@@ -158,10 +159,7 @@ fn text(layout: &DataDirLayout, report: &DoctorReport) -> String {
             format!("{} to {}", topic.start, topic.next),
             topic.segments.to_string(),
             topic.subscriptions.to_string(),
-            topic
-                .stopped
-                .as_ref()
-                .map_or_else(|| "whole".to_owned(), |why| format!("stopped: {why}")),
+            topic.stopped.as_ref().map_or_else(|| "ok".to_owned(), |why| format!("stopped: {why}")),
         ]);
     }
     lines.push(format!("\n{}", topics.render()));
@@ -172,7 +170,7 @@ fn text(layout: &DataDirLayout, report: &DoctorReport) -> String {
 
 fn problems_text(report: &DoctorReport) -> String {
     if report.problems.is_empty() {
-        return "nothing is wrong".into();
+        return "no problems found".into();
     }
     let problems: Vec<String> = report.problems.iter().map(problem_text).collect();
     problems.join("\n")

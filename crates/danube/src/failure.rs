@@ -26,7 +26,7 @@ pub enum Exit {
 #[derive(Debug)]
 pub struct Failure {
     pub exit: Exit,
-    /// What failed, on what, and why: lower case, no final dot.
+    /// The failed action, its object and the cause, in lower case and without a final period.
     pub message: String,
     /// Suggested remedy, printed after the message.
     pub help: Option<String>,

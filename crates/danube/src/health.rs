@@ -30,14 +30,15 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { http_addr, timeout_ms } = arguments;
     // Reach a wildcard listener through loopback.
     let address = http_addr.replace("0.0.0.0:", "127.0.0.1:").replace("[::]:", "[::1]:");
-    let asked = tokio::time::timeout(Duration::from_millis(timeout_ms), get_readyz(&address)).await;
-    let why = match asked {
+    let result =
+        tokio::time::timeout(Duration::from_millis(timeout_ms), get_readyz(&address)).await;
+    let why = match result {
         Ok(Ok(response)) => return check_response(&address, &response),
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("no answer within {timeout_ms} ms"),
+        Err(_) => format!("no response within {timeout_ms} ms"),
     };
-    Err(Failure::unreachable(format!("nobody answers at {address}: {why}"))
-        .help("is the broker running, and is this its --http-addr?"))
+    Err(Failure::unreachable(format!("cannot reach a broker at {address}: {why}"))
+        .help("check that the broker is running and that this is its --http-addr"))
 }
 
 async fn get_readyz(address: &str) -> std::io::Result<String> {
@@ -61,7 +62,7 @@ fn check_response(address: &str, response: &str) -> Result<(), Failure> {
         Some("503") => {
             Err(Failure::refused(format!("the broker at {address} is not ready: {body}")))
         }
-        _ => Err(Failure::refused(format!("what answers at {address} is no broker"))
+        _ => Err(Failure::refused(format!("the server at {address} is not a Danube broker"))
             .help("give the address of --http-addr, not of --broker-addr or --admin-addr")),
     }
 }
@@ -77,12 +78,12 @@ mod tests {
         );
         let stopping = check_response("a:1", "HTTP/1.1 503 Service Unavailable\r\n\r\nstopping\n");
         assert!(stopping.expect_err("not ready").message.ends_with("not ready: stopping"));
-        for strange in ["", "HTTP/1.1 404 Not Found\r\n\r\n", "\0\0\u{4}\0"] {
+        for response in ["", "HTTP/1.1 404 Not Found\r\n\r\n", "\0\0\u{4}\0"] {
             assert!(
-                check_response("a:1", strange)
-                    .expect_err("no broker")
+                check_response("a:1", response)
+                    .expect_err("not a broker")
                     .message
-                    .contains("no broker")
+                    .contains("not a Danube broker")
             );
         }
     }

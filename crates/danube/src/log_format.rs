@@ -1,5 +1,5 @@
-//! Formats log events so that no value can forge a line, act on a terminal, fill the disk or reveal
-//! the credentials in a URL. It applies to every event, also those of libraries.
+//! Sanitizes all log events, including those of libraries, so that a logged value cannot forge a
+//! line, inject terminal escapes, fill the disk or reveal the credentials in a URL.
 
 use danube_core::text;
 use serde_json::Value;
@@ -10,7 +10,7 @@ use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::Writer;
 
-/// Writes the fields of the text format as `message name=value`, each through [`text::message`].
+/// Formats text log fields as `message name=value`, sanitizing each with [`text::message`].
 #[derive(Debug)]
 pub struct TextFields;
 
@@ -37,15 +37,15 @@ impl Visit for Words {
         let value = text::message(&format!("{value:?}"));
         match field.name() {
             "message" => self.0.push(value),
-            // The origin of an event of the `log` crate, which the line already has as its target.
+            // Skip the `log` crate's metadata fields; the line's target already shows the origin.
             name if name.starts_with("log.") => {}
             name => self.0.push(format!("{}={value}", name.trim_start_matches("r#"))),
         }
     }
 }
 
-/// Passes every string of a line of the JSON format through [`text::message`]. The library's JSON
-/// formatter has no hook for the fields of an event, and it writes each line in one call.
+/// Writer that sanitizes every string in a JSON log line with [`text::message`]. The JSON formatter
+/// of `tracing_subscriber` has no hook for event fields, but it writes each line in one call.
 #[derive(Debug)]
 pub struct JsonLines<W>(pub W);
 

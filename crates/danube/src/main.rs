@@ -21,7 +21,7 @@ mod demo;
 mod doctor;
 mod failure;
 mod health;
-mod keep_lines;
+mod log_buffer;
 mod log_format;
 mod manual;
 mod mcp;
@@ -103,7 +103,7 @@ fn main() -> ExitCode {
     let runtime = match threads.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            return Failure::refused(format!("no threads can be started: {error}")).report();
+            return Failure::refused(format!("cannot start the async runtime: {error}")).report();
         }
     };
     let ended = runtime.block_on(run(cli.command));

@@ -28,8 +28,9 @@ pub struct Manual {
 /// Prints the shell completion script.
 pub fn completions(arguments: &Completions) -> Result<(), Failure> {
     let shell = arguments.shell.to_string();
-    let script = complete::script(&shell)
-        .map_err(|error| Failure::refused(format!("there is no script for {shell}: {error}")))?;
+    let script = complete::script(&shell).map_err(|error| {
+        Failure::refused(format!("cannot generate completions for {shell}: {error}"))
+    })?;
     output::line(script.trim_end())
 }
 

@@ -9,7 +9,8 @@ use danube_store::MigrationProgress;
 use danube_store::disk::OsDisk;
 use std::path::PathBuf;
 
-/// Migrates the log in `dir` if it needs it. The process may exit at any point: the next start continues.
+/// Migrates the log in `dir` if it has an earlier format. An interrupted migration resumes at the
+/// next start.
 ///
 /// # Errors
 /// [`Exit::Refused`](crate::failure::Exit::Refused) with the cause and the remedy.
@@ -30,7 +31,7 @@ pub async fn run(dir: PathBuf) -> Result<(), Failure> {
         }
         Ok(())
     };
-    // On another thread, so that a signal still stops the process.
+    // Run on a blocking thread, so that a signal can still stop the process.
     let joined = tokio::task::spawn_blocking(migrate).await;
     joined.map_err(|error| Failure::refused(format!("the log migration failed: {error}")))?
 }

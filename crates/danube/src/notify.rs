@@ -25,7 +25,7 @@ fn notify_systemd(state: &str) {
         return;
     };
     if let Err(error) = send(&socket.to_string_lossy(), state) {
-        tracing::warn!(%error, state, "the service manager could not be told");
+        tracing::warn!(%error, state, "failed to notify systemd");
     }
 }
 
@@ -59,10 +59,13 @@ mod tests {
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).expect("bound");
         send(path.to_str().expect("a plain path"), "READY=1").expect("sent");
-        let mut heard = [0; 16];
-        let len = manager.recv(&mut heard).expect("received");
-        assert_eq!(&heard[..len], b"READY=1");
+        let mut buffer = [0; 16];
+        let len = manager.recv(&mut buffer).expect("received");
+        assert_eq!(&buffer[..len], b"READY=1");
         drop(manager);
-        assert!(send(path.to_str().expect("a plain path"), "READY=1").is_err(), "nobody listens");
+        assert!(
+            send(path.to_str().expect("a plain path"), "READY=1").is_err(),
+            "the socket is closed"
+        );
     }
 }

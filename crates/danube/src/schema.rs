@@ -80,17 +80,17 @@ impl SchemaArguments {
             (None, None) => return Ok(None),
         };
         let subject = SubjectName::parse(&subject)?.to_string();
-        let mut wanted = self.schema_version;
+        let mut version = self.schema_version;
         if let (Some(path), Some(kind)) = (&self.schema_file, &self.schema_type) {
-            wanted = Some(register(broker, &subject, path, kind).await?);
+            version = Some(register(broker, &subject, path, kind).await?);
         }
-        let doing = format!("schema of subject `{subject}` cannot be used");
+        let context = format!("schema of subject `{subject}` cannot be used");
         let client = client(broker)?;
-        let found = client.schema_of_subject(&subject, wanted).await;
-        let found = found.map_err(|error| wire::failure(&doing, &error))?;
+        let found = client.schema_of_subject(&subject, version).await;
+        let found = found.map_err(|error| wire::failure(&context, &error))?;
         if let Some(min) = self.schema_min_version.filter(|min| *min > found.version()) {
             return Err(Failure::refused(format!(
-                "{doing}: version {min} or later is wanted, the latest is {}",
+                "{context}: version {min} or later is required, the latest is {}",
                 found.version()
             )));
         }
@@ -100,7 +100,7 @@ impl SchemaArguments {
 
 fn client(broker: &Target) -> Result<Client, Failure> {
     let client = broker.client().build();
-    client.map_err(|error| wire::failure("no schema can be fetched", &error))
+    client.map_err(|error| wire::failure("cannot fetch schemas", &error))
 }
 
 async fn register(
@@ -121,13 +121,13 @@ async fn register(
         created_by: "danube-produce".to_owned(),
         ..Default::default()
     };
-    let answer = call(registry.register_schema(request)).await.map_err(|status| {
+    let response = call(registry.register_schema(request)).await.map_err(|status| {
         channel::failure(&format!("file `{}` cannot be registered", path.display()), &status)
     })?;
-    if answer.is_new_version {
-        eprint_line!("registered version {} of schema subject `{subject}`", answer.version);
+    if response.is_new_version {
+        eprint_line!("registered version {} of schema subject `{subject}`", response.version);
     }
-    Ok(answer.version)
+    Ok(response.version)
 }
 
 /// Encodes, decodes and validates payloads with one registered schema version.
@@ -238,7 +238,7 @@ impl Decoder {
             }
             Err(error) => {
                 eprint_line!(
-                    "warning: messages of schema id {schema_id} are shown as they are: {error}"
+                    "warning: messages of schema id {schema_id} are shown undecoded: {error}"
                 );
                 None
             }

@@ -28,7 +28,7 @@ pub struct Security {
     /// Use TLS; implied by https:// and by the flags below
     #[arg(help_heading = HEADING, long, env = "DANUBE_TLS", value_parser = FalseyValueParser::new())]
     pub tls: bool,
-    /// CA certificate that verifies the broker [default: those that the system trusts]
+    /// CA certificate that verifies the broker [default: the system's trust store]
     #[arg(help_heading = HEADING, long, value_name = "FILE", env = "DANUBE_CA")]
     pub ca: Option<PathBuf>,
     /// Client certificate
@@ -71,13 +71,13 @@ impl Security {
     /// Keeps only values given on the command line, dropping those from environment variables.
     #[must_use]
     pub fn command_line_only(self, matches: &ArgMatches) -> Security {
-        let is_typed = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
+        let is_explicit = |name| matches.value_source(name) == Some(ValueSource::CommandLine);
         Security {
-            tls: self.tls && is_typed("tls"),
-            ca: self.ca.filter(|_| is_typed("ca")),
-            cert: self.cert.filter(|_| is_typed("cert")),
-            tls_key: self.tls_key.filter(|_| is_typed("tls_key")),
-            token: self.token.filter(|_| is_typed("token")),
+            tls: self.tls && is_explicit("tls"),
+            ca: self.ca.filter(|_| is_explicit("ca")),
+            cert: self.cert.filter(|_| is_explicit("cert")),
+            tls_key: self.tls_key.filter(|_| is_explicit("tls_key")),
+            token: self.token.filter(|_| is_explicit("token")),
             token_file: self.token_file,
         }
     }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_used_is_named() {
+    fn error_names_the_unusable_file() {
         let dir = tempfile::tempdir().expect("a folder");
         let file = dir.path().join("notes.txt");
         std::fs::write(&file, " \n").expect("written");

@@ -11,7 +11,7 @@ pub fn hangups() -> Result<Signal, Failure> {
 
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind)
-        .map_err(|error| Failure::refused(format!("signals cannot be listened for: {error}")))
+        .map_err(|error| Failure::refused(format!("cannot install a signal handler: {error}")))
 }
 
 /// Listener for the shutdown signals, SIGTERM and SIGINT.

@@ -5,7 +5,7 @@
 
 use crate::config::{Flags, LogFormat, Settings};
 use crate::failure::Failure;
-use crate::keep_lines::LogBufferLayer;
+use crate::log_buffer::LogBufferLayer;
 use crate::log_format::{JsonLines, TextFields};
 use crate::notify;
 use crate::output;
@@ -73,12 +73,12 @@ enum Owner {
 /// [`Exit::Refused`](crate::failure::Exit::Refused) when the broker cannot start or stop.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut settings = Settings::load(&arguments.flags, std::env::vars_os())?;
-    let kept = settings.broker.logs.clone();
-    let _log = start_logging(settings.log_format, settings.log_level.as_deref(), kept)?;
+    let log_buffer = settings.broker.logs.clone();
+    let _log = start_logging(settings.log_format, settings.log_level.as_deref(), log_buffer)?;
     if !settings.unknown_variables.is_empty() {
         tracing::warn!(
             variables = settings.unknown_variables.join(", "),
-            "environment variables that name no configuration key are ignored"
+            "ignoring environment variables that match no configuration key"
         );
     }
     let traces = Traces::start(settings.otlp_endpoint.as_deref())?;
@@ -95,14 +95,14 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     {
         tracing::warn!(
             http = %settings.broker.http_addr,
-            "the console shows topics and messages to whoever reaches the HTTP address; \
-             --console off serves none"
+            "the console shows topics and messages to any client that reaches the HTTP address; \
+             disable it with --console off"
         );
     }
-    let signs_in = certificates.is_some();
+    let requires_sign_in = certificates.is_some();
     let console = move |broker: Inside| {
         let Inside { stopping, channel, .. } = broker;
-        let options = Options { broker: channel, requires_sign_in: signs_in, access, stopping };
+        let options = Options { broker: channel, requires_sign_in, access, stopping };
         Console::new(options).router()
     };
     crate::migrate::run(settings.broker.log_dir()).await?;
@@ -134,14 +134,14 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 
     if let Some(certificates) = certificates {
         if let Some(command) = certificates.first_command(at.admin) {
-            tracing::info!("only who has a token is let in; the first administrator's: {command}");
+            tracing::info!("authentication is on; connect as the bootstrap admin: {command}");
         }
         tokio::spawn(certificates.run());
     }
     notify::ready();
     let name = signals.next().await;
     notify::stopping();
-    tracing::info!(signal = name, "draining; a second signal ends at once");
+    tracing::info!(signal = name, "draining; a second signal exits immediately");
     let stop = async {
         // After SIGTERM the broker may not return, so hand its topics over. Ctrl-C implies a quick
         // restart.
@@ -187,8 +187,8 @@ async fn restore(
         }
     };
     match danube_broker::restore(options, &place, owner, buffer, progress).await {
-        Ok(Some(bytes)) => tracing::info!(%place, bytes, "the log is restored"),
-        Ok(None) => tracing::info!("there is a log already, so none is restored"),
+        Ok(Some(bytes)) => tracing::info!(%place, bytes, "restored the log"),
+        Ok(None) => tracing::info!("a local log exists; skipping the restore"),
         Err(error) => return Err(Failure::refused(format!("cannot restore the log: {error}"))),
     }
     Ok(())
@@ -206,11 +206,11 @@ impl Drop for LogFlushGuard {
 fn start_logging(
     format: LogFormat,
     level: Option<&str>,
-    kept: Logs,
+    log_buffer: Logs,
 ) -> Result<LogFlushGuard, Failure> {
     let filter = filter(level)?;
     let log = LogWriter::start(std::io::stderr())
-        .map_err(|error| Failure::refused(format!("no thread for the log: {error}")))?;
+        .map_err(|error| Failure::refused(format!("cannot start the logging thread: {error}")))?;
     let flush = LogFlushGuard(log.clone());
     let lines = tracing_subscriber::fmt::layer()
         // Internal errors are printed with `eprintln!`, which panics if stderr cannot be written.
@@ -223,7 +223,7 @@ fn start_logging(
             .boxed(),
         LogFormat::Json => lines.json().with_writer(move || JsonLines(log.clone())).boxed(),
     };
-    tracing_subscriber::registry().with(filter).with(lines).with(LogBufferLayer(kept)).init();
+    tracing_subscriber::registry().with(filter).with(lines).with(LogBufferLayer(log_buffer)).init();
     Ok(flush)
 }
 
@@ -249,8 +249,9 @@ fn filter(level: Option<&str>) -> Result<EnvFilter, Failure> {
 /// Appends a directive that silences openraft's verbose logging, unless `directives` mention
 /// openraft.
 fn quiet(directives: &str) -> String {
-    let says_less = ["error", "off"].iter().any(|level| directives.eq_ignore_ascii_case(level));
-    if says_less || directives.contains(CONSENSUS_LOG_TARGET) {
+    let is_already_quiet =
+        ["error", "off"].iter().any(|level| directives.eq_ignore_ascii_case(level));
+    if is_already_quiet || directives.contains(CONSENSUS_LOG_TARGET) {
         return directives.to_owned();
     }
     format!("{directives},{CONSENSUS_LOG_QUIET}")
@@ -261,13 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_consensus_library_is_quiet_unless_asked() {
-        let story = format!("{CONSENSUS_LOG_TARGET}=debug");
+    fn raft_library_logging_is_silenced_unless_enabled() {
+        let raft_debug = format!("{CONSENSUS_LOG_TARGET}=debug");
         for (given, used) in [
             ("info", format!("info,{CONSENSUS_LOG_QUIET}")),
             ("info,danube_broker=debug", format!("info,danube_broker=debug,{CONSENSUS_LOG_QUIET}")),
             ("ERROR", "ERROR".to_owned()),
-            (&*story, story.clone()),
+            (&*raft_debug, raft_debug.clone()),
         ] {
             assert_eq!(quiet(given), used);
         }

@@ -93,7 +93,7 @@ fn write_all(mut target: impl Write, waiting: &Receiver<Entry>, lost: &AtomicU64
                 }
                 let count = lost.swap(0, Relaxed);
                 if count > 0 {
-                    let _ = writeln!(target, "{count} lines of the log could not be written here");
+                    let _ = writeln!(target, "{count} log lines were dropped");
                 }
             }
             Entry::Flushed(done) => drop(done.try_send(())),
@@ -137,18 +137,18 @@ mod tests {
         let mut log = LogWriter::start(target).expect("a thread");
         // The writer thread may already have taken one line.
         for _ in 0..LINES_MAX + 11 {
-            log.write_all(b"line\n").expect("a log takes everything");
+            log.write_all(b"line\n").expect("logging never fails");
         }
         drop(open);
         let (done, flushed) = sync_channel(1);
-        log.entries.send(Entry::Flushed(done)).expect("the thread lives");
-        flushed.recv().expect("it is written");
+        log.entries.send(Entry::Flushed(done)).expect("the writer thread is running");
+        flushed.recv().expect("the flush completes");
         let written = String::from_utf8(written.lock().expect("not poisoned").clone());
         let written = written.expect("text");
         let lines = written.lines().filter(|line| *line == "line").count();
         let lost: Vec<usize> = written
             .lines()
-            .filter_map(|line| line.strip_suffix(" lines of the log could not be written here"))
+            .filter_map(|line| line.strip_suffix(" log lines were dropped"))
             .map(|count| count.parse().expect("a number"))
             .collect();
         assert_eq!(lines + lost.iter().sum::<usize>(), LINES_MAX + 11, "{lost:?}");

@@ -66,7 +66,8 @@ fn exporter(configured: Option<&str>) -> Result<Option<SpanExporter>, String> {
         }
     };
     // The endpoint is not quoted: it may contain a password.
-    let uri: Uri = endpoint.parse().map_err(|error| format!("the endpoint is no URL: {error}"))?;
+    let uri: Uri =
+        endpoint.parse().map_err(|error| format!("the endpoint is not a URL: {error}"))?;
     let builder = SpanExporter::builder().with_tonic().with_endpoint(endpoint);
     let builder = match uri.scheme_str() {
         Some("http") => builder,
@@ -98,10 +99,10 @@ impl Traces {
     /// Starts the exporter, if `endpoint` or the environment names one. Call it on the runtime.
     ///
     /// # Errors
-    /// [`Exit::Usage`](crate::failure::Exit::Usage) when `endpoint` is no URL.
+    /// [`Exit::Usage`](crate::failure::Exit::Usage) when `endpoint` is not a URL.
     pub fn start(endpoint: Option<&str>) -> Result<Traces, Failure> {
         if let Some(Err(error)) = endpoint.map(str::parse::<Uri>) {
-            return Err(Failure::usage(format!("--otlp-endpoint is no URL: {error}"))
+            return Err(Failure::usage(format!("--otlp-endpoint is not a URL: {error}"))
                 .help("give the gRPC address of a collector, such as `http://localhost:4317`"));
         }
         let exporter = exporter(endpoint).unwrap_or_else(|reason| {
@@ -133,7 +134,7 @@ impl Traces {
         // `shutdown` blocks on the exporter thread, whose connection needs this runtime.
         let ended = tokio::task::spawn_blocking(move || provider.shutdown()).await;
         if let Ok(Err(error)) = ended {
-            tracing::warn!(%error, "the last traces could not be sent");
+            tracing::warn!(%error, "failed to flush traces at shutdown");
         }
     }
 }

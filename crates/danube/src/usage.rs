@@ -1,5 +1,5 @@
-//! Cleans what the argument parser quotes in its errors: it may be long, hold control characters,
-//! or be a secret.
+//! Sanitizes the user input that clap quotes in its errors, which may be long, contain control
+//! characters, or be a secret.
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
@@ -8,7 +8,7 @@ use danube_core::text;
 use std::error::Error as _;
 use std::ffi::OsString;
 
-/// Returns `error`, which `command` gave for `words`, in a form that is safe to print.
+/// Returns a safe-to-print form of `error`, which came from parsing `words` with `command`.
 pub fn clean(mut error: Error, command: &Command, words: &[OsString]) -> Error {
     let mut secret_flags = Vec::new();
     collect_secret_flags(command, &mut secret_flags);
@@ -49,7 +49,7 @@ fn collect_secret_flags(command: &Command, flags: &mut Vec<String>) {
     let secrets =
         command.get_arguments().filter(|argument| danube_ops::secret::is_secret(argument));
     flags.extend(secrets.filter_map(|argument| Some(format!("--{}", argument.get_long()?))));
-    command.get_subcommands().for_each(|below| collect_secret_flags(below, flags));
+    command.get_subcommands().for_each(|subcommand| collect_secret_flags(subcommand, flags));
 }
 
 /// Returns whether `quoted` directly follows a secret flag or its value, with no other flag in

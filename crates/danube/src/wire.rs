@@ -13,30 +13,32 @@ pub enum Wire {
     Compatible,
 }
 
-/// Converts an SDK error to a command failure. `doing` describes the failed action.
-pub fn failure(doing: &str, error: &danube_sdk::Error) -> Failure {
+/// Converts an SDK error to a command failure. `context` describes the failed action.
+pub fn failure(context: &str, error: &danube_sdk::Error) -> Failure {
     use danube_sdk::Error;
     match error {
         Error::Address { .. } | Error::Credentials { .. } => Failure::usage(error.to_string()),
         Error::Untrusted { .. } => Failure::unreachable(error.to_string()),
-        Error::Unreachable { url, why } => {
-            Failure::unreachable(format!("no broker answers at `{url}`: {why}"))
-                .help("check the address, and that `danube start` runs and printed its ready line")
-        }
+        Error::Unreachable { url, why } => Failure::unreachable(format!(
+            "no broker answers at `{url}`: {why}"
+        ))
+        .help(
+            "check the address, and that `danube start` is running and has printed its ready line",
+        ),
         Error::Refused { kind: FaultKind::Unsupported, reason, .. } => {
-            Failure::refused(format!("{doing}: {reason}")).help("or use --wire compatible")
+            Failure::refused(format!("{context}: {reason}")).help("or use --wire compatible")
         }
         Error::Refused { kind: FaultKind::Retry, reason, .. } => {
-            Failure::refused(format!("{doing}: {reason}")).help("try again in a moment")
+            Failure::refused(format!("{context}: {reason}")).help("try again in a moment")
         }
         Error::Refused { kind: FaultKind::Exhausted, reason, .. } => {
-            Failure::refused(format!("{doing}: {reason}"))
+            Failure::refused(format!("{context}: {reason}"))
                 .help("the broker is at a limit; try again later")
         }
         Error::Refused { kind: FaultKind::Unauthenticated, reason, .. } => {
-            Failure::refused(format!("{doing}: {reason}")).help(danube_ops::channel::TOKEN_HELP)
+            Failure::refused(format!("{context}: {reason}")).help(danube_ops::channel::TOKEN_HELP)
         }
-        Error::Refused { reason, .. } => Failure::refused(format!("{doing}: {reason}")),
-        other => Failure::refused(format!("{doing}: {other}")),
+        Error::Refused { reason, .. } => Failure::refused(format!("{context}: {reason}")),
+        other => Failure::refused(format!("{context}: {other}")),
     }
 }

@@ -20,9 +20,10 @@ pub fn read<T: DeserializeOwned>(text: &str) -> Result<Option<T>, String> {
         [] => Ok(None),
         [document] => Option::<T>::deserialize(NodeDeserializer(document, None))
             .map_err(|error| error.to_string()),
-        [_, second, ..] => {
-            Err(format!("there is a second document at line {}; one is read", second.at.line))
-        }
+        [_, second, ..] => Err(format!(
+            "unexpected second document at line {}; only one is allowed",
+            second.at.line
+        )),
     }
 }
 
@@ -99,8 +100,8 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
                     (_, Ok(whole), ..) => visitor.visit_u64(whole),
                     (_, _, Ok(negative), _) => visitor.visit_i64(negative),
                     // Require a digit, so that `inf` and `nan` stay strings.
-                    (word, _, _, Ok(broken)) if word.contains(|c: char| c.is_ascii_digit()) => {
-                        visitor.visit_f64(broken)
+                    (word, _, _, Ok(float)) if word.contains(|c: char| c.is_ascii_digit()) => {
+                        visitor.visit_f64(float)
                     }
                     _ => visitor.visit_borrowed_str(word),
                 }
@@ -142,7 +143,7 @@ impl<'de> Deserializer<'de> for NodeDeserializer<'de> {
         }
     }
 
-    /// A section whose keys are all commented out sets nothing.
+    /// Treats an empty section, such as one whose keys are all commented out, as an empty mapping.
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -228,7 +229,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_is_written_is_read_back_as_it_was() {
+    fn written_yaml_round_trips() {
         let document = json!({
             "topics": [{ "name": "/default/t", "labels": {}, "limits": [1, -2, 0.5] }, [], [[true, "n"]]],
             "a: b": { "why": "line\nline", "number": "12", "null": null, "deep": { "er": "x y" } },
@@ -268,13 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_has_its_key_and_its_line() {
-        type Wanted = std::collections::BTreeMap<String, std::collections::BTreeMap<String, u8>>;
-        let why = |text: &str| read::<Wanted>(text).expect_err("it is wrong");
+    fn errors_name_the_key_and_line() {
+        type Sections = std::collections::BTreeMap<String, std::collections::BTreeMap<String, u8>>;
+        let why = |text: &str| read::<Sections>(text).expect_err("the input is invalid");
         expect![[r#"storage.bytes: invalid value: integer `300`, expected u8 at line 2"#]]
             .assert_eq(&why("storage:\n  bytes: 300\n"));
         assert!(why("a: {}\n---\nb: {}\n").contains("line 3"));
         assert!(why("a: *b\n").contains("line 1"));
-        assert_eq!(read::<Wanted>("# nothing\n"), Ok(None));
+        assert_eq!(read::<Sections>("# nothing\n"), Ok(None));
     }
 }

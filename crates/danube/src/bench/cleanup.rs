@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tonic::{Code, Status};
 
 /// Maximum number of concurrent deletions.
-const REMOVED_AT_ONCE: usize = 64;
+const DELETE_CONCURRENCY: usize = 64;
 
 /// The resources that a benchmark run created. Clones share one list.
 #[derive(Debug, Clone, Default)]
@@ -36,22 +36,24 @@ impl CreatedResources {
         self.push(CreatedResource::Subject(name.to_owned()));
     }
 
-    fn push(&self, what: CreatedResource) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(what);
+    fn push(&self, resource: CreatedResource) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(resource);
     }
 
     /// Deletes all recorded topics and schema subjects.
     pub async fn remove(&self, session: &Session) {
-        let made = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let created = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let (topics, subjects): (Vec<_>, Vec<_>) =
-            made.into_iter().partition(|what| matches!(what, CreatedResource::Topic(_)));
+            created.into_iter().partition(|resource| matches!(resource, CreatedResource::Topic(_)));
         // Topics go first: a subject cannot be deleted while a topic uses it.
-        for what in [topics, subjects] {
-            let removing = stream::iter(&what).map(|what| what.remove(session));
+        for resources in [topics, subjects] {
+            let removing = stream::iter(&resources).map(|resource| resource.remove(session));
             let removed: Result<Vec<()>, _> =
-                removing.buffer_unordered(REMOVED_AT_ONCE).try_collect().await;
-            if let Err(why) = removed {
-                eprint_line!("warning: what this run made is still there: {why}");
+                removing.buffer_unordered(DELETE_CONCURRENCY).try_collect().await;
+            if let Err(error) = removed {
+                eprint_line!(
+                    "warning: failed to delete the benchmark's topics or schemas: {error}"
+                );
                 return;
             }
         }
@@ -83,7 +85,7 @@ impl CreatedResource {
 fn ignore_not_found(removed: Result<(), Status>, name: &str) -> Result<(), OpError> {
     match removed {
         Err(status) if status.code() != Code::NotFound => {
-            Err(danube_ops::channel::error(&format!("`{name}` cannot be deleted"), &status))
+            Err(danube_ops::channel::error(&format!("cannot delete `{name}`"), &status))
         }
         _ => Ok(()),
     }

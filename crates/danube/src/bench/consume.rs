@@ -18,7 +18,7 @@ pub struct Arguments {
     pub subject: Subject,
     #[command(flatten)]
     load: Load,
-    /// How many messages
+    /// Number of messages
     #[arg(
         long,
         value_name = "N",
@@ -37,41 +37,41 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 /// Publishes `count` messages to a subscription, then measures consuming them.
 pub async fn measure(subject: &Subject, load: &Load, count: u64) -> Result<Report, Failure> {
     if !subject.is_reliable() {
-        return Err(Failure::usage("a non-reliable topic keeps nothing to consume later")
+        return Err(Failure::usage("a non-reliable topic stores no backlog to consume")
             .help("use danube bench e2e --non-reliable"));
     }
-    let topic = subject.make_topic().await?;
-    let outlets = open_producers(subject, topic.as_str(), load).await?;
-    let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
+    let topic = subject.create_topic().await?;
+    let producers = open_producers(subject, topic.as_str(), load).await?;
+    let producers: Vec<_> = producers.into_iter().map(Arc::new).collect();
     let prepared =
         PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let progress = Progress::new("filling");
-    let filled = drive(&outlets, load, RunLimit::of_count(count), &progress).await?;
+    let filled = drive(&producers, load, RunLimit::of_count(count), &progress).await?;
     progress.finish();
-    drop(outlets);
+    drop(producers);
 
     let progress = Progress::new("consuming");
-    let watch = UsageMeter::start(subject.process())?;
+    let meter = UsageMeter::start(subject.process())?;
     let mut latencies = Latencies::new();
     let started = Instant::now();
-    let mut inlet = prepared.open().await?;
-    let (mut received, mut taken) = (0, Vec::new());
+    let mut consumer = prepared.open().await?;
+    let (mut received, mut payloads) = (0, Vec::new());
     while received < count {
-        inlet.take(&mut taken, &mut latencies).await?;
-        received += taken.len() as u64;
-        progress.add(taken.len() as u64);
-        taken.clear();
+        consumer.take(&mut payloads, &mut latencies).await?;
+        received += payloads.len() as u64;
+        progress.add(payloads.len() as u64);
+        payloads.clear();
     }
-    inlet.settle(&mut latencies).await?;
+    consumer.settle(&mut latencies).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(UsageMeter::end);
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("one consumer, from {topic}"),
         size: load.size,
         messages: received,
         latencies,
-        latency_of: "ack to its answer",
+        latency_of: "ack to confirmation",
         elapsed,
         usage,
         setup: Some(filled.elapsed),

@@ -1,7 +1,7 @@
 //! The benchmark consumer for either protocol. It acknowledges messages immediately, in batches
 //! where possible, without waiting for each confirmation.
 
-use super::drive::{STALL_MAX, stalled};
+use super::drive::{STALL_TIMEOUT, stalled};
 use super::load::Subject;
 use super::producer::client;
 use super::report::Latencies;
@@ -64,7 +64,7 @@ impl PreparedConsumer {
 
     async fn subscribe(&self, start: Position) -> Result<Consumer, Failure> {
         let PreparedConsumer::Native { client, topic, subscription, name } = self else {
-            return Err(Failure::refused("the compatible wire has no such call"));
+            return Err(Failure::refused("this operation needs --wire native"));
         };
         let builder = client.consumer(topic, subscription).name(name).shared();
         let subscribed = builder.start(start).prefetch(PREFETCH).subscribe().await;
@@ -125,8 +125,8 @@ impl BenchConsumer {
                     biased;
                     // Await acks only when the limit is reached, so that they are batched as in a
                     // busy application.
-                    answered = oldest(acks), if !has_room => record_ack(answered, acked)?,
-                    batch = consumer.next_batch(RECEIVE_BATCH_MAX, STALL_MAX), if has_room => {
+                    result = oldest(acks), if !has_room => record_ack(result, acked)?,
+                    batch = consumer.next_batch(RECEIVE_BATCH_MAX, STALL_TIMEOUT), if has_room => {
                         let batch = batch.map_err(|error| failed(&error))?;
                         if batch.is_empty() {
                             return Err(channel::failure("receiving failed", &stalled()));
@@ -141,8 +141,8 @@ impl BenchConsumer {
             BenchConsumer::Compatible { subscriber, stream, acks } => loop {
                 let failed = |status| channel::failure("receiving failed", &status);
                 tokio::select! {
-                    Some(answered) = acks.next(), if !acks.is_empty() => {
-                        acked.record(answered.map_err(failed)?);
+                    Some(result) = acks.next(), if !acks.is_empty() => {
+                        acked.record(result.map_err(failed)?);
                     }
                     message = stream.message(), if acks.len() < ACKS_MAX => {
                         let ended = || failed(Status::unavailable("the stream ended"));
@@ -152,7 +152,7 @@ impl BenchConsumer {
                         acks.push(Box::pin(async move { subscriber.ack(message).await }));
                         return Ok(());
                     }
-                    () = tokio::time::sleep(STALL_MAX) => return Err(failed(stalled())),
+                    () = tokio::time::sleep(STALL_TIMEOUT) => return Err(failed(stalled())),
                 }
             },
         }
@@ -167,9 +167,9 @@ impl BenchConsumer {
                 }
             }
             BenchConsumer::Compatible { acks, .. } => {
-                while let Some(answered) = acks.next().await {
-                    let failed = |status| channel::failure("an ack was refused", &status);
-                    acked.record(answered.map_err(failed)?);
+                while let Some(result) = acks.next().await {
+                    let failed = |status| channel::failure("ack rejected", &status);
+                    acked.record(result.map_err(failed)?);
                 }
             }
         }
@@ -182,18 +182,18 @@ fn failed(error: &danube_sdk::Error) -> Failure {
 }
 
 async fn oldest(acks: &mut VecDeque<PendingAck>) -> Result<(Duration, u64), danube_sdk::Error> {
-    let (at, count, ack) = acks.front_mut().expect("the caller looked");
-    let answered = ack.await;
-    let taken = (at.elapsed(), *count);
+    let (at, count, ack) = acks.front_mut().expect("at least one ack is pending");
+    let result = ack.await;
+    let sample = (at.elapsed(), *count);
     acks.pop_front();
-    answered.map(|()| taken)
+    result.map(|()| sample)
 }
 
 fn record_ack(
-    answered: Result<(Duration, u64), danube_sdk::Error>,
+    result: Result<(Duration, u64), danube_sdk::Error>,
     acked: &mut Latencies,
 ) -> Result<(), Failure> {
-    let (time, count) = answered.map_err(|error| wire::failure("an ack was refused", &error))?;
+    let (time, count) = result.map_err(|error| wire::failure("ack rejected", &error))?;
     acked.record_many(time, count);
     Ok(())
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::Status;
 
 /// A run fails if no request gets a response for this long.
-pub const STALL_MAX: Duration = Duration::from_secs(30);
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Latencies and duration of one publishing run.
 #[derive(Debug)]
@@ -25,17 +25,22 @@ pub struct Measured {
     pub elapsed: Duration,
 }
 
-/// Publishes on all connections until `pace` ends and every response has arrived. Fails on the
+/// Publishes on all connections until `limit` ends and every response has arrived. Fails on the
 /// first rejected message.
 pub async fn drive(
     producers: &[Arc<BenchProducer>],
     load: &Load,
-    pace: RunLimit,
+    limit: RunLimit,
     progress: &Progress,
 ) -> Result<Measured, Failure> {
-    let pace = Arc::new(pace);
-    drive_from(producers, load, |_| PayloadSource::new(Arc::clone(&pace), load.payload()), progress)
-        .await
+    let limit = Arc::new(limit);
+    drive_from(
+        producers,
+        load,
+        |_| PayloadSource::new(Arc::clone(&limit), load.payload()),
+        progress,
+    )
+    .await
 }
 
 /// Publishes like [`drive`], with a separate message source per connection.
@@ -58,12 +63,12 @@ pub async fn drive_from(
     }
     let mut latencies = Latencies::new();
     while let Some(ended) = tasks.join_next().await {
-        latencies.add(&ended.expect("an outlet does not panic")?);
+        latencies.add(&ended.expect("the producer task does not panic")?);
     }
     Ok(Measured { latencies, elapsed: started.elapsed() })
 }
 
-/// Returns the error for a run with no response for [`STALL_MAX`].
+/// Returns the error for a run with no response for [`STALL_TIMEOUT`].
 pub fn stalled() -> Status {
-    Status::deadline_exceeded(format!("no answer to any call for {STALL_MAX:?}"))
+    Status::deadline_exceeded(format!("no response to any request for {STALL_TIMEOUT:?}"))
 }

@@ -7,7 +7,7 @@
 
 use super::consumer::{BenchConsumer, PreparedConsumer};
 use super::drive::drive_from;
-use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::{BenchProducer, open_producers};
 use super::report::{Latencies, Progress, Report};
@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 /// Idle time on a non-reliable topic after which missing messages count as dropped.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Publish and consume at the same time, and measure end-to-end latency
 #[derive(Debug, clap::Args)]
@@ -27,7 +27,7 @@ pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
-    extent: Extent,
+    extent: RunLength,
     #[command(flatten)]
     load: Load,
     /// Publish at this fixed total rate in messages per second, regardless of responses
@@ -44,48 +44,47 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 /// Warms up, then measures end-to-end latency.
 pub async fn measure(
     subject: &Subject,
-    extent: Extent,
+    extent: RunLength,
     load: &Load,
     rate: Option<u32>,
 ) -> Result<Report, Failure> {
     if load.size_bytes() < STAMP_LEN {
-        return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
+        return Err(Failure::usage(format!(
+            "--size must be at least {STAMP_LEN} for this workload"
+        )));
     }
-    let topic = subject.make_topic().await?;
+    let topic = subject.create_topic().await?;
     let opened = open_producers(subject, topic.as_str(), load).await?;
-    let outlets = opened.into_iter().map(Arc::new).collect();
+    let producers = opened.into_iter().map(Arc::new).collect();
     let prepared =
         PreparedConsumer::new(subject, topic.as_str(), &unique_name("bench"), "bench").await?;
     let consumer = prepared.open().await?;
-    let course = EndToEndRun {
-        load: load.clone(),
-        reliable: subject.is_reliable(),
-        rate,
-        producers: outlets,
-    };
-    let course = Arc::new(course);
+    let benchmark =
+        EndToEndRun { load: load.clone(), reliable: subject.is_reliable(), rate, producers };
+    let benchmark = Arc::new(benchmark);
 
     let progress = Progress::new("warming up");
-    let (consumer, _) = course.start(consumer, RunLimit::of_count(load.warm_up), &progress).await?;
+    let (consumer, _) =
+        benchmark.start(consumer, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("sending");
-    let watch = UsageMeter::start(subject.process())?;
-    let (_, outcome) = course.start(consumer, RunLimit::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(UsageMeter::end);
+    let meter = UsageMeter::start(subject.process())?;
+    let (_, outcome) = benchmark.start(consumer, RunLimit::starting_now(extent), &progress).await?;
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
-    let pace = match rate {
-        Some(rate) => format!("{rate} messages a second"),
+    let rate_text = match rate {
+        Some(rate) => format!("{rate} messages per second"),
         None => super::echo::setting(load),
     };
     Ok(Report {
-        setting: format!("{pace}, over {topic}"),
+        setting: format!("{rate_text}, over {topic}"),
         size: load.size,
         messages: outcome.seen.unique,
         lost: Some(outcome.sent - outcome.seen.unique),
         duplicates: Some(outcome.seen.duplicates),
         latencies: outcome.latencies,
-        latency_of: "call to arrival",
+        latency_of: "publish to delivery",
         elapsed: outcome.elapsed,
         usage,
         ..Report::new("e2e")
@@ -113,46 +112,46 @@ impl EndToEndRun {
     async fn start(
         self: &Arc<EndToEndRun>,
         mut consumer: BenchConsumer,
-        pace: RunLimit,
+        limit: RunLimit,
         progress: &Progress,
     ) -> Result<(BenchConsumer, Outcome), Failure> {
-        let (course, progress) = (Arc::clone(self), progress.clone());
+        let (benchmark, progress) = (Arc::clone(self), progress.clone());
         let running = tokio::spawn(async move {
-            let outcome = course.run(&mut consumer, pace, &progress).await?;
+            let outcome = benchmark.run(&mut consumer, limit, &progress).await?;
             Ok((consumer, outcome))
         });
-        running.await.expect("a course does not panic")
+        running.await.expect("the benchmark task does not panic")
     }
 
     async fn run(
         &self,
         consumer: &mut BenchConsumer,
-        pace: RunLimit,
+        limit: RunLimit,
         progress: &Progress,
     ) -> Result<Outcome, Failure> {
         let epoch = Instant::now();
         let in_flight = usize::try_from(self.load.in_flight).expect("within the flag's range");
         let permits = Arc::new(Semaphore::new(in_flight));
-        let mut sending = self.send(epoch, pace, &permits);
+        let mut sending = self.send(epoch, limit, &permits);
         let mut sent = None;
         let (mut seen, mut latencies, mut acked) =
             (DeliveryTracker::default(), Latencies::new(), Latencies::new());
-        let (mut taken, mut last_arrival) = (Vec::new(), epoch);
+        let (mut payloads, mut last_arrival) = (Vec::new(), epoch);
         while sent.is_none_or(|sent| seen.unique < sent) {
-            let is_silent = async {
+            let idle_timeout = async {
                 match (self.reliable, sent) {
-                    (false, Some(_)) => tokio::time::sleep(SILENCE_MAX).await,
+                    (false, Some(_)) => tokio::time::sleep(IDLE_TIMEOUT).await,
                     _ => std::future::pending().await,
                 }
             };
             tokio::select! {
                 ended = &mut sending, if sent.is_none() => {
-                    sent = Some(ended.expect("an outlet does not panic")?);
+                    sent = Some(ended.expect("the producer task does not panic")?);
                 }
-                took = consumer.take(&mut taken, &mut acked) => {
-                    took?;
+                received = consumer.take(&mut payloads, &mut acked) => {
+                    received?;
                     last_arrival = Instant::now();
-                    for payload in taken.drain(..) {
+                    for payload in payloads.drain(..) {
                         let (at, number) = stamp(&payload).unwrap_or_default();
                         latencies.record((last_arrival - epoch).saturating_sub(at));
                         seen.mark(number);
@@ -162,11 +161,11 @@ impl EndToEndRun {
                         progress.increment();
                     }
                 }
-                () = is_silent => break,
+                () = idle_timeout => break,
             }
         }
         consumer.settle(&mut acked).await?;
-        let sent = sent.expect("the loop ends when it is known");
+        let sent = sent.expect("the loop ends only after publishing has finished");
         Ok(Outcome { sent, seen, latencies, elapsed: last_arrival.duration_since(epoch) })
     }
 
@@ -174,15 +173,15 @@ impl EndToEndRun {
     fn send(
         &self,
         epoch: Instant,
-        pace: RunLimit,
+        limit: RunLimit,
         permits: &Arc<Semaphore>,
     ) -> JoinHandle<Result<u64, Failure>> {
-        let (load, outlets) = (self.load.clone(), self.producers.clone());
+        let (load, producers) = (self.load.clone(), self.producers.clone());
         let (reliable, rate) = (self.reliable, self.rate);
-        let (pace, permits) = (Arc::new(pace), Arc::clone(permits));
+        let (limit, permits) = (Arc::new(limit), Arc::clone(permits));
         tokio::spawn(async move {
             let source = |_| {
-                let source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
+                let source = PayloadSource::new(Arc::clone(&limit), load.payload()).stamped(epoch);
                 match rate {
                     Some(rate) => source.paced((rate / load.connections).max(1), epoch),
                     None if reliable => source.limited(Arc::clone(&permits)),
@@ -190,7 +189,7 @@ impl EndToEndRun {
                 }
             };
             let quiet = Progress::none();
-            drive_from(&outlets, &load, source, &quiet).await.map(|sent| sent.latencies.count())
+            drive_from(&producers, &load, source, &quiet).await.map(|sent| sent.latencies.count())
         })
     }
 }

@@ -5,7 +5,7 @@
 //! stores nothing.
 
 use super::drive::drive;
-use super::load::{Extent, Load, RunLimit};
+use super::load::{Load, RunLength, RunLimit};
 use super::process::UsageMeter;
 use super::producer::BenchProducer;
 use super::report::{Progress, Report};
@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     #[command(flatten)]
-    extent: Extent,
+    extent: RunLength,
     #[command(flatten)]
     load: Load,
     /// Use a bidirectional stream with one ack per batch (100 messages, or --batch) instead of one
@@ -47,7 +47,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 }
 
 /// Measures the bare gRPC baseline for the protocol `wire`.
-pub async fn baseline(wire: Wire, extent: Extent, load: &Load) -> Result<Report, Failure> {
+pub async fn baseline(wire: Wire, extent: RunLength, load: &Load) -> Result<Report, Failure> {
     match wire {
         Wire::Native => stream_echo::measure(extent, load).await,
         Wire::Compatible => measure(extent, load).await,
@@ -55,30 +55,30 @@ pub async fn baseline(wire: Wire, extent: Extent, load: &Load) -> Result<Report,
 }
 
 /// Starts the echo server, measures unary calls against it, and stops it.
-async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
+async fn measure(extent: RunLength, load: &Load) -> Result<Report, Failure> {
     let server = ServerProcess::start()?;
-    let mut lanes = Vec::new();
+    let mut producers = Vec::new();
     for index in 0..load.connections {
         let channel = Target::plain(&server.url).connect().await?;
-        lanes.push(Arc::new(BenchProducer::Compatible(Box::new(UnaryProducer::bare(
+        producers.push(Arc::new(BenchProducer::Compatible(Box::new(UnaryProducer::bare(
             channel, load, index,
         )))));
     }
     let progress = Progress::new("warming up");
-    drive(&lanes, load, RunLimit::of_count(load.warm_up), &progress).await?;
+    drive(&producers, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("echoing");
-    let watch = UsageMeter::start(server.process())?;
-    let measured = drive(&lanes, load, RunLimit::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(UsageMeter::end);
+    let meter = UsageMeter::start(server.process())?;
+    let measured = drive(&producers, load, RunLimit::starting_now(extent), &progress).await?;
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: setting(load),
         size: load.size,
         messages: measured.latencies.count(),
         latencies: measured.latencies,
-        latency_of: "call to answer",
+        latency_of: "request to response",
         elapsed: measured.elapsed,
         usage,
         ..Report::new("echo")
@@ -104,16 +104,16 @@ impl ServerProcess {
 
     /// Spawns the echo server and waits until it prints its URL.
     pub(super) fn start() -> Result<ServerProcess, Failure> {
-        let refuse = |error: std::io::Error| {
-            Failure::refused(format!("the echo server cannot be started: {error}"))
+        let to_failure = |error: std::io::Error| {
+            Failure::refused(format!("cannot start the echo server: {error}"))
         };
-        let binary = std::env::current_exe().map_err(refuse)?;
+        let binary = std::env::current_exe().map_err(to_failure)?;
         let mut child = Command::new(binary)
             .args(["bench", "echo-server"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
-            .map_err(refuse)?;
+            .map_err(to_failure)?;
         let mut url = String::new();
         let stdout = child.stdout.take().expect("piped");
         let read = BufReader::new(stdout).read_line(&mut url);
@@ -121,8 +121,8 @@ impl ServerProcess {
         let server = ServerProcess { child, url: url.trim_end().to_owned() };
         match read {
             Ok(_) if server.url.starts_with("http://") => Ok(server),
-            Ok(_) => Err(Failure::refused("the echo server ended before it served")),
-            Err(error) => Err(refuse(error)),
+            Ok(_) => Err(Failure::refused("the echo server exited before it was ready")),
+            Err(error) => Err(to_failure(error)),
         }
     }
 }
@@ -138,10 +138,10 @@ impl Drop for ServerProcess {
 /// Runs the echo server: prints its URL and serves until stdin closes, at the latest when the
 /// parent exits.
 pub async fn serve() -> Result<(), Failure> {
-    let refuse =
+    let to_failure =
         |error: std::io::Error| Failure::refused(format!("the echo server cannot listen: {error}"));
-    let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(refuse)?;
-    output::line(format!("http://{}", listener.local_addr().map_err(refuse)?))?;
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(to_failure)?;
+    output::line(format!("http://{}", listener.local_addr().map_err(to_failure)?))?;
     let parent_gone = tokio::task::spawn_blocking(|| {
         let mut rest = Vec::new();
         let _ = std::io::stdin().read_to_end(&mut rest);
@@ -170,7 +170,7 @@ impl ProducerService for Echo {
         &self,
         _: Request<proto::ProducerRequest>,
     ) -> Result<Response<proto::ProducerResponse>, Status> {
-        Err(Status::unimplemented("the echo server knows no producers"))
+        Err(Status::unimplemented("the echo server does not register producers"))
     }
 
     async fn send_message(

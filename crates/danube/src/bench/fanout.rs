@@ -4,8 +4,8 @@
 //! anything. Missing messages are counted as lost.
 
 use super::consumer::{BenchConsumer, PreparedConsumer};
-use super::drive::STALL_MAX;
-use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::drive::STALL_TIMEOUT;
+use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::open_producers;
 use super::report::{Latencies, Progress, Report};
@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// Maximum number of messages by which the producer may lead the slowest subscription.
-const AHEAD_MAX: u64 = 1_024;
+const PRODUCER_LEAD_MAX: u64 = 1_024;
 /// Idle time after which missing messages count as lost.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Publish to many subscriptions, and measure deliveries
 #[derive(Debug, clap::Args)]
@@ -28,7 +28,7 @@ pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
-    extent: Extent,
+    extent: RunLength,
     #[command(flatten)]
     load: Load,
     /// Number of subscriptions, each of which receives every message
@@ -67,12 +67,12 @@ impl DeliveryCounts {
     /// stop first.
     async fn wait_for(&self, count: u64) -> bool {
         loop {
-            let news = self.changed.notified();
+            let notified = self.changed.notified();
             if self.slowest() >= count {
                 return true;
             }
             let before = self.total();
-            let waited = tokio::time::timeout(SILENCE_MAX, news).await;
+            let waited = tokio::time::timeout(IDLE_TIMEOUT, notified).await;
             if waited.is_err() && self.total() == before {
                 return false;
             }
@@ -83,15 +83,15 @@ impl DeliveryCounts {
 /// Measures the delivery rate from one producer to `subscriptions` subscriptions.
 pub async fn measure(
     subject: &Subject,
-    extent: Extent,
+    extent: RunLength,
     load: &Load,
     subscriptions: u32,
 ) -> Result<Report, Failure> {
-    let topic = subject.make_topic().await?;
-    let mut outlets =
+    let topic = subject.create_topic().await?;
+    let mut producers =
         open_producers(subject, topic.as_str(), &Load { connections: 1, ..load.clone() }).await?;
-    let outlet = outlets.pop().expect("one connection");
-    let arrivals = Arc::new(DeliveryCounts {
+    let producer = producers.pop().expect("one connection");
+    let deliveries = Arc::new(DeliveryCounts {
         counts: (0..subscriptions).map(|_| AtomicU64::new(0)).collect(),
         changed: Notify::new(),
     });
@@ -99,33 +99,38 @@ pub async fn measure(
     let progress = Progress::new("delivering");
     for index in 0..subscriptions {
         let name = unique_name("bench");
-        let inlet =
+        let consumer =
             PreparedConsumer::new(subject, topic.as_str(), &name, "bench").await?.open().await?;
-        receiving.spawn(receive(inlet, Arc::clone(&arrivals), index as usize, progress.clone()));
+        receiving.spawn(receive(
+            consumer,
+            Arc::clone(&deliveries),
+            index as usize,
+            progress.clone(),
+        ));
     }
-    let watch = UsageMeter::start(subject.process())?;
+    let meter = UsageMeter::start(subject.process())?;
     let started = Instant::now();
-    let pace = Arc::new(RunLimit::starting_now(extent));
-    let (mut published, mut given_up, mut latencies) = (0, 0, Latencies::new());
+    let limit = Arc::new(RunLimit::starting_now(extent));
+    let (mut published, mut lost, mut latencies) = (0, 0, Latencies::new());
     loop {
-        let burst = RunLimit::part_of(&pace, u64::from(load.in_flight));
+        let burst = RunLimit::part_of(&limit, u64::from(load.in_flight));
         let mut source = PayloadSource::new(Arc::new(burst), load.payload());
         let in_flight = load.in_flight as usize;
-        let sent = outlet.run(in_flight, &mut source, &mut latencies, &Progress::none()).await?;
+        let sent = producer.run(in_flight, &mut source, &mut latencies, &Progress::none()).await?;
         published += sent;
         if sent == 0 {
             break;
         }
-        let wanted = (published - given_up).saturating_sub(AHEAD_MAX);
-        if !arrivals.wait_for(wanted).await {
-            given_up = published - arrivals.slowest();
+        let target = (published - lost).saturating_sub(PRODUCER_LEAD_MAX);
+        if !deliveries.wait_for(target).await {
+            lost = published - deliveries.slowest();
         }
     }
-    arrivals.wait_for(published - given_up).await;
+    deliveries.wait_for(published - lost).await;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(UsageMeter::end);
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
-    let delivered = arrivals.total();
+    let delivered = deliveries.total();
     receiving.abort_all();
     Ok(Report {
         setting: format!("{published} published to {subscriptions} subscriptions of {topic}"),
@@ -141,18 +146,19 @@ pub async fn measure(
 }
 
 async fn receive(
-    mut inlet: BenchConsumer,
-    arrivals: Arc<DeliveryCounts>,
+    mut consumer: BenchConsumer,
+    deliveries: Arc<DeliveryCounts>,
     index: usize,
     progress: Progress,
 ) {
-    let (mut taken, mut acked) = (Vec::new(), Latencies::new());
+    let (mut payloads, mut acked) = (Vec::new(), Latencies::new());
     // The task is aborted when the run ends. An error shows up as lost messages.
-    while let Ok(Ok(())) = tokio::time::timeout(STALL_MAX, inlet.take(&mut taken, &mut acked)).await
+    while let Ok(Ok(())) =
+        tokio::time::timeout(STALL_TIMEOUT, consumer.take(&mut payloads, &mut acked)).await
     {
-        arrivals.counts[index].fetch_add(taken.len() as u64, Ordering::AcqRel);
-        progress.add(taken.len() as u64);
-        taken.clear();
-        arrivals.changed.notify_one();
+        deliveries.counts[index].fetch_add(payloads.len() as u64, Ordering::AcqRel);
+        progress.add(payloads.len() as u64);
+        payloads.clear();
+        deliveries.changed.notify_one();
     }
 }

@@ -48,7 +48,7 @@ pub struct Load {
     )]
     pub connections: u32,
     /// Native protocol: send batches of this many messages, lingering briefly to fill them
-    /// [default: whatever waits goes]
+    /// [default: send what is queued, without lingering]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub batch: Option<u32>,
     /// Number of warm-up messages sent before measuring
@@ -79,7 +79,7 @@ impl Load {
 
 /// Flags that limit a run by message count or duration.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub struct Extent {
+pub struct RunLength {
     /// Number of messages
     #[arg(
         long,
@@ -98,7 +98,7 @@ pub struct Extent {
 pub struct Subject {
     #[command(flatten)]
     pub broker: Broker,
-    /// The topic [default: a new one]
+    /// The topic [default: a new topic]
     #[arg(short, long, value_name = "TOPIC")]
     pub topic: Option<String>,
     /// Create the topic as reliable; this is the default
@@ -117,8 +117,8 @@ pub struct Subject {
     /// Client protocol
     #[arg(long, value_name = "WIRE", value_enum, default_value = "native")]
     pub wire: Wire,
-    /// The broker's process id, for reporting its CPU time and memory [default: whoever listens at
-    /// the client address on this machine]
+    /// The broker's process id, for reporting its CPU time and memory [default: the local process
+    /// that listens on the client address]
     #[arg(long, value_name = "PID")]
     pub pid: Option<u32>,
     /// Topics and schema subjects to delete after the run.
@@ -134,7 +134,7 @@ impl Subject {
     }
 
     /// Returns `--topic` or a new unique name, and creates the topic if `--intent` is set.
-    pub async fn make_topic(&self) -> Result<TopicName, Failure> {
+    pub async fn create_topic(&self) -> Result<TopicName, Failure> {
         let topic = match &self.topic {
             Some(topic) => TopicName::parse(topic)?,
             None => {
@@ -167,7 +167,7 @@ impl Subject {
         let mut control = session.control().await?;
         let made = channel::call(control.create_topic(request)).await;
         made.map(|_| ())
-            .map_err(|status| channel::failure(&format!("topic `{topic}` cannot be made"), &status))
+            .map_err(|status| channel::failure(&format!("cannot create topic `{topic}`"), &status))
     }
 
     /// Returns whether the benchmark topic stores its messages on disk.
@@ -211,14 +211,14 @@ impl RunLimit {
         RunLimit { end: Some(Instant::now() + length), ..RunLimit::of_count(u64::MAX) }
     }
 
-    /// Takes up to `count` of the messages remaining in `whole` as a separate limit.
-    pub fn part_of(whole: &RunLimit, count: u64) -> RunLimit {
-        let taken = (0..count).take_while(|_| whole.take().is_some()).count();
+    /// Takes up to `count` of the messages remaining in `total` as a separate limit.
+    pub fn part_of(total: &RunLimit, count: u64) -> RunLimit {
+        let taken = (0..count).take_while(|_| total.take().is_some()).count();
         RunLimit::of_count(taken as u64)
     }
 
     /// Creates the limit given by `--count` or `--seconds`, starting now.
-    pub fn starting_now(extent: Extent) -> RunLimit {
+    pub fn starting_now(extent: RunLength) -> RunLimit {
         match extent.count {
             Some(count) => RunLimit::of_count(count),
             None => RunLimit::for_time(extent.seconds.map_or(RUN_DEFAULT, Duration::from_secs)),
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_share_what_is_in_flight() {
+    fn in_flight_limit_is_split_across_connections() {
         let load = |in_flight, connections| Load {
             size: 8,
             in_flight,
@@ -256,9 +256,9 @@ mod tests {
     }
 
     #[test]
-    fn a_counted_run_deals_out_exactly_its_messages() {
-        let pace = RunLimit::of_count(3);
-        let taken: Vec<Option<u64>> = (0..5).map(|_| pace.take()).collect();
+    fn count_limit_yields_exactly_that_many_message_numbers() {
+        let limit = RunLimit::of_count(3);
+        let taken: Vec<Option<u64>> = (0..5).map(|_| limit.take()).collect();
         assert_eq!(taken, [Some(0), Some(1), Some(2), None, None]);
     }
 }

@@ -52,9 +52,8 @@ impl UsageMeter {
     pub fn start(pid: Option<u32>) -> Result<Option<UsageMeter>, Failure> {
         pid.map(|pid| {
             let now = read_usage(pid).ok_or_else(|| {
-                Failure::usage(format!("--pid: process `{pid}` is not in /proc")).help(
-                    "give the process id of a running broker on this machine, or leave it out",
-                )
+                Failure::usage(format!("--pid: process `{pid}` is not in /proc"))
+                    .help("give the process id of a running broker on this machine, or omit --pid")
             })?;
             Ok(UsageMeter { pid, cpu_ms_before: now.cpu_ms })
         })
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_behind_any_name() {
+    fn cpu_time_is_parsed_whatever_the_process_name() {
         let stat = "7 (a) b (c)) S 1 7 7 0 -1 4194560 1 0 0 0 150 25 0 0 20 0 4 0 100 0 0";
         assert_eq!(cpu_ms(stat), Some(1_750));
         assert_eq!(cpu_ms("nonsense"), None);
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_found_by_where_it_listens() {
+    fn process_is_found_by_its_listen_address() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", socket.local_addr().expect("bound"));
         let found = cfg!(target_os = "linux").then(std::process::id);
@@ -166,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_is_not_there_is_a_usage_error() {
+    fn unknown_pid_is_a_usage_error() {
         assert!(UsageMeter::start(Some(u32::MAX)).is_err());
-        assert!(UsageMeter::start(None).expect("nothing to look at").is_none());
+        assert!(UsageMeter::start(None).expect("the pid is optional").is_none());
     }
 }

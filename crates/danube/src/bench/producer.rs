@@ -1,7 +1,7 @@
 //! The benchmark producer for either protocol. It bounds the messages in flight and times each from
 //! its publish call.
 
-use super::drive::{STALL_MAX, stalled};
+use super::drive::{STALL_TIMEOUT, stalled};
 use super::load::{Load, Subject};
 use super::report::{Latencies, Progress};
 use super::source::PayloadSource;
@@ -44,30 +44,33 @@ pub async fn open_producers_with_schema(
     load: &Load,
     schema: Option<&SchemaTag>,
 ) -> Result<Vec<BenchProducer>, Failure> {
-    let mut outlets = Vec::new();
+    let mut producers = Vec::new();
     for index in 0..load.connections {
-        outlets.push(match subject.wire {
+        producers.push(match subject.wire {
             Wire::Native => {
                 let client = client(subject, topic).await?;
-                BenchProducer::open_of(&client, subject, topic, (load, index), schema).await?
+                BenchProducer::open_with_schema(&client, subject, topic, (load, index), schema)
+                    .await?
             }
             Wire::Compatible => {
                 let channel = subject.broker.target()?.connect().await?;
                 let (url, reliable) = (subject.broker.address(), subject.is_reliable());
-                let mut lane =
+                let mut producer =
                     UnaryProducer::attach(url, channel, topic, reliable, (load, index)).await?;
-                schema.into_iter().for_each(|schema| lane.tag(schema));
-                BenchProducer::Compatible(Box::new(lane))
+                schema.into_iter().for_each(|schema| producer.tag(schema));
+                BenchProducer::Compatible(Box::new(producer))
             }
         });
     }
-    Ok(outlets)
+    Ok(producers)
 }
 
 /// Connects an SDK client. `topic` is used only in the error message.
 pub async fn client(subject: &Subject, topic: &str) -> Result<Client, Failure> {
     let connected = subject.broker.target()?.client().connect().await;
-    connected.map_err(|error| wire::failure(&format!("no producer on topic `{topic}`"), &error))
+    connected.map_err(|error| {
+        wire::failure(&format!("cannot create a producer on topic `{topic}`"), &error)
+    })
 }
 
 impl BenchProducer {
@@ -78,10 +81,10 @@ impl BenchProducer {
         topic: &str,
         load: (&Load, u32),
     ) -> Result<BenchProducer, Failure> {
-        BenchProducer::open_of(client, subject, topic, load, None).await
+        BenchProducer::open_with_schema(client, subject, topic, load, None).await
     }
 
-    async fn open_of(
+    async fn open_with_schema(
         client: &Client,
         subject: &Subject,
         topic: &str,
@@ -97,12 +100,13 @@ impl BenchProducer {
             builder = builder.batch_messages(count).batch_bytes(2 << 20).linger(BATCH_LINGER);
         }
         if let Some(schema) = schema {
-            // The benchmark measures the broker's check.
+            // Skip client-side validation: the benchmark measures the broker's schema check.
             let choice = SchemaChoice::version(&schema.subject, schema.version);
             builder = builder.schema(choice).validate_payloads(false);
         }
         let opened = builder.open().await;
-        let failed = |error| wire::failure(&format!("no producer on topic `{topic}`"), &error);
+        let failed =
+            |error| wire::failure(&format!("cannot create a producer on topic `{topic}`"), &error);
         opened.map(|producer| BenchProducer::Native(producer, load.batch)).map_err(failed)
     }
 
@@ -119,8 +123,8 @@ impl BenchProducer {
             BenchProducer::Native(producer, batch) => {
                 stream((producer, *batch), in_flight, source, latencies, progress).await
             }
-            BenchProducer::Compatible(lane) => {
-                call(lane, in_flight, source, latencies, progress).await
+            BenchProducer::Compatible(producer) => {
+                call(producer, in_flight, source, latencies, progress).await
             }
         }
     }
@@ -156,11 +160,11 @@ async fn stream(
     latencies: &mut Latencies,
     progress: &Progress,
 ) -> Result<u64, Failure> {
-    let refused = |error| wire::failure("a publish was refused", &error);
+    let refused = |error| wire::failure("publish rejected", &error);
     // Acks arrive in order, so it is enough to wait for the oldest.
-    let mut waiting: VecDeque<PendingPublish> = VecDeque::with_capacity(in_flight.min(1 << 16));
+    let mut pending: VecDeque<PendingPublish> = VecDeque::with_capacity(in_flight.min(1 << 16));
     let (mut sent, mut pending_count, mut more) = (0, 0, true);
-    while more || !waiting.is_empty() {
+    while more || !pending.is_empty() {
         let has_capacity = pending_count < in_flight;
         tokio::select! {
             biased;
@@ -180,12 +184,12 @@ async fn stream(
                         (receipts.map(PublishReceipt::All), count as u32)
                     }
                 };
-                waiting.push_back(PendingPublish { at, count, receipt: receipt.map_err(refused)? });
+                pending.push_back(PendingPublish { at, count, receipt: receipt.map_err(refused)? });
                 sent += u64::from(count);
                 pending_count += count as usize;
             }
-            answered = oldest(&mut waiting), if !waiting.is_empty() => {
-                let (time, count) = answered.map_err(refused)?;
+            result = oldest(&mut pending), if !pending.is_empty() => {
+                let (time, count) = result.map_err(refused)?;
                 latencies.record_many(time, count.into());
                 progress.add(count.into());
                 pending_count -= count as usize;
@@ -196,23 +200,23 @@ async fn stream(
 }
 
 async fn oldest(
-    waiting: &mut VecDeque<PendingPublish>,
+    pending: &mut VecDeque<PendingPublish>,
 ) -> Result<(Duration, u32), danube_sdk::Error> {
-    let oldest = waiting.front_mut().expect("the caller looked");
-    let answered = oldest.acked().await;
+    let oldest = pending.front_mut().expect("at least one publish is pending");
+    let result = oldest.acked().await;
     let (time, count) = (oldest.at.elapsed(), oldest.count);
-    waiting.pop_front();
-    answered.map(|()| (time, count))
+    pending.pop_front();
+    result.map(|()| (time, count))
 }
 
 async fn call(
-    lane: &UnaryProducer,
+    producer: &UnaryProducer,
     in_flight: usize,
     source: &mut PayloadSource,
     latencies: &mut Latencies,
     progress: &Progress,
 ) -> Result<u64, Failure> {
-    let refused = |status| channel::failure("a publish was refused", &status);
+    let refused = |status| channel::failure("publish rejected", &status);
     let mut calls = FuturesUnordered::new();
     let (mut sent, mut more) = (0, true);
     while more || !calls.is_empty() {
@@ -224,15 +228,15 @@ async fn call(
                     more = false;
                 }
                 Some(payload) => {
-                    calls.push(lane.send(sent, payload));
+                    calls.push(producer.send(sent, payload));
                     sent += 1;
                 }
             },
-            Some(answered) = calls.next(), if !calls.is_empty() => {
-                latencies.record(answered.map_err(refused)?);
+            Some(result) = calls.next(), if !calls.is_empty() => {
+                latencies.record(result.map_err(refused)?);
                 progress.increment();
             }
-            () = tokio::time::sleep(STALL_MAX), if !calls.is_empty() => {
+            () = tokio::time::sleep(STALL_TIMEOUT), if !calls.is_empty() => {
                 return Err(refused(stalled()));
             }
         }

@@ -2,7 +2,7 @@
 
 use super::drive::drive;
 use super::echo;
-use super::load::{Extent, Load, RunLimit, Subject};
+use super::load::{Load, RunLength, RunLimit, Subject};
 use super::process::UsageMeter;
 use super::producer::open_producers;
 use super::report::{Progress, Report};
@@ -21,7 +21,7 @@ pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
-    extent: Extent,
+    extent: RunLength,
     #[command(flatten)]
     load: Load,
     /// Publish to this many new topics in round-robin order
@@ -69,25 +69,25 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
 }
 
 /// Warms up, then measures publishing to one topic.
-pub async fn measure(subject: &Subject, extent: Extent, load: &Load) -> Result<Report, Failure> {
-    let topic = subject.make_topic().await?;
-    let outlets = open_producers(subject, topic.as_str(), load).await?;
-    let outlets: Vec<_> = outlets.into_iter().map(Arc::new).collect();
+pub async fn measure(subject: &Subject, extent: RunLength, load: &Load) -> Result<Report, Failure> {
+    let topic = subject.create_topic().await?;
+    let producers = open_producers(subject, topic.as_str(), load).await?;
+    let producers: Vec<_> = producers.into_iter().map(Arc::new).collect();
     let progress = Progress::new("warming up");
-    drive(&outlets, load, RunLimit::of_count(load.warm_up), &progress).await?;
+    drive(&producers, load, RunLimit::of_count(load.warm_up), &progress).await?;
     progress.finish();
 
     let progress = Progress::new("publishing");
-    let watch = UsageMeter::start(subject.process())?;
-    let measured = drive(&outlets, load, RunLimit::starting_now(extent), &progress).await?;
-    let usage = watch.and_then(UsageMeter::end);
+    let meter = UsageMeter::start(subject.process())?;
+    let measured = drive(&producers, load, RunLimit::starting_now(extent), &progress).await?;
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("{}, to {topic}", echo::setting(load)),
         size: load.size,
         messages: measured.latencies.count(),
         latencies: measured.latencies,
-        latency_of: "call to acknowledgement",
+        latency_of: "publish to acknowledgement",
         elapsed: measured.elapsed,
         usage,
         ..Report::new("publish")

@@ -2,7 +2,7 @@
 //! to one worker. Timing ends when all messages are acknowledged.
 
 use super::consumer::{BenchConsumer, PreparedConsumer};
-use super::drive::{STALL_MAX, drive_from};
+use super::drive::{STALL_TIMEOUT, drive_from};
 use super::load::{Load, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::{client, open_producers};
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 /// Capacity, in batches, of the channel from the workers to the message counter.
 const COUNTED_MAX: usize = 1_024;
 /// Maximum number of consumers opened concurrently.
-const OPENED_AT_ONCE: usize = 64;
+const OPEN_CONCURRENCY: usize = 64;
 
 /// Measure a work queue in which each message goes to one of several workers
 #[derive(Debug, clap::Args)]
@@ -84,42 +84,46 @@ async fn measure_many(
     }
     let (base, subscription) = (unique_name("bench"), unique_name("bench"));
     let names = topics::make(subject, &base, topics).await?;
-    let mut outlets = Vec::new();
+    let mut producers = Vec::new();
     for index in 0..load.connections {
-        outlets.push(topics::open(subject, load, (&names, index)).await?);
+        producers.push(topics::open(subject, load, (&names, index)).await?);
     }
     let pattern = format!("/default/{base}/*");
     let mut prepared = Vec::new();
     for index in 0..workers {
         let client = client(subject, &pattern).await?;
-        let of = |topic: &String| {
+        let consumer_for = |topic: &String| {
             PreparedConsumer::of(&client, topic, &subscription, &format!("bench-{index}"))
         };
         match by_pattern {
-            true => prepared.push(of(&pattern)),
+            true => prepared.push(consumer_for(&pattern)),
             false => {
                 let share = names.iter().skip(index as usize).step_by(workers as usize);
-                prepared.extend(share.map(of));
+                prepared.extend(share.map(consumer_for));
             }
         }
     }
     let opening =
-        stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPENED_AT_ONCE);
-    let inlets = opening.try_collect().await?;
-    let publishing = |epoch, pace: Arc<RunLimit>| async move {
-        let publishing = (0..).zip(&outlets).map(|(index, outlets)| {
-            let mut source = PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
-            let in_flight = load.in_flight_of(index);
-            async move { topics::publish(outlets, in_flight, &mut source, &Progress::none()).await }
-        });
+        stream::iter(prepared).map(PreparedConsumer::open).buffer_unordered(OPEN_CONCURRENCY);
+    let consumers = opening.try_collect().await?;
+    let publishing = |epoch, limit: Arc<RunLimit>| async move {
+        let publishing =
+            (0..).zip(&producers).map(|(index, producers)| {
+                let mut source =
+                    PayloadSource::new(Arc::clone(&limit), load.payload()).stamped(epoch);
+                let in_flight = load.in_flight_of(index);
+                async move {
+                    topics::publish(producers, in_flight, &mut source, &Progress::none()).await
+                }
+            });
         let mut latencies = Latencies::new();
         try_join_all(publishing).await?.iter().for_each(|each| latencies.add(each));
         Ok(latencies)
     };
-    let report = run_queue(subject, count, inlets, publishing).await?;
-    let how = if by_pattern { "by pattern" } else { "a consumer for each topic" };
+    let report = run_queue(subject, count, consumers, publishing).await?;
+    let mode = if by_pattern { "by pattern" } else { "a consumer for each topic" };
     let setting =
-        format!("{topics} topics, {}, {workers} workers, {how}", super::echo::setting(load));
+        format!("{topics} topics, {}, {workers} workers, {mode}", super::echo::setting(load));
     Ok(Report { setting, size: load.size, ..report })
 }
 
@@ -131,23 +135,25 @@ pub async fn measure(
     workers: u32,
 ) -> Result<Report, Failure> {
     if load.size_bytes() < STAMP_LEN {
-        return Err(Failure::usage(format!("--size must be at least {STAMP_LEN} here")));
+        return Err(Failure::usage(format!(
+            "--size must be at least {STAMP_LEN} for this workload"
+        )));
     }
-    let topic = subject.make_topic().await?;
+    let topic = subject.create_topic().await?;
     let opened = open_producers(subject, topic.as_str(), load).await?;
-    let outlets: Vec<_> = opened.into_iter().map(Arc::new).collect();
+    let producers: Vec<_> = opened.into_iter().map(Arc::new).collect();
     let subscription = unique_name("bench");
-    let mut inlets = Vec::new();
+    let mut consumers = Vec::new();
     for index in 0..workers {
         let name = format!("bench-{index}");
         let prepared = PreparedConsumer::new(subject, topic.as_str(), &subscription, &name).await?;
-        inlets.push(prepared.open().await?);
+        consumers.push(prepared.open().await?);
     }
-    let publishing = |epoch, pace: Arc<RunLimit>| async move {
-        let source = |_| PayloadSource::new(Arc::clone(&pace), load.payload()).stamped(epoch);
-        Ok(drive_from(&outlets, load, source, &Progress::none()).await?.latencies)
+    let publishing = |epoch, limit: Arc<RunLimit>| async move {
+        let source = |_| PayloadSource::new(Arc::clone(&limit), load.payload()).stamped(epoch);
+        Ok(drive_from(&producers, load, source, &Progress::none()).await?.latencies)
     };
-    let report = run_queue(subject, count, inlets, publishing).await?;
+    let report = run_queue(subject, count, consumers, publishing).await?;
     let setting = format!("{}, {workers} workers, over {topic}", super::echo::setting(load));
     Ok(Report { setting, size: load.size, ..report })
 }
@@ -156,28 +162,28 @@ pub async fn measure(
 async fn run_queue<P>(
     subject: &Subject,
     count: u64,
-    inlets: Vec<BenchConsumer>,
+    consumers: Vec<BenchConsumer>,
     publishing: impl FnOnce(Instant, Arc<RunLimit>) -> P,
 ) -> Result<Report, Failure>
 where
     P: Future<Output = Result<Latencies, Failure>>,
 {
-    let (count_them, mut counted) = mpsc::channel(COUNTED_MAX);
-    let (all_came, is_over) = watch::channel(false);
+    let (counted_tx, mut counted) = mpsc::channel(COUNTED_MAX);
+    let (done_tx, done_rx) = watch::channel(false);
     let mut working = JoinSet::new();
-    for inlet in inlets {
-        working.spawn(work(inlet, count_them.clone(), is_over.clone()));
+    for consumer in consumers {
+        working.spawn(work(consumer, counted_tx.clone(), done_rx.clone()));
     }
-    drop((count_them, is_over));
+    drop((counted_tx, done_rx));
 
     let progress = Progress::new("working");
-    let watch = UsageMeter::start(subject.process())?;
+    let meter = UsageMeter::start(subject.process())?;
     let epoch = Instant::now();
     let publishing = publishing(epoch, Arc::new(RunLimit::of_count(count)));
-    let seeing = async {
+    let counting = async {
         let mut seen = DeliveryTracker::default();
         while seen.unique < count {
-            match tokio::time::timeout(STALL_MAX, counted.recv()).await {
+            match tokio::time::timeout(STALL_TIMEOUT, counted.recv()).await {
                 Ok(Some(numbers)) => numbers.into_iter().for_each(|number| {
                     seen.mark(number);
                     progress.increment();
@@ -187,15 +193,15 @@ where
         }
         seen
     };
-    let (published, seen) = tokio::join!(publishing, seeing);
+    let (published, seen) = tokio::join!(publishing, counting);
     // The send fails only if all workers have already failed.
-    let _ = all_came.send(true);
+    let _ = done_tx.send(true);
     let mut acked = Latencies::new();
     while let Some(ended) = working.join_next().await {
         acked.add(&ended.expect("a worker does not panic")?);
     }
     let elapsed = epoch.elapsed();
-    let usage = watch.and_then(UsageMeter::end);
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         messages: seen.unique,
@@ -210,22 +216,22 @@ where
 }
 
 async fn work(
-    mut inlet: BenchConsumer,
+    mut consumer: BenchConsumer,
     counted: mpsc::Sender<Vec<u64>>,
-    mut is_over: watch::Receiver<bool>,
+    mut done_rx: watch::Receiver<bool>,
 ) -> Result<Latencies, Failure> {
-    let (mut taken, mut acked) = (Vec::new(), Latencies::new());
+    let (mut payloads, mut acked) = (Vec::new(), Latencies::new());
     loop {
         tokio::select! {
-            took = inlet.take(&mut taken, &mut acked) => took?,
-            _ = is_over.changed() => break,
+            received = consumer.take(&mut payloads, &mut acked) => received?,
+            _ = done_rx.changed() => break,
         }
-        let numbers = taken.drain(..).filter_map(|payload| stamp(&payload));
+        let numbers = payloads.drain(..).filter_map(|payload| stamp(&payload));
         let numbers = numbers.map(|(_, number)| number).collect();
         if counted.send(numbers).await.is_err() {
             break;
         }
     }
-    inlet.settle(&mut acked).await?;
+    consumer.settle(&mut acked).await?;
     Ok(acked)
 }

@@ -138,7 +138,7 @@ impl Report {
         }
         if let Some(lost) = self.lost {
             let duplicates = self.duplicates.unwrap_or_default();
-            text += &format!("\n  delivered   {lost} lost  {duplicates} twice");
+            text += &format!("\n  delivered   {lost} lost  {duplicates} duplicates");
         }
         text
     }
@@ -187,15 +187,15 @@ fn time(us: u64) -> String {
 pub struct Progress(Option<ProgressBar>);
 
 impl Progress {
-    /// Creates a counter labelled `doing`, such as `publishing`.
-    pub fn new(doing: &'static str) -> Progress {
+    /// Creates a counter with a `label`, such as `publishing`.
+    pub fn new(label: &'static str) -> Progress {
         if !std::io::stderr().is_terminal() {
             return Progress(None);
         }
         let style = ProgressStyle::with_template("{msg}  {pos} messages  {per_sec}  {elapsed}");
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
             .with_style(style.expect("a constant template"))
-            .with_message(doing);
+            .with_message(label);
         Progress(Some(bar))
     }
 
@@ -241,7 +241,7 @@ mod tests {
             setting: "128 in flight on 1 connection".into(),
             size: 1_000,
             latencies,
-            latency_of: "call to answer",
+            latency_of: "request to response",
             elapsed: Duration::from_secs(2),
             usage: Some(Usage { cpu_ms: 1_230, resident_kib: 20_480, peak_kib: 40_960 }),
             ..Report::new("publish")
@@ -249,10 +249,10 @@ mod tests {
         expect![[r#"
             publish: 1001 messages of 1000 bytes in 2.00 s, 128 in flight on 1 connection
               throughput  500 msg/s  0.5 MB/s
-              latency     p50 501 µs  p90 901 µs  p99 991 µs  p99.9 1.00 ms  max 60.03 s  (call to answer)
+              latency     p50 501 µs  p90 901 µs  p99 991 µs  p99.9 1.00 ms  max 60.03 s  (request to response)
               server      1.23 s CPU  20.0 MiB resident  40.0 MiB peak  1228.77 µs CPU/msg
               prepared    in 1.50 s
-              delivered   2 lost  0 twice"#]].assert_eq(&report.text());
-        expect![[r#"{"duplicates":null,"latency_of":"call to answer","latency_us":{"max":60030975,"p50":501,"p90":901,"p99":991,"p99.9":1000},"lost":2,"megabytes_per_second":0.5005,"messages":1001,"messages_per_second":500.5,"name":"publish","seconds":2.0,"server":{"cpu_seconds":1.23,"peak_resident_kib":40960,"resident_kib":20480},"server_cpu_us_per_message":1228.7712287712288,"setting":"128 in flight on 1 connection","setup_seconds":1.5,"size_bytes":1000}"#]].assert_eq(&report.document().to_string());
+              delivered   2 lost  0 duplicates"#]].assert_eq(&report.text());
+        expect![[r#"{"duplicates":null,"latency_of":"request to response","latency_us":{"max":60030975,"p50":501,"p90":901,"p99":991,"p99.9":1000},"lost":2,"megabytes_per_second":0.5005,"messages":1001,"messages_per_second":500.5,"name":"publish","seconds":2.0,"server":{"cpu_seconds":1.23,"peak_resident_kib":40960,"resident_kib":20480},"server_cpu_us_per_message":1228.7712287712288,"setting":"128 in flight on 1 connection","setup_seconds":1.5,"size_bytes":1000}"#]].assert_eq(&report.document().to_string());
     }
 }

@@ -1,8 +1,8 @@
 //! `danube bench request`: measures request-reply latency through a worker that replies
 //! immediately.
 
-use super::drive::STALL_MAX;
-use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::drive::STALL_TIMEOUT;
+use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::client;
 use super::report::{Latencies, Report};
@@ -18,7 +18,7 @@ pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
     #[command(flatten)]
-    extent: Extent,
+    extent: RunLength,
     #[command(flatten)]
     load: Load,
 }
@@ -28,7 +28,10 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let output = arguments.load.output;
     // Run on a runtime worker thread. On the main thread, each reply's wake-up would add to the
     // latency.
-    tokio::spawn(measure(arguments)).await.expect("it does not panic")?.print(output)
+    tokio::spawn(measure(arguments))
+        .await
+        .expect("the benchmark task does not panic")?
+        .print(output)
 }
 
 async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Report, Failure> {
@@ -36,8 +39,8 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
         return Err(Failure::usage("`bench request` needs --wire native"));
     }
     let subject = if subject.is_reliable() { subject } else { subject.with_intent("realtime") };
-    let topic = subject.make_topic().await?;
-    let replies = subject.with_intent("realtime").make_topic().await?;
+    let topic = subject.create_topic().await?;
+    let replies = subject.with_intent("realtime").create_topic().await?;
     let topics @ (topic, _) = (topic.as_str(), replies.as_str());
     let failed = |error| wire::failure(&format!("no reply on topic `{topic}`"), &error);
 
@@ -50,11 +53,11 @@ async fn measure(Arguments { subject, extent, load }: Arguments) -> Result<Repor
     }
     call(&callers, topics, &load, &RunLimit::of_count(load.warm_up)).await.map_err(failed)?;
 
-    let (watch, started) = (UsageMeter::start(subject.process())?, Instant::now());
+    let (meter, started) = (UsageMeter::start(subject.process())?, Instant::now());
     let latencies =
         call(&callers, topics, &load, &RunLimit::starting_now(extent)).await.map_err(failed)?;
-    let (elapsed, usage) = (started.elapsed(), watch.and_then(UsageMeter::end));
-    worker.close(STALL_MAX).await;
+    let (elapsed, usage) = (started.elapsed(), meter.and_then(UsageMeter::end));
+    worker.close(STALL_TIMEOUT).await;
     Ok(Report {
         setting: format!("{}, over {topic}", super::echo::setting(&load)),
         size: load.size,
@@ -72,13 +75,13 @@ async fn call(
     callers: &[Client],
     (topic, replies): (&str, &str),
     load: &Load,
-    pace: &RunLimit,
+    limit: &RunLimit,
 ) -> Result<Latencies, Error> {
     let calling = callers.iter().map(|caller| async move {
         let (mut latencies, payload) = (Latencies::new(), load.payload());
-        while pace.take().is_some() {
+        while limit.take().is_some() {
             let sent_at = Instant::now();
-            caller.request_reply(topic, replies, payload.clone(), None, STALL_MAX).await?;
+            caller.request_reply(topic, replies, payload.clone(), None, STALL_TIMEOUT).await?;
             latencies.record(sent_at.elapsed());
         }
         Ok::<_, Error>(latencies)

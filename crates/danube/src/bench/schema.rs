@@ -32,7 +32,7 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
     }
     subject.created.subject(&name);
     let shared =
-        |outlets: Vec<BenchProducer>| outlets.into_iter().map(Arc::new).collect::<Vec<_>>();
+        |producers: Vec<BenchProducer>| producers.into_iter().map(Arc::new).collect::<Vec<_>>();
     let plain = shared(open_producers(subject, &topic("plain"), load).await?);
     // Opening producers creates the topic.
     drop(open_producers(subject, &topic("enforced"), load).await?);
@@ -40,7 +40,7 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
     let enforced =
         shared(open_producers_with_schema(subject, &topic("enforced"), load, Some(&tag)).await?);
 
-    let progress = Progress::new("publishing, by turns");
+    let progress = Progress::new("publishing to both topics alternately");
     let mut ratios = Vec::with_capacity(ROUNDS);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for each in [&plain, &enforced] {
@@ -74,13 +74,13 @@ pub async fn run(subject: &Subject, seconds: u64, load: &Load) -> Result<(), Fai
 }
 
 async fn rate(
-    outlets: &[Arc<BenchProducer>],
+    producers: &[Arc<BenchProducer>],
     load: &Load,
     seconds: u64,
     progress: &Progress,
 ) -> Result<f64, Failure> {
     let measured =
-        drive(outlets, load, RunLimit::for_time(Duration::from_secs(seconds)), progress).await?;
+        drive(producers, load, RunLimit::for_time(Duration::from_secs(seconds)), progress).await?;
     Ok(measured.latencies.count() as f64 / measured.elapsed.as_secs_f64())
 }
 
@@ -93,15 +93,15 @@ fn median(mut values: Vec<f64>) -> f64 {
 /// Registers a schema, makes `topic` enforce it, and returns the tag that messages must carry.
 async fn enforce(broker: &Target, subject: &str, topic: &str) -> Result<SchemaTag, Failure> {
     let mut registry = SchemaRegistryClient::new(broker.connect().await?);
-    let doing = format!("topic `{topic}` cannot enforce a schema");
+    let context = format!("cannot enforce a schema on topic `{topic}`");
     let request = proto::RegisterSchemaRequest {
         subject: subject.to_owned(),
         schema_type: "bytes".to_owned(),
         created_by: "danube-bench".to_owned(),
         ..Default::default()
     };
-    let answer = call(registry.register_schema(request)).await;
-    let answer = answer.map_err(|status| channel::failure(&doing, &status))?;
+    let response = call(registry.register_schema(request)).await;
+    let response = response.map_err(|status| channel::failure(&context, &status))?;
     let request = proto::ConfigureTopicSchemaRequest {
         topic_name: topic.to_owned(),
         schema_subject: subject.to_owned(),
@@ -109,7 +109,7 @@ async fn enforce(broker: &Target, subject: &str, topic: &str) -> Result<SchemaTa
         enable_payload_validation: false,
     };
     let configured = call(registry.configure_topic_schema(request)).await;
-    configured.map_err(|status| channel::failure(&doing, &status))?;
-    let (schema_id, version) = (answer.schema_id, answer.version);
+    configured.map_err(|status| channel::failure(&context, &status))?;
+    let (schema_id, version) = (response.schema_id, response.version);
     Ok(SchemaTag { subject: subject.to_owned(), schema_id, version })
 }

@@ -17,7 +17,7 @@ const DUE_MAX: usize = 65_536;
 /// Payload generator for one connection.
 #[derive(Debug)]
 pub struct PayloadSource {
-    pace: Arc<RunLimit>,
+    limit: Arc<RunLimit>,
     payload: Bytes,
     /// Reference time for payload timestamps; `None` if payloads are not stamped.
     epoch: Option<Instant>,
@@ -27,9 +27,9 @@ pub struct PayloadSource {
 }
 
 impl PayloadSource {
-    /// Creates a source that repeats `payload` until `pace` ends the run.
-    pub fn new(pace: Arc<RunLimit>, payload: Bytes) -> PayloadSource {
-        PayloadSource { pace, payload, epoch: None, permits: None, due: None }
+    /// Creates a source that repeats `payload` until `limit` ends the run.
+    pub fn new(limit: Arc<RunLimit>, payload: Bytes) -> PayloadSource {
+        PayloadSource { limit, payload, epoch: None, permits: None, due: None }
     }
 
     /// Stamps each payload with its time since `epoch` and its sequence number.
@@ -77,13 +77,13 @@ impl PayloadSource {
     /// Returns up to `count` more payloads without waiting; none if the source is limited by a rate
     /// or permits.
     pub fn ready(&mut self, count: u32) -> impl Iterator<Item = Bytes> {
-        let is_free = self.due.is_none() && self.permits.is_none();
-        let count = if is_free { count } else { 0 };
+        let is_unthrottled = self.due.is_none() && self.permits.is_none();
+        let count = if is_unthrottled { count } else { 0 };
         (0..count).map_while(|_| self.payload(None))
     }
 
     fn payload(&self, at: Option<Duration>) -> Option<Bytes> {
-        let number = self.pace.take()?;
+        let number = self.limit.take()?;
         let Some(epoch) = self.epoch else { return Some(self.payload.clone()) };
         let at = at.unwrap_or_else(|| epoch.elapsed());
         let mut payload = BytesMut::with_capacity(self.payload.len());
@@ -114,7 +114,7 @@ pub struct DeliveryTracker {
 impl DeliveryTracker {
     /// Records the delivery of message `number`.
     pub fn mark(&mut self, number: u64) {
-        let index = usize::try_from(number).expect("a run has fewer messages");
+        let index = usize::try_from(number).expect("message numbers fit in usize");
         if index >= self.received.len() {
             self.received.resize((index + 1).next_power_of_two(), false);
         }
@@ -130,13 +130,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stamp_comes_back_and_the_rest_stays() {
-        let pace = Arc::new(RunLimit::of_count(2));
+    async fn stamp_round_trips_and_keeps_the_rest_of_the_payload() {
+        let limit = Arc::new(RunLimit::of_count(2));
         let payload = Bytes::from(vec![b'd'; 20]);
-        let mut source = PayloadSource::new(pace, payload).stamped(Instant::now());
-        let first = source.next().await.expect("two are to come");
+        let mut source = PayloadSource::new(limit, payload).stamped(Instant::now());
+        let first = source.next().await.expect("the limit is two messages");
         assert_eq!((first.len(), &first[STAMP_LEN..]), (20, &b"dddd"[..]));
-        let second = source.next().await.expect("two are to come");
+        let second = source.next().await.expect("the limit is two messages");
         assert_eq!(stamp(&second).map(|(_, number)| number), Some(1));
         assert!(stamp(&first) < stamp(&second));
         assert!(source.next().await.is_none());

@@ -4,7 +4,7 @@
 //! settings as the broker and the SDK.
 
 use super::echo::{ServerProcess, setting};
-use super::load::{Extent, Load, RunLimit};
+use super::load::{Load, RunLength, RunLimit};
 use super::process::UsageMeter;
 use super::report::{Latencies, Progress, Report};
 use crate::channel::{self, Target};
@@ -39,10 +39,10 @@ pub(super) const FRAME_LEN_MAX: u32 = 256 << 10;
 /// Messages per batch without `--batch`.
 const BATCH_DEFAULT: u32 = 100;
 /// Timeout for a batch's acknowledgement.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts the echo server, measures streaming batches to it, and stops it.
-pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failure> {
+pub(super) async fn measure(extent: RunLength, load: &Load) -> Result<Report, Failure> {
     let server = ServerProcess::start()?;
     let mut channels = Vec::new();
     for _ in 0..load.connections {
@@ -53,11 +53,11 @@ pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failu
     progress.finish();
 
     let progress = Progress::new("echoing");
-    let watch = UsageMeter::start(server.process())?;
+    let meter = UsageMeter::start(server.process())?;
     let started = Instant::now();
     let latencies = drive(&channels, load, RunLimit::starting_now(extent), &progress).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(UsageMeter::end);
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     let batch = load.batch.unwrap_or(BATCH_DEFAULT);
     Ok(Report {
@@ -75,19 +75,19 @@ pub(super) async fn measure(extent: Extent, load: &Load) -> Result<Report, Failu
 async fn drive(
     channels: &[Channel],
     load: &Load,
-    pace: RunLimit,
+    limit: RunLimit,
     progress: &Progress,
 ) -> Result<Latencies, Failure> {
-    let pace = Arc::new(pace);
+    let limit = Arc::new(limit);
     let mut tasks = JoinSet::new();
     for (index, channel) in (0..).zip(channels) {
         let (channel, load) = (channel.clone(), load.clone());
-        tasks.spawn(run(channel, load, index, Arc::clone(&pace), progress.clone()));
+        tasks.spawn(run(channel, load, index, Arc::clone(&limit), progress.clone()));
     }
     let mut latencies = Latencies::new();
     while let Some(ended) = tasks.join_next().await {
         let failed = |status| channel::failure("the echo server failed", &status);
-        latencies.add(&ended.expect("a lane does not panic").map_err(failed)?);
+        latencies.add(&ended.expect("the connection task does not panic").map_err(failed)?);
     }
     Ok(latencies)
 }
@@ -96,36 +96,37 @@ async fn run(
     mut channel: Channel,
     load: Load,
     index: u32,
-    pace: Arc<RunLimit>,
+    limit: Arc<RunLimit>,
     progress: Progress,
 ) -> Result<Latencies, Status> {
     let count = load.batch.unwrap_or(BATCH_DEFAULT);
     let batches_max = (load.in_flight_of(index) / count as usize).max(1);
     let (outgoing, requests) = mpsc::channel(batches_max);
     let frames = Request::new(Frames(requests));
-    let mut answers = wire::open(&mut channel, frames, REQUEST_LEN_MAX).await?.into_inner();
+    let mut responses = wire::open(&mut channel, frames, REQUEST_LEN_MAX).await?.into_inner();
     let messages = encoded(&load, count);
-    let mut waiting = VecDeque::new();
+    let mut pending = VecDeque::new();
     let (mut latencies, mut more, mut first_sequence) = (Latencies::new(), true, 1);
-    while more || !waiting.is_empty() {
-        while more && waiting.len() < batches_max {
-            more = (0..count).all(|_| pace.take().is_some());
+    while more || !pending.is_empty() {
+        while more && pending.len() < batches_max {
+            more = (0..count).all(|_| limit.take().is_some());
             if more {
                 let messages = messages.clone();
-                waiting.push_back(Instant::now());
+                pending.push_back(Instant::now());
                 let batch = Batch { producer: 1, first_sequence, messages };
                 first_sequence += u64::from(count);
                 let sent = outgoing.send(batch).await;
                 sent.map_err(|_| Status::unavailable("the stream ended"))?;
             }
         }
-        if waiting.is_empty() {
+        if pending.is_empty() {
             break;
         }
-        let answer = tokio::time::timeout(STALL_MAX, answers.message()).await;
-        let answer = answer.map_err(|_| Status::deadline_exceeded("no ack for too long"))??;
-        let acks = answer.ok_or_else(|| Status::unavailable("the stream ended"))?.rest.acks;
-        for at in waiting.drain(..acks.len()) {
+        let response = tokio::time::timeout(STALL_TIMEOUT, responses.message()).await;
+        let response =
+            response.map_err(|_| Status::deadline_exceeded("timed out waiting for an ack"))??;
+        let acks = response.ok_or_else(|| Status::unavailable("the stream ended"))?.rest.acks;
+        for at in pending.drain(..acks.len()) {
             let at: Instant = at;
             latencies.record_many(at.elapsed(), count.into());
             progress.add(count.into());

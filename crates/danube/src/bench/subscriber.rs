@@ -32,11 +32,11 @@ impl Subscriber {
             subscription_type: proto::consumer_request::SubscriptionType::Shared.into(),
             key_filters: Vec::new(),
         };
-        let answer = call(client.subscribe(request)).await.map_err(|status| {
+        let response = call(client.subscribe(request)).await.map_err(|status| {
             channel::failure(&format!("cannot subscribe to topic `{topic}`"), &status)
         })?;
         let subscription = subscription.to_owned();
-        Ok(Subscriber { client, subscription, consumer_id: answer.consumer_id })
+        Ok(Subscriber { client, subscription, consumer_id: response.consumer_id })
     }
 
     /// Opens the consumer's message stream.

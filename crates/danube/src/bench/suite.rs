@@ -3,7 +3,7 @@
 //! Workloads w1 to w8 use the same sizes, counts and concurrency as the comparisons with other
 //! brokers. The bare gRPC baselines run alongside. Each row shows the median run and the range.
 
-use super::load::{Extent, Load, Subject};
+use super::load::{Load, RunLength, Subject};
 use super::report::Report;
 use super::{consume, e2e, echo, fanout, publish, queue, topics};
 use crate::failure::Failure;
@@ -17,7 +17,7 @@ use std::fmt::Write;
 pub struct Arguments {
     #[command(flatten)]
     pub subject: Subject,
-    /// Runs of each workload; the table has the median
+    /// Number of runs per workload; the table shows the median
     #[arg(
         long,
         value_name = "N",
@@ -132,7 +132,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     }
     if rows.is_empty() {
         let names: Vec<_> = WORKLOADS.iter().map(|workload| workload.name).collect();
-        return Err(Failure::usage("--only leaves no workload")
+        return Err(Failure::usage("--only matches no workload")
             .help(format!("the workloads are {}", names.join(", "))));
     }
     let document = Value::Array(rows.iter().map(Row::document).collect());
@@ -151,7 +151,7 @@ impl Workload {
     }
 
     async fn measure(&self, subject: &Subject) -> Result<Report, Failure> {
-        let extent = Extent { count: Some(self.count), seconds: None };
+        let extent = RunLength { count: Some(self.count), seconds: None };
         let load = Load {
             size: self.size,
             in_flight: self.in_flight,
@@ -173,7 +173,7 @@ impl Workload {
             Kind::Queue { workers } => queue::measure(&subject, &load, self.count, workers).await,
             Kind::Topics { topics, rounds } => {
                 let count = Some(u64::from(topics) * u64::from(rounds));
-                let extent = Extent { count, seconds: None };
+                let extent = RunLength { count, seconds: None };
                 topics::measure(&subject, extent, &load, topics).await
             }
         }
@@ -215,7 +215,7 @@ fn table(rows: &[Row]) -> String {
         "| workload | msg/s median (min..max) | MB/s | p50 | p99 | p99.9 ms | server CPU s | server \
          CPU µs/msg | peak RSS MB | lost | twice | runs | setup s |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|",
     );
-    let whole = |number: Option<u64>| number.map_or(String::new(), |number| number.to_string());
+    let cell = |number: Option<u64>| number.map_or(String::new(), |number| number.to_string());
     for row in rows {
         let (report, (min, max)) = (row.median(), row.spread());
         let usage = report.usage.as_ref();
@@ -231,12 +231,12 @@ fn table(rows: &[Row]) -> String {
             usage.map_or(String::new(), |usage| format!("{:.2}", usage.cpu_ms as f64 / 1e3)),
             report.cpu_us_per_message().map_or(String::new(), |us| format!("{us:.2}")),
             usage.map_or(String::new(), |usage| format!("{:.0}", usage.peak_kib as f64 / 1024.0)),
-            whole(report.lost),
-            whole(report.duplicates),
+            cell(report.lost),
+            cell(report.duplicates),
             row.reports.len(),
             report.setup.map_or(String::new(), |setup| format!("{:.2}", setup.as_secs_f64())),
         )
-        .expect("a String takes everything");
+        .expect("writing to a String cannot fail");
     }
     table
 }
@@ -248,7 +248,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_row_has_the_median_and_how_far_apart_the_runs_were() {
+    fn row_shows_the_median_and_range_of_the_runs() {
         let report = |ms| Report {
             messages: 1_000,
             size: 1_000,

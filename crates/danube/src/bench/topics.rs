@@ -2,7 +2,7 @@
 //! creation is timed separately.
 
 use super::drive::drive;
-use super::load::{Extent, Load, RunLimit, Subject, unique_name};
+use super::load::{Load, RunLength, RunLimit, Subject, unique_name};
 use super::process::UsageMeter;
 use super::producer::{BenchProducer, client};
 use super::report::{Latencies, Progress, Report};
@@ -50,7 +50,7 @@ pub struct Arguments {
 /// Runs the benchmark and prints the report.
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let Arguments { subject, load, topics, rounds } = arguments;
-    let extent = Extent { count: Some(u64::from(topics) * u64::from(rounds)), seconds: None };
+    let extent = RunLength { count: Some(u64::from(topics) * u64::from(rounds)), seconds: None };
     let report = measure(&subject, extent, &load, topics).await?;
     Report { name: "topics", ..report }.print(load.output)
 }
@@ -63,8 +63,8 @@ pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<Stri
     }
     if subject.intent.is_some() {
         let session = subject.admin_session()?;
-        let making = stream::iter(&names).map(|name| subject.make(&session, name));
-        making.buffer_unordered(SETUP_CONCURRENCY).try_collect::<Vec<()>>().await?;
+        let creating = stream::iter(&names).map(|name| subject.make(&session, name));
+        creating.buffer_unordered(SETUP_CONCURRENCY).try_collect::<Vec<()>>().await?;
     }
     Ok(names)
 }
@@ -72,34 +72,34 @@ pub async fn make(subject: &Subject, base: &str, topics: u32) -> Result<Vec<Stri
 /// Creates the topics and measures publishing to them.
 pub async fn measure(
     subject: &Subject,
-    extent: Extent,
+    extent: RunLength,
     load: &Load,
     topics: u32,
 ) -> Result<Report, Failure> {
-    let progress = Progress::new("making topics");
+    let progress = Progress::new("creating topics");
     let started = Instant::now();
     let names = make(subject, &unique_name("bench"), topics).await?;
-    let outlets = open(subject, load, (&names, 0)).await?;
+    let producers = open(subject, load, (&names, 0)).await?;
     let setup = started.elapsed();
     progress.finish();
     let one_round = RunLimit::of_count(u64::from(topics).min(load.warm_up));
-    drive(&outlets[..1], load, one_round, &Progress::none()).await?;
+    drive(&producers[..1], load, one_round, &Progress::none()).await?;
 
     let progress = Progress::new("publishing");
-    let watch = UsageMeter::start(subject.process())?;
+    let meter = UsageMeter::start(subject.process())?;
     let started = Instant::now();
     let mut source = PayloadSource::new(Arc::new(RunLimit::starting_now(extent)), load.payload());
     let in_flight = load.in_flight as usize;
-    let latencies = publish(&outlets, in_flight, &mut source, &progress).await?;
+    let latencies = publish(&producers, in_flight, &mut source, &progress).await?;
     let elapsed = started.elapsed();
-    let usage = watch.and_then(UsageMeter::end);
+    let usage = meter.and_then(UsageMeter::end);
     progress.finish();
     Ok(Report {
         setting: format!("{topics} topics, {} in flight", load.in_flight),
         size: load.size,
         messages: latencies.count(),
         latencies,
-        latency_of: "call to acknowledgement",
+        latency_of: "publish to acknowledgement",
         elapsed,
         usage,
         setup: Some(setup),
@@ -126,8 +126,8 @@ pub async fn open(
                     .map(Arc::new);
             }
             let (url, reliable) = (subject.broker.address(), subject.is_reliable());
-            let shared = shared.expect("one of the two is there");
-            let lane = super::unary_producer::UnaryProducer::attach(
+            let shared = shared.expect("the compatible API has a channel");
+            let producer = super::unary_producer::UnaryProducer::attach(
                 url,
                 shared,
                 name,
@@ -135,7 +135,7 @@ pub async fn open(
                 (load, index),
             )
             .await;
-            lane.map(|lane| Arc::new(BenchProducer::Compatible(Box::new(lane))))
+            producer.map(|producer| Arc::new(BenchProducer::Compatible(Box::new(producer))))
         }
     });
     opening.buffered(SETUP_CONCURRENCY).try_collect().await
@@ -144,50 +144,50 @@ pub async fn open(
 /// Publishes to the producers in round-robin order until `source` ends and all messages are
 /// acknowledged.
 pub async fn publish(
-    outlets: &[Arc<BenchProducer>],
+    producers: &[Arc<BenchProducer>],
     in_flight: usize,
     source: &mut PayloadSource,
     progress: &Progress,
 ) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::new();
-    let mut waiting: VecDeque<(Instant, Receipt)> = VecDeque::new();
+    let mut pending: VecDeque<(Instant, Receipt)> = VecDeque::new();
     let mut calls = FuturesUnordered::new();
-    let mut note = |took: Duration| {
+    let mut record = |took: Duration| {
         latencies.record(took);
         progress.increment();
     };
-    let refused = |error| wire::failure("a publish was refused", &error);
-    let not_taken = |status: Status| channel::failure("a publish was refused", &status);
-    for (number, outlet) in (0..).zip(outlets.iter().cycle()) {
+    let refused = |error| wire::failure("publish rejected", &error);
+    let rpc_failed = |status: Status| channel::failure("publish rejected", &status);
+    for (number, producer) in (0..).zip(producers.iter().cycle()) {
         let Some(payload) = source.next().await else { break };
-        match &**outlet {
+        match &**producer {
             BenchProducer::Native(producer, _) => {
-                if waiting.len() >= in_flight
-                    && let Some((at, receipt)) = waiting.pop_front()
+                if pending.len() >= in_flight
+                    && let Some((at, receipt)) = pending.pop_front()
                 {
                     receipt.await.map_err(refused)?;
-                    note(at.elapsed());
+                    record(at.elapsed());
                 }
                 let at = Instant::now();
                 let receipt = producer.enqueue(NewMessage::new(payload)).await;
-                waiting.push_back((at, receipt.map_err(refused)?));
+                pending.push_back((at, receipt.map_err(refused)?));
             }
-            BenchProducer::Compatible(lane) => {
-                calls.push(lane.send(number, payload));
+            BenchProducer::Compatible(producer) => {
+                calls.push(producer.send(number, payload));
                 if calls.len() >= in_flight
-                    && let Some(answered) = calls.next().await
+                    && let Some(result) = calls.next().await
                 {
-                    note(answered.map_err(not_taken)?);
+                    record(result.map_err(rpc_failed)?);
                 }
             }
         }
     }
-    for (at, receipt) in waiting {
+    for (at, receipt) in pending {
         receipt.await.map_err(refused)?;
-        note(at.elapsed());
+        record(at.elapsed());
     }
-    while let Some(answered) = calls.next().await {
-        note(answered.map_err(not_taken)?);
+    while let Some(result) = calls.next().await {
+        record(result.map_err(rpc_failed)?);
     }
     Ok(latencies)
 }

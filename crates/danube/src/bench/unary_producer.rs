@@ -48,25 +48,25 @@ impl UnaryProducer {
             true => proto::DispatchStrategy::Reliable,
             false => proto::DispatchStrategy::NonReliable,
         };
-        let mut lane = UnaryProducer::bare(channel, load, index);
+        let mut producer = UnaryProducer::bare(channel, load, index);
         let request = proto::ProducerRequest {
             request_id: 0,
-            producer_name: lane.message.producer_name.clone(),
+            producer_name: producer.message.producer_name.clone(),
             topic_name: topic.to_owned(),
             schema_ref: None,
             producer_access_mode: proto::ProducerAccessMode::Shared.into(),
             dispatch_strategy: strategy.into(),
         };
-        let answer = call(lane.client.create_producer(request)).await.map_err(|status| {
-            channel::failure(&format!("no producer on topic `{topic}`"), &status)
+        let response = call(producer.client.create_producer(request)).await.map_err(|status| {
+            channel::failure(&format!("cannot create a producer on topic `{topic}`"), &status)
         })?;
-        lane.message.msg_id = Some(proto::MsgId {
-            producer_id: answer.producer_id,
+        producer.message.msg_id = Some(proto::MsgId {
+            producer_id: response.producer_id,
             topic_name: topic.to_owned(),
             broker_addr: url.to_owned(),
             topic_offset: 0,
         });
-        Ok(lane)
+        Ok(producer)
     }
 
     /// Tags every message with the id and version of `schema`.

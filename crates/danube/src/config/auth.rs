@@ -72,21 +72,21 @@ pub fn resolve(
     let mode = mode.unwrap_or_default();
     if !["none", "auto-tls", "tls"].contains(&mode.as_str()) {
         return Err(check
-            .refuse("auth.mode", mode.escape_debug(), "is no mode")
+            .refuse("auth.mode", mode.escape_debug(), "is not a valid mode")
             .help("use `auto-tls`, `tls` or `none`"));
     }
     for (key, modes) in MODES_BY_KEY {
         if check.is_given(key) && !modes.contains(&mode.as_str()) {
             let (source, modes) = (check.source(key), modes.join("` or `"));
             return Err(Failure::usage(format!(
-                "{source}: {key} is for auth mode `{modes}`, and this broker has `{mode}`"
+                "{source}: {key} requires auth mode `{modes}`, but the mode is `{mode}`"
             ))
-            .help("leave it out, or choose the mode with --auth-mode"));
+            .help("remove the key, or set the mode with --auth-mode"));
         }
     }
     let super_admins = super_admins.unwrap_or_default().into_iter().map(|name| {
         PrincipalName::parse(&name).map_err(|fault| {
-            let why = format!("cannot be: {}", fault.message);
+            let why = format!("is invalid: {}", fault.message);
             check.refuse("auth.super_admins", name.escape_debug(), &why)
         })
     });
@@ -102,9 +102,9 @@ pub fn resolve(
             let secret = match (secret_key, secret_file) {
                 (Some(_), Some(_)) => {
                     return Err(Failure::usage(
-                        "auth.jwt.secret_key and auth.jwt.secret_file are both given",
+                        "auth.jwt.secret_key and auth.jwt.secret_file are both set",
                     )
-                    .help("give one of them; the file is safer"));
+                    .help("set only one of them; the file is safer"));
                 }
                 (Some(text), None) => Some(TokenSecret::Text(text)),
                 (None, file) => file.map(TokenSecret::File),
@@ -122,5 +122,5 @@ pub fn resolve(
 
 fn missing_flag(flag: &str) -> Failure {
     Failure::usage(format!("auth mode `tls` needs {flag}"))
-        .help("give it, or let --auth-mode auto-tls make what it needs")
+        .help("pass the flag, or use --auth-mode auto-tls to generate certificates and secrets")
 }

@@ -61,14 +61,14 @@ pub fn read(
 fn section_of(name: &str) -> Option<&'static str> {
     let (section, _) = name.strip_prefix(PREFIX)?.split_once("__")?;
     let sections = KEYS.iter().filter_map(|key| key.name.split_once('.').map(|(first, _)| first));
-    sections.into_iter().find(|known| known.to_uppercase() == section)
+    sections.into_iter().find(|candidate| candidate.to_uppercase() == section)
 }
 
 fn unknown_key(name: &str, section: &str) -> Failure {
-    let known = KEYS.iter().map(|key| key.name).filter(|key| key.starts_with(section));
-    let known: Vec<String> = known.map(variable_of).collect();
-    Failure::usage(format!("environment variable {name} names no key of section `{section}`"))
-        .help(format!("unset it, or use one of {}", known.join(", ")))
+    let variables = KEYS.iter().map(|key| key.name).filter(|key| key.starts_with(section));
+    let variables: Vec<String> = variables.map(variable_of).collect();
+    Failure::usage(format!("environment variable {name} is not a key of section `{section}`"))
+        .help(format!("unset it, or use one of {}", variables.join(", ")))
 }
 
 fn source(name: &str, key: &Key, value: &OsStr) -> Result<Source, Failure> {

@@ -6,10 +6,10 @@ use crate::failure::Failure;
 use crate::yaml;
 use std::path::Path;
 
-/// Reads and parses the file; an empty one is a layer that sets nothing.
+/// Reads and parses the configuration file. An empty file sets nothing.
 ///
 /// # Errors
-/// [`Exit::Usage`](crate::failure::Exit::Usage), naming the file and, inside it, key and line.
+/// Returns a usage error that names the file and, for invalid content, the key and line.
 pub fn read(path: &Path) -> Result<Source, Failure> {
     let name = format!("config file `{}`", path.display());
     let text = std::fs::read_to_string(path).map_err(|error| {
@@ -18,7 +18,7 @@ pub fn read(path: &Path) -> Result<Source, Failure> {
     })?;
     let layer: Option<Layer> = yaml::read(&text).map_err(|error| {
         Failure::usage(format!("{name}: {error}"))
-            .help("mend or remove the key; a key of a section stands indented under its name")
+            .help("fix or remove the key; the keys of a section are indented under its name")
     })?;
     Ok(Source::new(name, layer.unwrap_or_default()))
 }

@@ -23,10 +23,10 @@ pub struct Key {
     pub name: &'static str,
     pub kind: Kind,
     /// The command-line flag, if it is named differently from the key.
-    #[cfg_attr(not(test), expect(dead_code, reason = "the page is made by its test"))]
+    #[cfg_attr(not(test), expect(dead_code, reason = "used only to generate the reference"))]
     pub flag: Option<&'static str>,
     /// Description for the configuration reference page.
-    #[cfg_attr(not(test), expect(dead_code, reason = "the page is made by its test"))]
+    #[cfg_attr(not(test), expect(dead_code, reason = "used only to generate the reference"))]
     pub help: &'static str,
 }
 
@@ -300,12 +300,14 @@ pub const KEYS: &[Key] = &[
     key(
         "metrics.topics_max",
         Kind::Number,
-        "Topics with series of their own in `/metrics`, at most 10,000; the others are summed.",
+        "Number of topics with their own series in `/metrics`, at most 10,000; the rest are \
+         summed.",
     ),
     key(
         "metrics.subscriptions_max",
         Kind::Number,
-        "Subscriptions with series of their own in `/metrics`, at most 10,000; the others are summed.",
+        "Number of subscriptions with their own series in `/metrics`, at most 10,000; the rest \
+         are summed.",
     ),
 ];
 

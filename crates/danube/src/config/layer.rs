@@ -66,7 +66,7 @@ pub struct Layer {
 impl Layer {
     /// Renders this configuration as YAML and JSON files, with secrets removed.
     pub fn files(&self) -> ConfigFiles {
-        const HEAD: &str = "# For danube start --config-file. Secrets are left out, and so is all that the catalog has.\n";
+        const HEAD: &str = "# For danube start --config-file. Secrets and settings stored in the catalog are omitted.\n";
         let mut shown = Layer { cluster_secret: None, ..self.clone() };
         shown.auth.jwt.secret_key = None;
         shown.otlp_endpoint = shown.otlp_endpoint.as_deref().map(redact_url);

@@ -1,9 +1,9 @@
 //! The configuration of `danube start`: defaults, then the YAML file, then `DANUBE_*` variables,
-//! then flags, then a recovery file; what comes later wins, key by key.
+//! then flags, then a recovery file; later sources override earlier ones, key by key.
 //!
 //! ```text
 //! BrokerOptions::default() ─▶ file.rs ─▶ environment.rs ─▶ flags   (each a `Source`)
-//!                     figment merges ─▶ resolve.rs checks once ─▶ Settings      (keys.rs lists them all)
+//!                     figment merges ─▶ resolve.rs validates ─▶ Settings   (keys.rs lists the keys)
 //! ```
 //!
 //! Every error names the key and the file, variable or flag that set it. All values are
@@ -122,7 +122,7 @@ pub struct Flags {
     #[arg(long)]
     pub insecure: bool,
     #[command(flatten)]
-    later: unsupported::Flags,
+    unsupported: unsupported::Flags,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl Settings {
         flags: &Flags,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Settings, Failure> {
-        flags.later.check()?;
+        flags.unsupported.check()?;
         let environment = environment::read(variables)?;
         let config_file = flags.config_file.clone().or(environment.config_file);
         let mut figment = Figment::new().merge(Source::defaults(&BrokerOptions::default()));
@@ -165,9 +165,9 @@ impl Settings {
         for source in environment.sources.into_iter().chain(flags.sources()) {
             figment = figment.merge(source);
         }
-        let (mut recovery, recovered) = (Default::default(), flags.recovery_config.as_deref());
-        if let Some((source, said)) = recovered.map(recovery::read).transpose()? {
-            (figment, recovery) = (figment.merge(source), said);
+        let (mut recovery, recovery_file) = (Default::default(), flags.recovery_config.as_deref());
+        if let Some((source, recovery_settings)) = recovery_file.map(recovery::read).transpose()? {
+            (figment, recovery) = (figment.merge(source), recovery_settings);
         }
         let mut settings = resolve::resolve(&figment)?;
         if let Some(cluster) = &mut settings.broker.cluster {

@@ -16,7 +16,7 @@ pub fn read(path: &Path) -> Result<(Source, Recovery), Failure> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
     let (layer, recovery) = text.and_then(|text| parse(&text)).map_err(|why| {
         Failure::usage(format!("{name}: {why}"))
-            .help("it takes the keys of --config-file, super_admins, and load_manager as a manifest has it")
+            .help("use the keys of --config-file, plus super_admins and a manifest's load_manager")
     })?;
     Ok((Source::new(name, layer), recovery))
 }
@@ -38,9 +38,9 @@ fn load_manager(section: Value) -> Result<Option<LoadManager>, String> {
     let read = manifest::read("", &text).map_err(|problem| vec![problem]);
     let parsed = read.and_then(|documents| Manifest::parse(&documents, None, &Default::default()));
     let manifest = parsed.map_err(|problems| {
-        problems.into_iter().map(|it| it.to_string()).collect::<Vec<_>>().join("; ")
+        problems.into_iter().map(|problem| problem.to_string()).collect::<Vec<_>>().join("; ")
     })?;
-    Ok(manifest.objects.into_iter().find_map(|it| it.load_manager).map(|set| *set))
+    Ok(manifest.objects.into_iter().find_map(|object| object.load_manager).map(|set| *set))
 }
 
 #[cfg(test)]
@@ -48,16 +48,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_takes_the_official_keys_and_refuses_what_it_does_not_know() {
+    fn accepts_the_documented_keys_and_rejects_unknown_ones() {
         let text = "super_admins: [ada]\nload_manager: {rebalancing: {enabled: false}}\nauto_create_topics: false";
         let (layer, recovery) = parse(text).expect("well formed");
         assert_eq!(layer.auth.super_admins, Some(vec!["ada".to_owned()]));
-        assert_eq!(recovery.load_manager.and_then(|it| it.rebalance), Some(false));
-        assert!(!recovery.of_seeds, "a flag alone takes nobody's vote");
+        assert_eq!(recovery.load_manager.and_then(|manager| manager.rebalance), Some(false));
+        assert!(!recovery.of_seeds, "only seed_nodes in the file changes the voters");
         assert!(parse("seed_nodes: ['a:1']").expect("well formed").1.of_seeds);
         assert!(parse("seed_node: []").expect_err("misspelt").contains("seed_node"));
         assert!(
-            parse("load_manager: {assignment_strategy: x}").expect_err("none").contains("fair")
+            parse("load_manager: {assignment_strategy: x}")
+                .expect_err("unknown strategy")
+                .contains("fair")
         );
     }
 }

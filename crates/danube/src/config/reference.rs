@@ -11,11 +11,11 @@ use std::fmt::Write as _;
 
 const HEAD: &str = "# Configuration
 
-Generated from the keys of `danube start`; do not edit. A value is taken from, in this order: a flag,
-an environment variable, the YAML file (`--config-file FILE` or `DANUBE_CONFIG_FILE`), the default. A
-key of a section stands indented under its name in the file. A mistake is told with the flag,
-variable or file and line where it stands, and nothing is started. [Running](../running.md) has
-an example.
+Generated from the keys of `danube start`; do not edit. In order of precedence, a value comes from a
+flag, an environment variable, the YAML file (`--config-file FILE` or `DANUBE_CONFIG_FILE`), or the
+default. In the file, the keys of a section are indented under its name. If a value is invalid, the
+broker does not start, and the error names the flag, the variable, or the file and line.
+[Running](../running.md) has an example.
 
 | key | default | flag | variable | meaning |
 |---|---|---|---|---|
@@ -113,8 +113,8 @@ mod tests {
             .merge(set)
             .extract()
             .expect("defaults are a mapping");
-        let of_layer: BTreeSet<String> = keys_of(&everything).into_iter().collect();
-        let of_list: BTreeSet<String> = KEYS.iter().map(|key| key.name.to_owned()).collect();
-        assert_eq!(of_layer, of_list);
+        let layer_keys: BTreeSet<String> = keys_of(&everything).into_iter().collect();
+        let listed_keys: BTreeSet<String> = KEYS.iter().map(|key| key.name.to_owned()).collect();
+        assert_eq!(layer_keys, listed_keys);
     }
 }

@@ -35,12 +35,12 @@ pub const LEVELS: &str = "use `error`, `warn`, `info`, `debug` or `trace`, or di
 const LOGGING_CRATES: [&str; 8] =
     ["axum", "danube", "h2", "hyper", "rustls", "tonic", "tower", CONSENSUS_LOG_TARGET];
 
-/// Returns the first part of `directives` that stands alone and is neither a level nor a module. The
-/// filter would take it for a module, and log nothing else.
+/// Returns the first bare word in `directives` that is neither a level nor a module. The log filter
+/// would treat it as a module name and suppress all other output.
 pub fn unknown_level(directives: &str) -> Option<&str> {
-    let alone = directives.split(',').map(str::trim).filter(|part| !part.contains(['=', '[']));
+    let bare_words = directives.split(',').map(str::trim).filter(|part| !part.contains(['=', '[']));
     let is_module = |part: &str| part.contains(['_', ':']) || LOGGING_CRATES.contains(&part);
-    alone.into_iter().find(|part| part.parse::<LevelFilter>().is_err() && !is_module(part))
+    bare_words.into_iter().find(|part| part.parse::<LevelFilter>().is_err() && !is_module(part))
 }
 
 /// Validates the merged configuration. Errors name the source, key and value.
@@ -48,20 +48,21 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
     let layer: Layer = figment.extract().expect("every source is a layer");
     let check = ConfigValidator { figment };
     let config_files = Some(layer.files());
-    let broker_addr = check.address("broker_addr", &given(layer.broker_addr))?;
+    let broker_addr = check.address("broker_addr", &defaulted(layer.broker_addr))?;
     let cluster = check.cluster(
         layer.mode.as_deref(),
         broker_addr,
         (layer.raft_addr, layer.seed_nodes, layer.join == Some(true)),
     )?;
-    let http_addr = check.address("http_addr", &given(layer.http_addr))?;
+    let http_addr = check.address("http_addr", &defaulted(layer.http_addr))?;
     let admin_addr =
         layer.admin_addr.map(|address| check.address("admin_addr", &address)).transpose()?;
     let extra_admin_addr = layer.extra_admin_addr.filter(|address| address != "off");
     let extra_admin_addr =
         extra_admin_addr.map(|address| check.address("extra_admin_addr", &address)).transpose()?;
     let extra_admin_addr = extra_admin_addr.filter(|_| admin_addr.is_none()).map(|extra| {
-        // The image sets 0.0.0.0, which must not expose a broker that was told to listen on one host.
+        // The container image sets 0.0.0.0. Use the broker's IP instead, so that this listener is
+        // no more exposed than the main one.
         let ip = if extra.ip().is_unspecified() { broker_addr.ip() } else { extra.ip() };
         SocketAddr::new(ip, extra.port())
     });
@@ -75,36 +76,36 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         layer.advertised_addr.map(|advertised| check.advertised(&advertised)).transpose()?;
     let proxy = |at: String| check.host_and_port("connect_url", &at, "proxy.example.org:6650");
     let connect_url = layer.connect_url.map(proxy).transpose()?;
-    let namespaces = given(layer.bootstrap_namespaces);
+    let namespaces = defaulted(layer.bootstrap_namespaces);
     for namespace in &namespaces {
         NamespaceName::parse(namespace).map_err(|fault| {
-            let why = format!("cannot be: {}", fault.message);
+            let why = format!("is invalid: {}", fault.message);
             check.refuse("bootstrap_namespaces", namespace.escape_debug(), &why)
         })?;
     }
     let storage = StorageOptions {
         flush_interval_ms: check
-            .interval("storage.flush_interval_ms", given(layer.storage.flush_interval_ms))?,
-        sync_interval_ms: given(layer.storage.sync_interval_ms),
+            .interval("storage.flush_interval_ms", defaulted(layer.storage.flush_interval_ms))?,
+        sync_interval_ms: defaulted(layer.storage.sync_interval_ms),
         flush_max_batch_bytes: check.positive(
             "storage.flush_max_batch_bytes",
-            given(layer.storage.flush_max_batch_bytes),
+            defaulted(layer.storage.flush_max_batch_bytes),
         )?,
-        local_bytes_max: given(layer.storage.local_bytes_max),
-        history_cache_bytes: given(layer.storage.history_cache_bytes),
+        local_bytes_max: defaulted(layer.storage.local_bytes_max),
+        history_cache_bytes: defaulted(layer.storage.history_cache_bytes),
         journal_file_bytes: check
-            .positive("storage.journal_file_bytes", given(layer.storage.journal_file_bytes))?,
-        cache_bytes: given(layer.storage.cache_bytes),
+            .positive("storage.journal_file_bytes", defaulted(layer.storage.journal_file_bytes))?,
+        cache_bytes: defaulted(layer.storage.cache_bytes),
     };
     let policies = Policies {
         max_message_size: check
-            .positive("policies.max_message_size", given(layer.policies.max_message_size))?,
-        max_producers_per_topic: given(layer.policies.max_producers_per_topic),
-        max_subscriptions_per_topic: given(layer.policies.max_subscriptions_per_topic),
-        max_consumers_per_topic: given(layer.policies.max_consumers_per_topic),
-        max_consumers_per_subscription: given(layer.policies.max_consumers_per_subscription),
-        max_publish_rate: given(layer.policies.max_publish_rate),
-        max_subscription_dispatch_rate: given(layer.policies.max_subscription_dispatch_rate),
+            .positive("policies.max_message_size", defaulted(layer.policies.max_message_size))?,
+        max_producers_per_topic: defaulted(layer.policies.max_producers_per_topic),
+        max_subscriptions_per_topic: defaulted(layer.policies.max_subscriptions_per_topic),
+        max_consumers_per_topic: defaulted(layer.policies.max_consumers_per_topic),
+        max_consumers_per_subscription: defaulted(layer.policies.max_consumers_per_subscription),
+        max_publish_rate: defaulted(layer.policies.max_publish_rate),
+        max_subscription_dispatch_rate: defaulted(layer.policies.max_subscription_dispatch_rate),
     };
     let security = SecurityOptions {
         quota: Quota {
@@ -115,7 +116,7 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         ..SecurityOptions::default()
     };
     let options = BrokerOptions {
-        data_dir: given(layer.data_dir),
+        data_dir: defaulted(layer.data_dir),
         wal_dir: layer.wal_dir,
         broker_addr,
         admin_addr,
@@ -124,10 +125,10 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         advertised_addr,
         connect_url,
         cluster,
-        auto_create_topics: given(layer.auto_create_topics),
+        auto_create_topics: defaulted(layer.auto_create_topics),
         default_intent: layer.default_intent.map(|name| check.intent(&name)).transpose()?,
         dispatch: DispatchOptions {
-            max_unacked_messages: check.window(given(layer.dispatch.max_unacked_messages))?,
+            max_unacked_messages: check.window(defaulted(layer.dispatch.max_unacked_messages))?,
         },
         storage,
         policies,
@@ -137,17 +138,17 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
         logs: Logs::default(),
         config_files,
         metrics: MetricsOptions {
-            topics_max: check.series("metrics.topics_max", given(layer.metrics.topics_max))?,
+            topics_max: check.series("metrics.topics_max", defaulted(layer.metrics.topics_max))?,
             subscriptions_max: check
-                .series("metrics.subscriptions_max", given(layer.metrics.subscriptions_max))?,
+                .series("metrics.subscriptions_max", defaulted(layer.metrics.subscriptions_max))?,
         },
     };
     let auth = auth::resolve(&check, layer.auth, layer.cluster_secret)?;
     Ok(Settings {
-        console: check.console(&given(layer.console), http_addr, &auth)?,
+        console: check.console(&defaulted(layer.console), http_addr, &auth)?,
         auth,
         broker: options,
-        log_format: check.log_format(&given(layer.log_format))?,
+        log_format: check.log_format(&defaulted(layer.log_format))?,
         log_level: layer.log_level.map(|level| check.log_level(level)).transpose()?,
         otlp_endpoint: layer.otlp_endpoint.map(|url| check.endpoint(url)).transpose()?,
         unknown_variables: Vec::new(),
@@ -155,8 +156,8 @@ pub fn resolve(figment: &Figment) -> Result<Settings, Failure> {
 }
 
 /// Unwraps the value of a key that has a default.
-fn given<T>(value: Option<T>) -> T {
-    value.expect("the defaults set every key that is read like this")
+fn defaulted<T>(value: Option<T>) -> T {
+    value.expect("this key has a default")
 }
 
 /// Validates configuration values and builds errors that name each value's source.
@@ -175,7 +176,7 @@ impl ConfigValidator<'_> {
         self.figment.find_metadata(key).map_or("default", |source| &source.name)
     }
 
-    /// Whether `key` has a value.
+    /// Returns whether `key` has a value.
     pub fn is_given(&self, key: &str) -> bool {
         self.figment.find_value(key).is_ok()
     }
@@ -187,17 +188,18 @@ impl ConfigValidator<'_> {
         broker: SocketAddr,
         (raft, seeds, join): (Option<String>, Option<Vec<String>>, bool),
     ) -> Result<Option<ClusterOptions>, Failure> {
-        let said = ["seed_nodes", "join", "raft_addr"].into_iter().find(|key| self.is_given(key));
-        let help = "use `standalone` for one broker alone, or `cluster` for one of several";
-        match (mode, said) {
+        let cluster_key =
+            ["seed_nodes", "join", "raft_addr"].into_iter().find(|key| self.is_given(key));
+        let help = "use `standalone` for a single broker, or `cluster` for a cluster member";
+        match (mode, cluster_key) {
             (None, None) | (Some("standalone"), None) => return Ok(None),
             (None | Some("cluster"), _) => {}
             (Some("standalone"), Some(key)) => {
                 let source = self.source(key);
                 return Err(Failure::usage(format!(
-                    "{source}: {key} is for mode `cluster`, and this broker has `standalone`"
+                    "{source}: {key} requires mode `cluster`, but the mode is `standalone`"
                 ))
-                .help("leave one of the two out"));
+                .help("remove one of the two settings"));
             }
             (Some("edge"), _) => {
                 return Err(self
@@ -205,7 +207,9 @@ impl ConfigValidator<'_> {
                     .help(help));
             }
             (Some(other), _) => {
-                return Err(self.refuse("mode", other.escape_debug(), "is no mode").help(help));
+                return Err(self
+                    .refuse("mode", other.escape_debug(), "is not a valid mode")
+                    .help(help));
             }
         }
         let raft_addr = match raft {
@@ -222,7 +226,7 @@ impl ConfigValidator<'_> {
 
     fn intent(&self, name: &str) -> Result<Intent, Failure> {
         Intent::parse(name).map_err(|_| {
-            self.refuse("default_intent", name.escape_debug(), "is no intent")
+            self.refuse("default_intent", name.escape_debug(), "is not a valid intent")
                 .help("use `task_queue`, `event_stream`, `audit_log` or `realtime`")
         })
     }
@@ -234,7 +238,7 @@ impl ConfigValidator<'_> {
             _ => Err(self.refuse(
                 "log_format",
                 format.escape_debug(),
-                "is no log format; use `text` or `json`",
+                "is not a valid log format; use `text` or `json`",
             )),
         }
     }
@@ -243,7 +247,9 @@ impl ConfigValidator<'_> {
         if EnvFilter::try_new(&directives).is_ok() && unknown_level(&directives).is_none() {
             return Ok(directives);
         }
-        Err(self.refuse("log_level", directives.escape_debug(), "is no level").help(LEVELS))
+        Err(self
+            .refuse("log_level", directives.escape_debug(), "is not a valid level")
+            .help(LEVELS))
     }
 
     fn endpoint(&self, url: String) -> Result<String, Failure> {
@@ -269,7 +275,7 @@ impl ConfigValidator<'_> {
             // With authentication, each user's token limits what the console can do.
             "auto" => Ok(Access::On),
             word => Access::parse(word).ok_or_else(|| {
-                self.refuse("console", word.escape_debug(), "is no way to serve the console")
+                self.refuse("console", word.escape_debug(), "is not a valid console mode")
                     .help("use `on`, `read-only`, `off` or `auto`")
             }),
         }
@@ -285,7 +291,7 @@ impl ConfigValidator<'_> {
         };
         let (_, port) = text.rsplit_once(':').ok_or_else(malformed)?;
         port.parse::<u16>().map_err(|_| malformed())?;
-        // A host name. IPv4 first, as the default addresses are.
+        // Resolve the host name. Prefer IPv4, like the default addresses.
         let found: Vec<SocketAddr> = text.to_socket_addrs().map_err(|_| malformed())?.collect();
         let address = found.iter().find(|address| address.is_ipv4()).or(found.first());
         address.copied().ok_or_else(malformed)
@@ -301,7 +307,7 @@ impl ConfigValidator<'_> {
         }
         Err(self
             .refuse(one.0, one.1, &format!("is also the {}", other.0))
-            .help("HTTP needs a port of its own"))
+            .help("use a different port for each listener"))
     }
 
     /// Validates `advertised_addr` as `host:port`, dropping a scheme and a trailing slash.
@@ -322,7 +328,7 @@ impl ConfigValidator<'_> {
         }
         Err(self
             .refuse(key, text.escape_debug(), "is not a host and a port")
-            .help(format!("give what others can reach, such as `{example}`")))
+            .help(format!("give an address that other machines can reach, such as `{example}`")))
     }
 
     fn positive(&self, key: &str, value: u64) -> Result<u64, Failure> {
@@ -345,7 +351,7 @@ impl ConfigValidator<'_> {
             _ => Err(self.refuse(
                 "dispatch.max_unacked_messages",
                 value,
-                &format!("must be within 1 and {MAX_UNACKED_MESSAGES_MAX}"),
+                &format!("must be between 1 and {MAX_UNACKED_MESSAGES_MAX}"),
             )),
         }
     }

@@ -14,13 +14,13 @@ fn load(flags: &Flags, pairs: &[(&str, &str)]) -> Result<Settings, Failure> {
 }
 
 fn file(text: &str) -> tempfile::NamedTempFile {
-    let mut file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
-    file.write_all(text.as_bytes()).expect("it can be written");
+    let mut file = tempfile::NamedTempFile::new().expect("a temporary file can be created");
+    file.write_all(text.as_bytes()).expect("the file is writable");
     file
 }
 
-/// Returns the error text with the temporary file path removed.
-fn refused(flags: &Flags, pairs: &[(&str, &str)], expected: Expect) {
+/// Asserts that loading fails with the `expected` usage error, ignoring the temporary file's path.
+fn assert_rejected(flags: &Flags, pairs: &[(&str, &str)], expected: Expect) {
     let failure = load(flags, pairs).expect_err("this configuration is wrong");
     assert_eq!(failure.exit, Exit::Usage);
     let mut text = format!("{}\nhelp: {}", failure.message, failure.help.unwrap_or_default());
@@ -30,14 +30,14 @@ fn refused(flags: &Flags, pairs: &[(&str, &str)], expected: Expect) {
     expected.assert_eq(&text);
 }
 
-fn in_file(text: &str, expected: Expect) {
+fn assert_file_rejected(text: &str, expected: Expect) {
     let file = file(text);
     let flags = Flags { config_file: Some(file.path().into()), ..Flags::default() };
-    refused(&flags, &[], expected);
+    assert_rejected(&flags, &[], expected);
 }
 
 #[test]
-fn without_anything_the_defaults_hold() {
+fn defaults_apply_without_configuration() {
     let settings = load(&Flags::default(), &[]).expect("defaults are fine");
     let broker = BrokerOptions { config_files: None, ..settings.broker };
     assert_eq!(format!("{broker:?}"), format!("{:?}", BrokerOptions::default()));
@@ -80,7 +80,7 @@ fn the_extra_admin_address_is_no_more_exposed_than_the_broker_address() {
 }
 
 #[test]
-fn the_environment_names_the_file_and_a_flag_names_another() {
+fn config_file_flag_overrides_the_environment_variable() {
     let (one, two) = (file("data_dir: one\n"), file("data_dir: two\n"));
     let named = one.path().display().to_string();
     let environment = [("DANUBE_CONFIG_FILE", named.as_str())];
@@ -113,7 +113,7 @@ fn every_kind_of_value_is_taken_from_the_environment() {
 }
 
 #[test]
-fn variables_of_others_do_no_harm() {
+fn unrelated_variables_are_ignored() {
     let environment = [
         ("DANUBE_ADMIN_ENDPOINT", "http://127.0.0.1:50051"),
         ("DANUBE_ADMIN_TOKEN", "x"),
@@ -122,7 +122,7 @@ fn variables_of_others_do_no_harm() {
         ("DANUBE_DATADIR", "typo"),
         ("PATH", "/bin"),
     ];
-    let settings = load(&Flags::default(), &environment).expect("nothing of ours is wrong");
+    let settings = load(&Flags::default(), &environment).expect("no broker variable is invalid");
     assert_eq!(settings.unknown_variables, ["DANUBE_DATADIR", "DANUBE_PORT_6650_TCP"]);
 }
 
@@ -136,51 +136,51 @@ fn an_empty_file_sets_nothing() {
 }
 
 #[test]
-fn a_file_that_is_wrong_says_where() {
-    in_file(
+fn file_errors_name_the_key_and_line() {
+    assert_file_rejected(
         "data_dir: d\ndata_dirs: d\n",
         expect![[r#"
             config file `FILE`: unknown field `data_dirs`, expected one of `mode`, `raft_addr`, `seed_nodes`, `join`, `data_dir`, `wal_dir`, `broker_addr`, `admin_addr`, `extra_admin_addr`, `http_addr`, `advertised_addr`, `connect_url`, `auto_create_topics`, `default_intent`, `bootstrap_namespaces`, `console`, `log_format`, `log_level`, `cluster_secret`, `otlp_endpoint`, `auth`, `dispatch`, `storage`, `policies`, `metrics` at line 2
-            help: mend or remove the key; a key of a section stands indented under its name"#]],
+            help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
-    in_file(
+    assert_file_rejected(
         "storage:\n  cache_bytes: 1\n  cach_bytes: 1\n",
         expect![[r#"
             config file `FILE`: storage: unknown field `cach_bytes`, expected one of `flush_interval_ms`, `flush_max_batch_bytes`, `sync_interval_ms`, `journal_file_bytes`, `local_bytes_max`, `history_cache_bytes`, `cache_bytes` at line 3
-            help: mend or remove the key; a key of a section stands indented under its name"#]],
+            help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
-    in_file(
+    assert_file_rejected(
         "storage:\n  cache_bytes: lots\n",
         expect![[r#"
         config file `FILE`: storage.cache_bytes: invalid type: string "lots", expected u64 at line 2
-        help: mend or remove the key; a key of a section stands indented under its name"#]],
+        help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
-    in_file(
+    assert_file_rejected(
         "dispatch:\n  max_unacked_messages: -1\n",
         expect![[r#"
             config file `FILE`: dispatch.max_unacked_messages: invalid value: integer `-1`, expected u32 at line 2
-            help: mend or remove the key; a key of a section stands indented under its name"#]],
+            help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
-    in_file(
+    assert_file_rejected(
         "data_dir: [\n",
         expect![[r#"
             config file `FILE`: this is not YAML: while parsing a node, did not find expected node content at line 2
-            help: mend or remove the key; a key of a section stands indented under its name"#]],
+            help: fix or remove the key; the keys of a section are indented under its name"#]],
     );
-    in_file(
+    assert_file_rejected(
         "- data_dir\n",
         expect![[r#"
-            config file `FILE`: mode `data_dir` is no mode
-            help: use `standalone` for one broker alone, or `cluster` for one of several"#]],
+            config file `FILE`: mode `data_dir` is not a valid mode
+            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
     );
-    in_file(
+    assert_file_rejected(
         "broker_addr: localhost\n",
         expect![[r#"
         config file `FILE`: broker_addr `localhost` is not an address
         help: give an address and a port, such as `127.0.0.1:6650`; port 0 picks one"#]],
     );
     let flags = Flags { config_file: Some("/nowhere/danube.yml".into()), ..Flags::default() };
-    refused(
+    assert_rejected(
         &flags,
         &[],
         expect![[r#"
@@ -190,136 +190,137 @@ fn a_file_that_is_wrong_says_where() {
 }
 
 #[test]
-fn a_variable_that_is_wrong_is_named() {
-    let refused = |name, value, expected| refused(&Flags::default(), &[(name, value)], expected);
-    refused(
+fn variable_errors_name_the_variable() {
+    let assert_rejected =
+        |name, value, expected| assert_rejected(&Flags::default(), &[(name, value)], expected);
+    assert_rejected(
         "DANUBE_STORAGE__CACHE_BYTES",
         "lots",
         expect![[r#"
         environment variable DANUBE_STORAGE__CACHE_BYTES is `lots`, not a whole number
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_STORAGE__CACH_BYTES",
         "1",
         expect![[r#"
-            environment variable DANUBE_STORAGE__CACH_BYTES names no key of section `storage`
+            environment variable DANUBE_STORAGE__CACH_BYTES is not a key of section `storage`
             help: unset it, or use one of DANUBE_STORAGE__FLUSH_INTERVAL_MS, DANUBE_STORAGE__FLUSH_MAX_BATCH_BYTES, DANUBE_STORAGE__SYNC_INTERVAL_MS, DANUBE_STORAGE__JOURNAL_FILE_BYTES, DANUBE_STORAGE__LOCAL_BYTES_MAX, DANUBE_STORAGE__HISTORY_CACHE_BYTES, DANUBE_STORAGE__CACHE_BYTES"#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_DISPATCH__MAX_UNACKED_MESSAGES",
         "5000000000",
         expect![[r#"
         environment variable DANUBE_DISPATCH__MAX_UNACKED_MESSAGES is `5000000000`, not in the range of this key
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_DISPATCH__MAX_UNACKED_MESSAGES",
         "0",
         expect![[r#"
-        environment variable DANUBE_DISPATCH__MAX_UNACKED_MESSAGES: dispatch.max_unacked_messages `0` must be within 1 and 10000
+        environment variable DANUBE_DISPATCH__MAX_UNACKED_MESSAGES: dispatch.max_unacked_messages `0` must be between 1 and 10000
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_AUTO_CREATE_TOPICS",
         "maybe",
         expect![[r#"
         environment variable DANUBE_AUTO_CREATE_TOPICS is `maybe`, not `true` or `false`
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_BOOTSTRAP_NAMESPACES",
         "agents,a b",
         expect![[r#"
-        environment variable DANUBE_BOOTSTRAP_NAMESPACES: bootstrap_namespaces `a b` cannot be: namespace `a b` contains ' '; allowed are letters, digits, `_`, `-` and `.`
+        environment variable DANUBE_BOOTSTRAP_NAMESPACES: bootstrap_namespaces `a b` is invalid: namespace `a b` contains ' '; allowed are letters, digits, `_`, `-` and `.`
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_STORAGE__FLUSH_MAX_BATCH_BYTES",
         "0",
         expect![[r#"
         environment variable DANUBE_STORAGE__FLUSH_MAX_BATCH_BYTES: storage.flush_max_batch_bytes `0` must be at least 1
         help: "#]],
     );
-    refused(
+    assert_rejected(
         "DANUBE_ADVERTISED_ADDR",
         "broker",
         expect![[r#"
             environment variable DANUBE_ADVERTISED_ADDR: advertised_addr `broker` is not a host and a port
-            help: give what others can reach, such as `broker-1.example.org:6650`"#]],
+            help: give an address that other machines can reach, such as `broker-1.example.org:6650`"#]],
     );
 }
 
 #[test]
-fn a_flag_that_is_wrong_is_named() {
+fn flag_errors_name_the_flag() {
     let text = |value: &str| Some(value.to_owned());
-    refused(
+    assert_rejected(
         &Flags { mode: text("edge"), ..Flags::default() },
         &[],
         expect![[r#"
             --mode: mode `edge` is not available in this version
-            help: use `standalone` for one broker alone, or `cluster` for one of several"#]],
+            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { mode: text("clustre"), ..Flags::default() },
         &[],
         expect![[r#"
-            --mode: mode `clustre` is no mode
-            help: use `standalone` for one broker alone, or `cluster` for one of several"#]],
+            --mode: mode `clustre` is not a valid mode
+            help: use `standalone` for a single broker, or `cluster` for a cluster member"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { mode: text("standalone"), join: true, ..Flags::default() },
         &[],
         expect![[r#"
-            --join: join is for mode `cluster`, and this broker has `standalone`
-            help: leave one of the two out"#]],
+            --join: join requires mode `cluster`, but the mode is `standalone`
+            help: remove one of the two settings"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { seed_nodes: Some(vec!["a".to_owned()]), ..Flags::default() },
         &[],
         expect![[r#"
             --seed-nodes: seed_nodes `a` is not a host and a port
-            help: give what others can reach, such as `broker-1:7650`"#]],
+            help: give an address that other machines can reach, such as `broker-1:7650`"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { broker_addr: text("127.0.0.1"), ..Flags::default() },
         &[],
         expect![[r#"
         --broker-addr: broker_addr `127.0.0.1` is not an address
         help: give an address and a port, such as `127.0.0.1:6650`; port 0 picks one"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { admin_addr: text("127.0.0.1:99999"), ..Flags::default() },
         &[],
         expect![[r#"
         --admin-addr: admin_addr `127.0.0.1:99999` is not an address
         help: give an address and a port, such as `127.0.0.1:6650`; port 0 picks one"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { http_addr: text("127.0.0.1:6650"), ..Flags::default() },
         &[],
         expect![[r#"
         --http-addr: http_addr `127.0.0.1:6650` is also the broker_addr
-        help: HTTP needs a port of its own"#]],
+        help: use a different port for each listener"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { log_level: text("loud"), ..Flags::default() },
         &[],
         expect![[r#"
-        --log-level: log_level `loud` is no level
+        --log-level: log_level `loud` is not a valid level
         help: use `error`, `warn`, `info`, `debug` or `trace`, or directives such as `info,danube_broker=debug`"#]],
     );
-    refused(
+    assert_rejected(
         &Flags { log_format: text("xml"), ..Flags::default() },
         &[],
         expect![[r#"
-        --log-format: log_format `xml` is no log format; use `text` or `json`
+        --log-format: log_format `xml` is not a valid log format; use `text` or `json`
         help: "#]],
     );
 }
 
 #[test]
-fn a_host_name_is_an_address_and_port_0_may_repeat() {
+fn host_names_resolve_and_port_0_may_repeat() {
     let text = |value: &str| Some(value.to_owned());
     let flags = Flags {
         broker_addr: text("localhost:0"),

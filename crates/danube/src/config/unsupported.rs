@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 const FLAGS: &[(&str, &str, &[&str])] = &[
     (
         "node-role",
-        "is for brokers that only copy to a lakehouse, which this version has none of",
+        "is for lakehouse-only brokers, which this version does not support",
         &["all", "broker"],
     ),
     ("cloud-endpoint", EDGE, &[]),
@@ -16,7 +16,7 @@ const FLAGS: &[(&str, &str, &[&str])] = &[
     ("edge-token", EDGE, &[]),
     ("mqtt-addr", EDGE, &[]),
 ];
-const EDGE: &str = "is for edge nodes, which this version cannot be";
+const EDGE: &str = "is for edge nodes, which this version does not support";
 
 /// The unsupported flags found on the command line, as indexes into [`FLAGS`].
 #[derive(Debug, Clone, Default)]
@@ -30,7 +30,7 @@ impl Flags {
         let Some(first) = self.given.first() else { return Ok(()) };
         let (flag, why, _) = FLAGS[*first];
         Err(Failure::usage(format!("--{flag} {why}"))
-            .help("leave it out to run one broker alone; nothing was started"))
+            .help("remove the flag to run a regular broker; nothing was started"))
     }
 }
 

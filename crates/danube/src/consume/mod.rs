@@ -118,8 +118,8 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
             let subscription = SubscriptionName::parse(subscription)?;
             let source =
                 MessageSource::subscribe(&arguments, &broker, &topic, &subscription).await?;
-            // Later messages cannot be missed. The README's tour waits for this line before it
-            // produces.
+            // From here on no published message is missed. The README's tour waits for this line
+            // before it produces.
             eprint_line!("subscribed to {topic} as `{subscription}`, waiting for messages");
             source
         }

@@ -73,13 +73,13 @@ impl From<&PeekedMessage> for PrintableMessage {
 pub fn text(message: &PrintableMessage, decoded: Option<&Decoded>) -> String {
     let mut line = format!("offset={} topic={}", message.offset, message.topic);
     if let Some(key) = &message.key {
-        write!(line, " key={}", one_line(key)).expect("a String takes everything");
+        write!(line, " key={}", one_line(key)).expect("writing to a String cannot fail");
     }
     if !message.attributes.is_empty() {
         let pairs = message.attributes.iter();
         let pairs = pairs.map(|(key, value)| format!("{}:{}", one_line(key), one_line(value)));
         let pairs = pairs.collect::<Vec<_>>().join(",");
-        write!(line, " attributes={pairs}").expect("a String takes everything");
+        write!(line, " attributes={pairs}").expect("writing to a String cannot fail");
     }
     if let Some(decoded) = decoded {
         return format!("{line} payload.{}={}", decoded.kind, decoded.value);
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn json_loses_nothing() {
+    fn json_output_is_lossless() {
         expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"text","key":"user-1","offset":7,"payload":"two\nlines","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(b"two\nlines"), None).to_string());
         expect![[r#"{"attributes":{"a":"1","b":"x\ny"},"encoding":"base64","key":"user-1","offset":7,"payload":"/wA=","producer":"p","producer_name":"p","publish_time":1700000000000,"routing_key":"user-1","topic":"/default/t-part-0"}"#]].assert_eq(&json(&message(&[0xff, 0x00]), None).to_string());
     }

@@ -88,21 +88,21 @@ impl PollingReader {
                 limit: READ_BATCH_MAX,
             };
             match call(self.control.peek_messages(request)).await {
-                Ok(answer) => self.take(answer.messages),
+                Ok(response) => self.buffer_messages(response.messages),
                 Err(status) if channel::is_retryable(&status) && self.failures < FAILURES_MAX => {
                     self.failures += 1;
                     self.empty_polls = self.partitions.len();
                 }
                 Err(status) => {
-                    let doing = format!("topic `{}` cannot be read", partition.name);
-                    return Err(channel::failure(&doing, &status));
+                    let context = format!("topic `{}` cannot be read", partition.name);
+                    return Err(channel::failure(&context, &status));
                 }
             }
         }
     }
 
     /// Buffers the messages read from the front partition and moves that partition to the back.
-    fn take(&mut self, messages: Vec<PeekedMessage>) {
+    fn buffer_messages(&mut self, messages: Vec<PeekedMessage>) {
         self.failures = 0;
         self.empty_polls = if messages.is_empty() { self.empty_polls + 1 } else { 0 };
         if let Some(mut partition) = self.partitions.pop_front() {

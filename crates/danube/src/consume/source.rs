@@ -64,7 +64,7 @@ impl MessageSource {
         if arguments.wire == Wire::Compatible {
             let is_native = arguments.in_flight_max.is_some() || arguments.from.is_some();
             if topic.as_literal().is_none() || is_native {
-                let why = "a pattern of topics, --in-flight-max and --from need --wire native";
+                let why = "a topic pattern, --in-flight-max and --from need --wire native";
                 return Err(Failure::usage(why));
             }
             let cluster = Cluster::connect(broker).await?;
@@ -79,8 +79,8 @@ impl MessageSource {
                 compat::Consumer::subscribe(&cluster, spec).await?,
             ));
         }
-        let doing = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
-        let failed = |error| wire::failure(&doing, &error);
+        let context = format!("cannot subscribe to topic `{topic}` as `{subscription}`");
+        let failed = |error| wire::failure(&context, &error);
         let client = broker.client().connect().await.map_err(failed)?;
         let builder = client.consumer(topic.as_str(), subscription.as_str());
         let builder = match arguments.subscription_type {
@@ -108,14 +108,14 @@ impl MessageSource {
         topic: &TopicPattern,
         from: Position,
     ) -> Result<MessageSource, Failure> {
-        let of_subscriptions = [
-            (topic.as_literal().is_none(), "a pattern of topics"),
+        let subscription_only = [
+            (topic.as_literal().is_none(), "a topic pattern"),
             (arguments.nack.is_some(), "--nack"),
             (!arguments.key_filter.is_empty(), "--key-filter"),
             (arguments.in_flight_max.is_some(), "--in-flight-max"),
         ];
-        if let Some((_, what)) = of_subscriptions.into_iter().find(|(is_given, _)| *is_given) {
-            return Err(Failure::usage(format!("{what} needs --subscription")));
+        if let Some((_, option)) = subscription_only.into_iter().find(|(is_given, _)| *is_given) {
+            return Err(Failure::usage(format!("{option} needs --subscription")));
         }
         PollingReader::open(broker, topic.as_str(), from).await.map(MessageSource::Log)
     }
@@ -127,7 +127,7 @@ impl MessageSource {
             MessageSource::Log(reader) => reader.next().await.map(Received::Log),
             MessageSource::Native { consumer, .. } => {
                 let next = consumer.next().await.map(Received::Native);
-                next.map_err(|error| wire::failure("nothing can be received any more", &error))
+                next.map_err(|error| wire::failure("failed to receive messages", &error))
             }
         }
     }
@@ -186,7 +186,7 @@ async fn track_ack(acks: &mut VecDeque<Ack>, ack: Ack) {
 /// Warns about a failed ack or nack. The broker will redeliver the message.
 fn warn_if_failed(settled: Result<(), String>) {
     if let Err(why) = settled {
-        eprint_line!("warning: the broker did not hear what became of a message: {why}");
+        eprint_line!("warning: failed to ack or nack a message: {why}");
     }
 }
 

@@ -14,12 +14,12 @@ pub(super) fn prompt(warning: &str) -> Result<(), Failure> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(());
     }
-    stderr::print(format_args!("{warning}. Go on? [y/N] "));
+    stderr::print(format_args!("{warning}. Continue? [y/N] "));
     let mut answer = String::new();
     // A read error counts as no.
     let _ = io::stdin().lock().take(ANSWER_LEN_MAX).read_line(&mut answer);
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),
-        _ => Err(Failure::refused("nothing was done").help("say `y`, or give --yes")),
+        _ => Err(Failure::refused("cancelled; nothing was done").help("enter `y`, or pass --yes")),
     }
 }

@@ -89,9 +89,8 @@ impl Context {
     /// Validates the endpoint and credential files, and makes the paths absolute.
     fn new(endpoint: String, security: Security) -> Result<Context, Failure> {
         if security.token.is_some() {
-            return Err(Failure::usage("a context keeps no token, only where one is").help(
-                "write it to a file that only you can read, and name that with --token-file",
-            ));
+            return Err(Failure::usage("a context stores the path of a token file, not a token")
+                .help("write the token to a file that only you can read, and pass --token-file"));
         }
         Broker { service_addr: Some(endpoint.clone()), security: security.clone() }
             .target()?
@@ -145,18 +144,21 @@ impl Contexts {
         };
         yaml::read::<Contexts>(&text).map(Option::unwrap_or_default).map_err(|error| {
             Failure::usage(format!("context file `{}`: {error}", path.display()))
-                .help("mend it, or name another file in DANUBE_CONTEXT_FILE")
+                .help("fix the file, or set DANUBE_CONTEXT_FILE to another one")
         })
     }
 
     /// Returns the context called `name`, or an error that lists the known ones.
     pub(super) fn named(&self, name: &str) -> Result<Context, Failure> {
         self.contexts.get(name).cloned().ok_or_else(|| {
-            let known: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            let known =
-                if known.is_empty() { "there is none".to_owned() } else { known.join(", ") };
-            Failure::usage(format!("context `{}` is not known: {known}", name.escape_debug()))
-                .help("`danube ctl context set NAME URL` remembers one")
+            let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
+            let names = if names.is_empty() {
+                "no contexts are defined".to_owned()
+            } else {
+                names.join(", ")
+            };
+            Failure::usage(format!("context `{}` is not known: {names}", name.escape_debug()))
+                .help("create one with `danube ctl context set NAME URL`")
         })
     }
 
@@ -168,20 +170,20 @@ impl Contexts {
     fn write(&self) -> Result<(), Failure> {
         let path = path().ok_or_else(|| {
             Failure::usage("there is no home directory for the context file")
-                .help("name a file in DANUBE_CONTEXT_FILE")
+                .help("set DANUBE_CONTEXT_FILE to a file path")
         })?;
-        let cannot = |error: std::io::Error| {
+        let write_failed = |error: std::io::Error| {
             Failure::refused(format!(
                 "context file `{}` cannot be written: {error}",
                 path.display()
             ))
         };
         if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent).map_err(cannot)?;
+            std::fs::create_dir_all(parent).map_err(write_failed)?;
         }
-        let fresh = path.with_extension("new");
-        std::fs::write(&fresh, yaml::write(&json!(self))).map_err(cannot)?;
-        std::fs::rename(&fresh, &path).map_err(cannot)
+        let temp_path = path.with_extension("new");
+        std::fs::write(&temp_path, yaml::write(&json!(self))).map_err(write_failed)?;
+        std::fs::rename(&temp_path, &path).map_err(write_failed)
     }
 }
 
@@ -200,7 +202,7 @@ pub(super) fn run(arguments: Arguments, security: Security, format: Format) -> R
             let context = contexts.current()?;
             let text = match (&contexts.current, &context) {
                 (Some(name), Some(context)) => format!("{name}  {}", context.endpoint),
-                _ => "no context is current".to_owned(),
+                _ => "no current context".to_owned(),
             };
             let data = match context {
                 Some(context) => json!(CurrentContext { current: contexts.current, context }),

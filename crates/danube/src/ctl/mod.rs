@@ -23,7 +23,7 @@ use std::path::PathBuf;
 /// Flags shared by all `ctl` subcommands.
 #[derive(Debug, Args)]
 struct Common {
-    /// The broker's address [default: that of the context, else 127.0.0.1:6650]
+    /// The broker's address [default: the context's address, else 127.0.0.1:6650]
     #[arg(long, value_name = "URL", env = "DANUBE_ADMIN_ENDPOINT", global = true)]
     endpoint: Option<String>,
     /// The cluster to connect to, by its name in the context file
@@ -80,7 +80,7 @@ struct ExplicitFlags {
 #[derive(Debug)]
 pub struct Arguments {
     common: Common,
-    typed: ExplicitFlags,
+    explicit_flags: ExplicitFlags,
     action: CtlAction,
 }
 
@@ -101,16 +101,16 @@ enum CtlAction {
 impl FromArgMatches for Arguments {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Arguments, clap::Error> {
         let common = Common::from_arg_matches(matches)?;
-        let what = match matches.subcommand() {
+        let action = match matches.subcommand() {
             _ if let Some(tokens) = tokens::parse_subcommand(matches) => CtlAction::Tokens(tokens?),
-            Some(("context", of_context)) => {
-                CtlAction::Context(context::Arguments::from_arg_matches(of_context)?)
+            Some(("context", sub_matches)) => {
+                CtlAction::Context(context::Arguments::from_arg_matches(sub_matches)?)
             }
-            Some(("produce", of_produce)) => {
-                CtlAction::Produce(Box::new(produce::Arguments::from_arg_matches(of_produce)?))
+            Some(("produce", sub_matches)) => {
+                CtlAction::Produce(Box::new(produce::Arguments::from_arg_matches(sub_matches)?))
             }
-            Some(("consume", of_consume)) => {
-                CtlAction::Consume(Box::new(consume::Arguments::from_arg_matches(of_consume)?))
+            Some(("consume", sub_matches)) => {
+                CtlAction::Consume(Box::new(consume::Arguments::from_arg_matches(sub_matches)?))
             }
             _ => {
                 // Report invalid arguments at parse time.
@@ -118,8 +118,8 @@ impl FromArgMatches for Arguments {
                 CtlAction::Operation(matches.clone())
             }
         };
-        let typed = common.typed(matches);
-        Ok(Arguments { common, typed, action: what })
+        let explicit_flags = common.explicit_flags(matches);
+        Ok(Arguments { common, explicit_flags, action })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -131,7 +131,7 @@ impl FromArgMatches for Arguments {
 impl Args for Arguments {
     fn augment_args(command: Command) -> Command {
         let context = context::Arguments::augment_args(Command::new("context"))
-            .about("The clusters that this machine knows by name");
+            .about("Manage named cluster connections");
         tokens::augment(danube_ops::commands(Common::augment_args(command)))
             .subcommand(context)
             .subcommand(produce::Arguments::augment_args(Command::new("produce")))
@@ -144,22 +144,22 @@ impl Args for Arguments {
 }
 
 impl Common {
-    fn typed(&self, matches: &ArgMatches) -> ExplicitFlags {
+    fn explicit_flags(&self, matches: &ArgMatches) -> ExplicitFlags {
         let endpoint = matches.value_source("endpoint") == Some(ValueSource::CommandLine);
         ExplicitFlags { endpoint, security: self.security.0.clone().command_line_only(matches) }
     }
 
     /// Selects the broker by precedence: `--endpoint`, a named context, the environment, the
     /// current context.
-    fn broker(self, typed: ExplicitFlags) -> Result<Broker, Failure> {
+    fn broker(self, explicit_flags: ExplicitFlags) -> Result<Broker, Failure> {
         let AdminSecurity(security) = self.security;
         match (self.endpoint, self.context) {
-            (Some(endpoint), _) if typed.endpoint => {
+            (Some(endpoint), _) if explicit_flags.endpoint => {
                 Ok(Broker { service_addr: Some(endpoint), security })
             }
             (_, Some(name)) => {
                 let context = Contexts::read()?.named(&name)?.broker();
-                let security = typed.security.or(context.security).or(security);
+                let security = explicit_flags.security.or(context.security).or(security);
                 Ok(Broker { security, ..context })
             }
             (endpoint, None) => broker(endpoint, security),
@@ -171,8 +171,8 @@ impl Common {
 pub fn target_of(matches: &ArgMatches) -> Result<Target, Failure> {
     let common = Common::from_arg_matches(matches);
     let common = common.map_err(|error| Failure::usage(error.to_string()))?;
-    let typed = common.typed(matches);
-    common.broker(typed)?.target()
+    let explicit_flags = common.explicit_flags(matches);
+    common.broker(explicit_flags)?.target()
 }
 
 /// Returns the broker at `endpoint`, or else the current context's. `security` overrides the
@@ -197,27 +197,29 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     if arguments.common.watch.is_some() && !matches!(arguments.action, CtlAction::Operation(_)) {
         return Err(watch::refused());
     }
-    let Arguments { common, typed, action: what } = arguments;
+    let Arguments { common, explicit_flags, action } = arguments;
     let (format, watch, file) = (common.output, common.watch, common.output_file.clone());
-    let matches = match what {
-        CtlAction::Context(context) => return context::run(context, typed.security, format),
+    let matches = match action {
+        CtlAction::Context(context) => {
+            return context::run(context, explicit_flags.security, format);
+        }
         CtlAction::Tokens(tokens) => return tokens::run(tokens, &common.security.0, format),
         CtlAction::Produce(mut produce) => {
             if produce.broker.service_addr.is_none() {
-                produce.broker = common.broker(typed)?;
+                produce.broker = common.broker(explicit_flags)?;
             }
             return produce::run(*produce).await;
         }
         CtlAction::Consume(mut consume) => {
             if consume.broker.service_addr.is_none() {
-                consume.broker = common.broker(typed)?;
+                consume.broker = common.broker(explicit_flags)?;
             }
             return consume::run(*consume).await;
         }
         CtlAction::Operation(matches) => matches,
     };
     let call = danube_ops::find(&matches).map_err(|error| Failure::usage(error.to_string()))?;
-    let session = user_session(&common.broker(typed)?.target()?);
+    let session = user_session(&common.broker(explicit_flags)?.target()?);
     if let Some(seconds) = watch {
         return watch::run(&matches, &session, format, seconds).await;
     }
@@ -238,7 +240,7 @@ pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     }
     match (refused, partial) {
         (Some(why), _) => Err(Failure::refused(why)),
-        (None, Some(what)) => Err(Failure::partial(what)),
+        (None, Some(message)) => Err(Failure::partial(message)),
         (None, None) if pending => Err(Failure::pending()),
         (None, None) => Ok(()),
     }

@@ -71,10 +71,10 @@ pub(super) fn augment(command: Command) -> Command {
 
 /// Parses an offline token subcommand, or returns `None` for any other command.
 pub(super) fn parse_subcommand(matches: &ArgMatches) -> Option<Result<Tokens, clap::Error>> {
-    let ("security", of_security) = matches.subcommand()? else { return None };
-    let ("tokens", of_tokens) = of_security.subcommand()? else { return None };
-    let is_ours = Tokens::has_subcommand(of_tokens.subcommand_name()?);
-    is_ours.then(|| Tokens::from_arg_matches(of_tokens))
+    let ("security", security_matches) = matches.subcommand()? else { return None };
+    let ("tokens", tokens_matches) = security_matches.subcommand()? else { return None };
+    let is_offline = Tokens::has_subcommand(tokens_matches.subcommand_name()?);
+    is_offline.then(|| Tokens::from_arg_matches(tokens_matches))
 }
 
 /// Creates or validates a token and prints the result.
@@ -95,22 +95,22 @@ pub(super) fn run(tokens: Tokens, security: &Security, format: Format) -> Result
         }
         Tokens::Validate { key } => {
             let token = security.token()?.ok_or_else(|| {
-                Failure::usage("there is no token to look at").help("give it as --token")
+                Failure::usage("no token to validate").help("pass one with --token")
             })?;
-            let of = key.open()?.verify(token.trim(), now).map_err(|why| {
-                Failure::refused(format!("the token is refused: {why}"))
-                    .help("get another one with `danube ctl security tokens issue`")
+            let claims = key.open()?.verify(token.trim(), now).map_err(|why| {
+                Failure::refused(format!("the token is invalid: {why}"))
+                    .help("issue a new one with `danube ctl security tokens issue`")
             })?;
-            let expires_at = view::time(of.expires_at.0);
+            let expires_at = view::time(claims.expires_at.0);
             let document = json!({
-                "subject": of.subject,
-                "principal_type": of.principal.kind,
-                "principal_name": of.principal.name,
+                "subject": claims.subject,
+                "principal_type": claims.principal.kind,
+                "principal_name": claims.principal.name,
                 "expires_at": expires_at,
             });
-            output::print(format, &document, &format!("{}, until {expires_at}", of.principal))?;
+            output::print(format, &document, &format!("{}, until {expires_at}", claims.principal))?;
             eprint_line!(
-                "note: whether it was revoked, a broker knows: `danube ctl security whoami`"
+                "note: revocation is not checked offline; use `danube ctl security whoami`"
             );
         }
     }

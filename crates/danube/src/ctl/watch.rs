@@ -14,8 +14,8 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 
 /// Returns the usage error for `--watch` on a command that is not read-only.
 pub(super) fn refused() -> Failure {
-    Failure::usage("--watch is for verbs that change nothing")
-        .help("leave it out, or watch a verb such as `topics describe`")
+    Failure::usage("--watch works only with read-only commands")
+        .help("remove --watch, or use a command such as `topics describe`")
 }
 
 pub(super) async fn run(

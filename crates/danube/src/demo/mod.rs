@@ -2,14 +2,14 @@
 //!
 //! It uses only the public APIs, and exits with 0 only if every step went as narrated.
 
-mod stage;
+mod narrator;
 mod story;
 mod temporary;
 mod worker;
 
 use crate::failure::Failure;
 use crate::signals::Signals;
-use stage::Narrator;
+use narrator::Narrator;
 use temporary::TemporaryBroker;
 
 /// Demonstrate redelivery, dead letters and replay on a temporary broker
@@ -24,9 +24,9 @@ pub struct Arguments {
 pub async fn run(arguments: Arguments) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;
     let broker = TemporaryBroker::start().await?;
-    let stage = Narrator::new(arguments.fast, &broker);
+    let narrator = Narrator::new(arguments.fast, &broker);
     let played = tokio::select! {
-        played = story::play(&stage, &broker) => played,
+        played = story::play(&narrator, &broker) => played,
         name = signals.next() => Err(Failure::refused(format!("the demo was stopped by {name}"))),
     };
     let stopped = broker.stop().await;

@@ -1,7 +1,7 @@
 //! The demo script: six jobs, a worker crash, and a job that is dead-lettered and replayed. Each
 //! step checks its result.
 
-use super::stage::{EventOutcome, Narrator};
+use super::narrator::{EventOutcome, Narrator};
 use super::temporary::TemporaryBroker;
 use super::worker::{Job, Worker};
 use crate::channel::Target;
@@ -44,11 +44,11 @@ impl JobCounts {
 }
 
 /// Runs all steps of the demo, failing at the first unexpected result.
-pub async fn play(stage: &Narrator, broker: &TemporaryBroker) -> Result<(), Failure> {
+pub async fn play(narrator: &Narrator, broker: &TemporaryBroker) -> Result<(), Failure> {
     let began = Instant::now();
     let at = broker.addresses();
     let dir = broker.dir().display();
-    stage
+    narrator
         .narrate(&format!(
             "A task queue and its flaky workers. The broker runs in this process, on\n\
              http://{}, with its files in {dir}.",
@@ -56,36 +56,36 @@ pub async fn play(stage: &Narrator, broker: &TemporaryBroker) -> Result<(), Fail
         ))
         .await?;
     let cluster = Cluster::connect(&Target::plain(format!("http://{}", at.broker))).await?;
-    let mut ledger = JobCounts::default();
+    let mut counts = JobCounts::default();
 
-    let first = make_queue(stage, &cluster).await?;
-    publish(stage, &cluster).await?;
-    let second = lose_a_worker(stage, &cluster, first, &mut ledger).await?;
-    let second = exhaust_retries(stage, second, &mut ledger).await?;
-    read_dead_letter(stage).await?;
+    let first = make_queue(narrator, &cluster).await?;
+    publish(narrator, &cluster).await?;
+    let second = crash_worker(narrator, &cluster, first, &mut counts).await?;
+    let second = exhaust_retries(narrator, second, &mut counts).await?;
+    read_dead_letter(narrator).await?;
     drop(second);
-    fix_and_replay(stage, &cluster, &mut ledger).await?;
-    drain(stage, &ledger, began).await
+    fix_and_replay(narrator, &cluster, &mut counts).await?;
+    drain(narrator, &counts, began).await
 }
 
-async fn make_queue(stage: &Narrator, cluster: &Cluster) -> Result<Worker, Failure> {
-    stage.heading("1. Say what the queue is for").await?;
-    stage.ctl(&format!("topics create {TOPIC} --intent task_queue")).await?;
-    stage
+async fn make_queue(narrator: &Narrator, cluster: &Cluster) -> Result<Worker, Failure> {
+    narrator.heading("1. Create a task queue").await?;
+    narrator.ctl(&format!("topics create {TOPIC} --intent task_queue")).await?;
+    narrator
         .narrate(
-            "Its messages are on the disk before a producer hears \"ok\"; a failed one comes\n\
-             again, and one that fails too often steps aside. Three deliveries shall do here:",
+            "Messages are on disk before they are acknowledged. A failed job is redelivered,\n\
+             and dead-lettered if it keeps failing. Limit each job to three deliveries:",
         )
         .await?;
     let worker = Worker::subscribe("worker-1", cluster, TOPIC, WORKERS).await?;
     let change =
         format!("--max-redelivery-count {} --base-redelivery-delay-ms 500", DELIVERIES_MAX - 1);
-    stage.ctl(&format!("topics set-failure-policy {TOPIC} -s {WORKERS} {change}")).await?;
+    narrator.ctl(&format!("topics set-failure-policy {TOPIC} -s {WORKERS} {change}")).await?;
     Ok(worker)
 }
 
-async fn publish(stage: &Narrator, cluster: &Cluster) -> Result<(), Failure> {
-    stage.heading("2. Hand out six jobs").await?;
+async fn publish(narrator: &Narrator, cluster: &Cluster) -> Result<(), Failure> {
+    narrator.heading("2. Publish six jobs").await?;
     let spec = ProducerSpec {
         name: "producer".to_owned(),
         topic: TOPIC.to_owned(),
@@ -97,56 +97,56 @@ async fn publish(stage: &Narrator, cluster: &Cluster) -> Result<(), Failure> {
     for file in FILES {
         let message = Message { payload: file.into(), ..Message::default() };
         producer.send(&message).await?;
-        stage.event("producer", file, EventOutcome::Good, "ok, it is on the disk").await?;
+        narrator.event("producer", file, EventOutcome::Good, "acknowledged, on disk").await?;
     }
     Ok(())
 }
 
-async fn lose_a_worker(
-    stage: &Narrator,
+async fn crash_worker(
+    narrator: &Narrator,
     cluster: &Cluster,
     mut first: Worker,
-    ledger: &mut JobCounts,
+    counts: &mut JobCounts,
 ) -> Result<Worker, Failure> {
-    stage.heading("3. A worker dies").await?;
+    narrator.heading("3. A worker crashes").await?;
     loop {
         let job = first.next().await?;
-        ledger.delivered(&job);
+        counts.delivered(&job);
         if job.file == CRASH_JOB {
-            first.crash(stage, job).await?;
+            first.crash(narrator, job).await?;
             break;
         }
-        first.done(stage, &job, "").await?;
-        ledger.done(&job);
+        first.done(narrator, &job, "").await?;
+        counts.done(&job);
     }
-    stage
-        .narrate("It cannot say what it had. The broker knows, and gives it to the next at once:")
+    narrator
+        .narrate("The broker immediately redelivers the unacknowledged job to the next worker:")
         .await?;
     let mut second = Worker::subscribe("worker-2", cluster, TOPIC, WORKERS).await?;
     let job = second.next().await?;
-    let count = ledger.delivered(&job);
+    let count = counts.delivered(&job);
     expect(job.file == CRASH_JOB && count == 2, || {
-        format!("{} came instead of {CRASH_JOB}", job.file)
+        format!("received {} instead of {CRASH_JOB}", job.file)
     })?;
-    second.done(stage, &job, " (2nd delivery)").await?;
-    ledger.done(&job);
+    second.done(narrator, &job, " (2nd delivery)").await?;
+    counts.done(&job);
     Ok(second)
 }
 
 async fn exhaust_retries(
-    stage: &Narrator,
+    narrator: &Narrator,
     mut worker: Worker,
-    ledger: &mut JobCounts,
+    counts: &mut JobCounts,
 ) -> Result<Worker, Failure> {
-    stage.heading("4. A job that fails every time").await?;
+    narrator.heading("4. A job that fails every time").await?;
     let mut failed: Option<Instant> = None;
     let mut others = FILES.len() - 4;
     loop {
         let job = worker.next().await?;
-        let count = ledger.delivered(&job);
+        let count = counts.delivered(&job);
         if job.file != FAILING_JOB {
-            worker.done(stage, &job, ", it does not wait for the one before").await?;
-            ledger.done(&job);
+            worker.done(narrator, &job, ", not blocked by the failing job").await?;
+            counts.done(&job);
             others -= 1;
             continue;
         }
@@ -157,73 +157,73 @@ async fn exhaust_retries(
             }
         };
         failed = Some(Instant::now());
-        worker.fails(stage, &job, FAILURE_REASON, &note).await?;
+        worker.fails(narrator, &job, FAILURE_REASON, &note).await?;
         if count == DELIVERIES_MAX {
             break;
         }
     }
-    expect(others == 0, || format!("{others} jobs waited behind the one that fails"))?;
-    stage
-        .narrate("The pause doubles each time. That was the last delivery that the policy allows.")
+    expect(others == 0, || format!("{others} jobs were blocked by the failing job"))?;
+    narrator
+        .narrate("The delay doubles each time. That was the last delivery that the policy allows.")
         .await?;
     Ok(worker)
 }
 
-async fn read_dead_letter(stage: &Narrator) -> Result<(), Failure> {
-    stage.heading("5. The dead letter tells its story").await?;
+async fn read_dead_letter(narrator: &Narrator) -> Result<(), Failure> {
+    narrator.heading("5. Inspect the dead letter").await?;
     let until = Instant::now() + DEAD_LETTER_TIMEOUT;
-    while stage.ctl_silently(&format!("topics peek {TOPIC}-dlq")).await?.data
+    while narrator.ctl_silently(&format!("topics peek {TOPIC}-dlq")).await?.data
         == serde_json::json!([])
     {
-        expect(Instant::now() < until, || "no dead letter came".to_owned())?;
+        expect(Instant::now() < until, || "no dead letter arrived".to_owned())?;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let peeked = stage.ctl(&format!("topics peek {TOPIC}-dlq --output json")).await?;
+    let peeked = narrator.ctl(&format!("topics peek {TOPIC}-dlq --output json")).await?;
     let dead_letter = &peeked.data[0];
     let reason = &dead_letter["attributes"]["x-failure-reason"];
     expect(dead_letter["payload"] == FAILING_JOB && reason == FAILURE_REASON, || {
-        format!("it says {dead_letter}")
+        format!("unexpected dead letter {dead_letter}")
     })?;
-    stage.narrate("Peeking moves nothing: no cursor, no counter, no consumer.").await
+    narrator.narrate("Peeking does not affect cursors, counters or consumers.").await
 }
 
 async fn fix_and_replay(
-    stage: &Narrator,
+    narrator: &Narrator,
     cluster: &Cluster,
-    ledger: &mut JobCounts,
+    counts: &mut JobCounts,
 ) -> Result<(), Failure> {
-    stage.heading("6. Mend the worker, replay the dead letter").await?;
-    stage.narrate("worker-3 is a new version: it reads SVG. What would a replay do?").await?;
+    narrator.heading("6. Fix the worker, replay the dead letter").await?;
+    narrator.narrate("worker-3 is a new version that reads SVG. Preview the replay first:").await?;
     let mut worker = Worker::subscribe("worker-3", cluster, TOPIC, WORKERS).await?;
-    stage.ctl(&format!("topics replay-dlq {TOPIC}-dlq --dry-run")).await?;
-    let replay = stage.ctl(&format!("topics replay-dlq {TOPIC}-dlq")).await?;
-    expect(replay.data["replayed"] == 1, || format!("the replay says {}", replay.data))?;
+    narrator.ctl(&format!("topics replay-dlq {TOPIC}-dlq --dry-run")).await?;
+    let replay = narrator.ctl(&format!("topics replay-dlq {TOPIC}-dlq")).await?;
+    expect(replay.data["replayed"] == 1, || format!("unexpected replay result {}", replay.data))?;
     let job = worker.next().await?;
-    ledger.delivered(&job);
+    counts.delivered(&job);
     let replays = job.message().attributes.get("x-replay-count").cloned().unwrap_or_default();
     expect(job.file == FAILING_JOB && replays == "1", || {
-        format!("{} came, replay {replays}", job.file)
+        format!("received {} with replay count {replays}", job.file)
     })?;
-    worker.done(stage, &job, ", its attempts counted anew").await?;
-    ledger.done(&job);
+    worker.done(narrator, &job, ", delivery count reset").await?;
+    counts.done(&job);
     Ok(())
 }
 
-async fn drain(stage: &Narrator, ledger: &JobCounts, began: Instant) -> Result<(), Failure> {
-    stage.heading("7. Drained").await?;
-    let why = stage.ctl(&format!("topics why {TOPIC} -s {WORKERS}")).await?;
+async fn drain(narrator: &Narrator, counts: &JobCounts, began: Instant) -> Result<(), Failure> {
+    narrator.heading("7. Drained").await?;
+    let why = narrator.ctl(&format!("topics why {TOPIC} -s {WORKERS}")).await?;
     expect(why.text.contains("drained"), || why.text.clone())?;
-    let all_done = FILES.iter().all(|file| ledger.done.get(*file) == Some(&1));
-    expect(all_done, || format!("not every job was done once: {:?}", ledger.done))?;
-    let delivered: u32 = ledger.deliveries.values().sum();
-    let again = delivered as usize - FILES.len();
-    stage.heading("Six jobs in, six jobs done, none lost and none done twice").await?;
+    let all_done = FILES.iter().all(|file| counts.done.get(*file) == Some(&1));
+    expect(all_done, || format!("not every job was done once: {:?}", counts.done))?;
+    let delivered: u32 = counts.deliveries.values().sum();
+    let repeats = delivered as usize - FILES.len();
+    narrator.heading("Six jobs in, six jobs done, none lost and none done twice").await?;
     let seconds = began.elapsed().as_secs_f64();
-    stage
+    narrator
         .narrate(&format!(
-            "{delivered} deliveries, {again} of them again; 1 worker killed, 1 dead letter, \
+            "{delivered} deliveries, {repeats} of them repeats; 1 worker killed, 1 dead letter, \
              1 replay; {seconds:.1} s.\n\
-             The broker and its files are gone now. For one that stays: danube start"
+             The temporary broker and its files are removed. To run your own: danube start"
         ))
         .await
 }
@@ -241,6 +241,6 @@ fn expect(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), Failure
     if holds {
         return Ok(());
     }
-    Err(Failure::refused(format!("the demo did not go as it should: {}", otherwise()))
+    Err(Failure::refused(format!("the demo failed: {}", otherwise()))
         .help("please report this, with the output above"))
 }

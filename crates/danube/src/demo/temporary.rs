@@ -44,8 +44,8 @@ impl TemporaryDir {
         let path = std::env::temp_dir().join(format!("danube-demo-{}", std::process::id()));
         // `create_dir` fails if the path exists, so the directory deleted later is always ours.
         std::fs::create_dir(&path).map_err(|error| {
-            Failure::refused(format!("directory `{}` cannot be made: {error}", path.display()))
-                .help("remove it, or set TMPDIR to a directory that can be written")
+            Failure::refused(format!("cannot create directory `{}`: {error}", path.display()))
+                .help("remove it, or set TMPDIR to a writable directory")
         })?;
         Ok(TemporaryDir { path })
     }

@@ -1,6 +1,6 @@
 //! The demo's simulated thumbnail workers.
 
-use super::stage::{EventOutcome, Narrator};
+use super::narrator::{EventOutcome, Narrator};
 use crate::compat::{Cluster, Consumer, ConsumerSpec, Received, SubscriptionType};
 use crate::failure::Failure;
 use danube_wire::proto::danube::StreamMessage;
@@ -51,43 +51,47 @@ impl Worker {
     pub async fn next(&mut self) -> Result<Job, Failure> {
         let next = tokio::time::timeout(JOB_TIMEOUT, self.consumer.next()).await;
         let received = next.map_err(|_| {
-            Failure::refused(format!("{} got no job for {} s", self.name, JOB_TIMEOUT.as_secs()))
+            Failure::refused(format!(
+                "{} received no job within {} s",
+                self.name,
+                JOB_TIMEOUT.as_secs()
+            ))
         })??;
         let file = String::from_utf8_lossy(&received.message.payload).into_owned();
         Ok(Job { received, file })
     }
 
     /// Acknowledges `job` and prints the event.
-    pub async fn done(&self, stage: &Narrator, job: &Job, note: &str) -> Result<(), Failure> {
+    pub async fn done(&self, narrator: &Narrator, job: &Job, note: &str) -> Result<(), Failure> {
         self.consumer.ack(&job.received).await.map_err(|status| self.refused(&status))?;
-        stage.event(self.name, &job.file, EventOutcome::Good, &format!("done{note}")).await
+        narrator.event(self.name, &job.file, EventOutcome::Good, &format!("done{note}")).await
     }
 
     /// Nacks `job` with `reason` and prints the event.
     pub async fn fails(
         &self,
-        stage: &Narrator,
+        narrator: &Narrator,
         job: &Job,
         reason: &str,
         note: &str,
     ) -> Result<(), Failure> {
         let nacked = self.consumer.nack(&job.received, reason).await;
         nacked.map_err(|status| self.refused(&status))?;
-        stage
+        narrator
             .event(self.name, &job.file, EventOutcome::Bad, &format!("failed: {reason}{note}"))
             .await
     }
 
     /// Simulates a crash by disconnecting without acknowledging `job`.
-    pub async fn crash(self, stage: &Narrator, job: Job) -> Result<(), Failure> {
+    pub async fn crash(self, narrator: &Narrator, job: Job) -> Result<(), Failure> {
         let Worker { name, consumer } = self;
         drop(consumer);
-        stage.event(name, &job.file, EventOutcome::Bad, "killed in the middle of it").await
+        narrator.event(name, &job.file, EventOutcome::Bad, "killed during the job").await
     }
 
     fn refused(&self, status: &Status) -> Failure {
         Failure::refused(format!(
-            "the broker did not listen to {}: {}",
+            "failed to ack or nack a job of {}: {}",
             self.name,
             status.message()
         ))

@@ -37,7 +37,7 @@ fn collect(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_recorder_knows_all_that_help_omits() {
+fn list_of_hidden_arguments_is_up_to_date() {
     let mut lines = BTreeSet::new();
     collect(&Cli::command(), "danube", &mut lines);
     let text: String = lines.into_iter().collect();

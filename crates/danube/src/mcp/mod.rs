@@ -32,7 +32,7 @@ use tokio::net::TcpListener;
 /// Flags of `danube mcp`.
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// The broker's address [default: that of the context, else 127.0.0.1:6650]
+    /// The broker's address [default: the context's address, else 127.0.0.1:6650]
     #[arg(
         long,
         visible_alias = "broker-endpoint",
@@ -46,7 +46,7 @@ pub struct Arguments {
     /// Also offer tools that delete or move data; each call must be confirmed
     #[arg(long)]
     allow_destructive: bool,
-    /// Serve HTTP at this address, under /mcp, instead of stdio; port 0 takes a free one
+    /// Serve HTTP at this address, under /mcp, instead of stdio; port 0 picks a free one
     #[arg(long, value_name = "ADDRESS")]
     http: Option<SocketAddr>,
     /// Bearer token that HTTP clients must send
@@ -71,7 +71,8 @@ impl Arguments {
             return;
         }
         let token = &mut self.security.0.token;
-        let for_http = token.take_if(|it| !it.expose().is_empty() && !is_jwt(it.expose().trim()));
+        let for_http =
+            token.take_if(|token| !token.expose().is_empty() && !is_jwt(token.expose().trim()));
         self.http_token = for_http.map(|token| token.expose().to_owned());
     }
 
@@ -87,11 +88,11 @@ impl Arguments {
 /// Serves MCP until a signal arrives or the stdio client disconnects.
 pub async fn run(mut arguments: Arguments) -> Result<(), Failure> {
     arguments.reassign_token();
-    let answer_len_max = arguments.max_answer_bytes;
+    let response_len_max = arguments.max_answer_bytes;
     let level = arguments.level();
     let audit = Arc::new(Audit::open(arguments.audit_log.as_deref())?);
     let broker = ctl::broker(arguments.endpoint, arguments.security.0)?.target()?;
-    let server = move || Server::new(broker.clone(), level, answer_len_max, Arc::clone(&audit));
+    let server = move || Server::new(broker.clone(), level, response_len_max, Arc::clone(&audit));
     match arguments.http {
         None => stdio(server()).await,
         Some(address) => http(server, address, arguments.http_token).await,
@@ -109,7 +110,7 @@ async fn stdio(server: Server) -> Result<(), Failure> {
     };
     tokio::select! {
         ended = served => {
-            ended.map_err(|why| Failure::refused(format!("the conversation broke off: {why}")))
+            ended.map_err(|why| Failure::refused(format!("the MCP session failed: {why}")))
         }
         _ = signals.next() => Ok(()),
     }
@@ -122,14 +123,14 @@ async fn http(
 ) -> Result<(), Failure> {
     if token.is_none() && !address.ip().is_loopback() {
         return Err(Failure::usage(format!(
-            "{address} can be reached from other machines, and anybody there could operate the \
-             broker"
+            "{address} is reachable from other machines, which could operate the broker without \
+             authentication"
         ))
         .help("give a token with --http-token or DANUBE_MCP_TOKEN, or listen on 127.0.0.1"));
     }
     let refused = |error: std::io::Error| {
         Failure::refused(format!("cannot listen on {address}: {error}"))
-            .help("stop what uses it, or choose another with --http (port 0 takes a free one)")
+            .help("free the port, or choose another with --http (port 0 picks a free one)")
     };
     let listener = TcpListener::bind(address).await.map_err(refused)?;
     let bound = listener.local_addr().map_err(refused)?;
@@ -144,12 +145,12 @@ async fn http(
     let router = BrowserGuard::new(bound).protect(router);
     let mut signals = Signals::listen()?;
     output::line(format!("danube mcp ready http=http://{bound}/mcp"))?;
-    let ending = async move {
+    let shutdown = async move {
         signals.next().await;
         stop.cancel();
     };
-    let served = axum::serve(listener, router).with_graceful_shutdown(ending).await;
-    served.map_err(|error| Failure::refused(format!("HTTP stopped: {error}")))
+    let served = axum::serve(listener, router).with_graceful_shutdown(shutdown).await;
+    served.map_err(|error| Failure::refused(format!("the HTTP server failed: {error}")))
 }
 
 /// Rejects requests without the bearer token, if one is configured.
@@ -160,10 +161,10 @@ async fn require_bearer_token(
 ) -> Response {
     let given = request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let given = given.and_then(|value| value.strip_prefix("Bearer "));
-    let is_in = token
+    let is_authorized = token
         .as_deref()
         .is_none_or(|token| given.is_some_and(|given| constant_time_eq(given, token)));
-    match is_in {
+    match is_authorized {
         true => next.run(request).await,
         false => (
             StatusCode::UNAUTHORIZED,
@@ -175,7 +176,7 @@ async fn require_bearer_token(
 }
 
 /// Compares two tokens in constant time.
-fn constant_time_eq(given: &str, wanted: &str) -> bool {
-    let differing = given.bytes().zip(wanted.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
-    given.len() == wanted.len() && differing == 0
+fn constant_time_eq(given: &str, expected: &str) -> bool {
+    let differing = given.bytes().zip(expected.bytes()).fold(0, |sum, (a, b)| sum | (a ^ b));
+    given.len() == expected.len() && differing == 0
 }

@@ -30,12 +30,12 @@ pub(super) async fn list(session: &Session) -> Result<Vec<Resource>, ErrorData> 
     let namespaces = run_operation(session, ("namespaces", "list"), json!({})).await?;
     let namespaces = texts(&namespaces);
     let metrics = Resource::new(METRICS, "metrics")
-        .with_description("Every metric that the broker has, with its labels and its meaning")
+        .with_description("All broker metrics, with their labels and descriptions")
         .with_mime_type("text/markdown");
     let mut listed = vec![metrics];
     listed.extend(namespaces.iter().map(|name| {
         Resource::new(format!("{MANIFESTS}{name}"), format!("manifest of {name}"))
-            .with_description("The namespace as a manifest, which `apply_desired_state` takes")
+            .with_description("The namespace as a manifest, for use with `apply_desired_state`")
             .with_mime_type("application/yaml")
     }));
     let mut topics = BTreeSet::new();
@@ -61,7 +61,7 @@ pub(super) fn templates() -> Vec<ResourceTemplate> {
     vec![
         ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{+topic}}"), "topic")
             .with_mime_type("application/json"),
-        // The earlier spelling, for clients that look a template up by its text.
+        // The earlier form of the template, kept for clients that look it up by its exact text.
         ResourceTemplate::new(format!("{TOPICS}/{{namespace}}/{{topic}}"), "topic without slashes")
             .with_mime_type("application/json"),
         ResourceTemplate::new(format!("{MANIFESTS}{{namespace}}"), "manifest")
@@ -84,7 +84,7 @@ pub(super) async fn read(session: &Session, uri: &str) -> Result<ReadResourceRes
     } else {
         return Err(ErrorData::resource_not_found(
             format!(
-                "there is no `{uri}`; there are {METRICS}, {TOPICS}/<namespace>/<topic> and \
+                "unknown resource `{uri}`; use {METRICS}, {TOPICS}/<namespace>/<topic> or \
                  {MANIFESTS}<namespace>"
             ),
             None,

@@ -1,5 +1,5 @@
-//! Splits JSON input into documents: one that may span many lines, or one after another as in JSON
-//! Lines. Any line end is accepted, as are blank lines and a byte order mark.
+//! Splits JSON input into documents: a single one that may span lines, or a sequence as in JSON
+//! Lines. Accepts any line ending, blank lines and a byte order mark.
 
 use serde::de::IgnoredAny;
 
@@ -45,7 +45,7 @@ pub fn split(content: &[u8], first_line: u64) -> Result<Vec<Document<'_>>, Strin
     Ok(documents)
 }
 
-/// Counts LF, CRLF and CR.
+/// Counts the line endings (LF, CRLF or CR) in `bytes`.
 fn line_ends(bytes: &[u8]) -> u64 {
     let ends = |at: &usize| {
         bytes[*at] == b'\n' || bytes[*at] == b'\r' && bytes.get(at + 1) != Some(&b'\n')
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_found_however_the_file_was_saved() {
+    fn splits_documents_with_any_line_ending_or_byte_order_mark() {
         for end in ["\n", "\r\n", "\r"] {
             let content = ["\u{FEFF}[1]", "  ", "{", "}", "2", ""].join(end);
             let spanning = format!("{{{end}}}");

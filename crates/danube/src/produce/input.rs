@@ -49,9 +49,9 @@ pub enum Input {
     /// Payloads read line by line from stdin.
     Lines {
         /// Remaining lines of the current batch.
-        piece: LineBatch,
+        batch: LineBatch,
         /// Further batches from the reader thread.
-        pieces: mpsc::Receiver<std::io::Result<LineBatch>>,
+        batches: mpsc::Receiver<std::io::Result<LineBatch>>,
         /// Encodes or validates each line, if a schema is used.
         codec: Option<Codec>,
         /// Payloads of the last line that were not taken yet.
@@ -77,28 +77,28 @@ impl Input {
     }
 
     /// Applies a schema: a text or file is encoded now, and stdin lines as they arrive.
-    pub fn encoded(self, by: &Codec) -> Result<Input, Failure> {
+    pub fn encoded(self, codec: &Codec) -> Result<Input, Failure> {
         Ok(match self {
             Input::Given { payloads, count, taken } => {
-                Input::Given { payloads: encode_all(by, payloads.concat())?, count, taken }
+                Input::Given { payloads: encode_all(codec, payloads.concat())?, count, taken }
             }
-            Input::Lines { piece, pieces, ready, .. } => {
-                Input::Lines { piece, pieces, codec: Some(by.clone()), ready }
+            Input::Lines { batch, batches, ready, .. } => {
+                Input::Lines { batch, batches, codec: Some(codec.clone()), ready }
             }
         })
     }
 
     async fn lines() -> Result<Input, Failure> {
         if std::io::stdin().is_terminal() {
-            eprint_line!("each line is a message; Ctrl-D ends");
+            eprint_line!("each line is a message; press Ctrl-D to finish");
         }
-        let (outgoing, mut pieces) = mpsc::channel(BATCHES_MAX);
+        let (outgoing, mut batches) = mpsc::channel(BATCHES_MAX);
         // A detached thread, so that a blocked read does not delay process exit.
         let stdin = BufReader::with_capacity(BUFFER_LEN, std::io::stdin());
         std::thread::spawn(move || read(stdin, &outgoing));
-        let first = pieces.recv().await.transpose().map_err(|error| unreadable(&error))?;
+        let first = batches.recv().await.transpose().map_err(|error| unreadable(&error))?;
         match first {
-            Some(piece) => Ok(Input::Lines { piece, pieces, codec: None, ready: VecDeque::new() }),
+            Some(batch) => Ok(Input::Lines { batch, batches, codec: None, ready: VecDeque::new() }),
             None => Err(Failure::usage("there is nothing to send: standard input has no line")
                 .help(
                     "give a text with --message, a file with --file, or lines on standard input",
@@ -127,17 +127,17 @@ impl Input {
                 *taken += 1;
                 Ok(Some(payloads[index].clone()))
             }
-            Input::Lines { piece, pieces, codec, ready } => loop {
+            Input::Lines { batch, batches, codec, ready } => loop {
                 if let Some(payload) = ready.pop_front() {
                     return Ok(Some(payload));
                 }
-                if piece.is_empty() {
-                    match pieces.recv().await {
+                if batch.is_empty() {
+                    match batches.recv().await {
                         None => return Ok(None),
-                        Some(next) => *piece = next.map_err(|error| unreadable(&error))?,
+                        Some(next) => *batch = next.map_err(|error| unreadable(&error))?,
                     }
                 }
-                let Some((number, line)) = piece.pop_front() else { return Ok(None) };
+                let Some((number, line)) = batch.pop_front() else { return Ok(None) };
                 let Some(codec) = codec else { return Ok(Some(line)) };
                 *ready = payloads(codec, &line, number).map_err(Failure::usage)?.into();
             },
@@ -152,7 +152,7 @@ fn unreadable(error: &std::io::Error) -> Failure {
 /// Reads lines until EOF or until the receiver closes. Lines that are already buffered are sent as
 /// one batch, without waiting for more.
 fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result<LineBatch>>) {
-    let mut piece = LineBatch::new();
+    let mut batch = LineBatch::new();
     for number in 1.. {
         let mut line = Vec::new();
         match input.by_ref().take(LINE_LEN_MAX).read_until(b'\n', &mut line) {
@@ -168,18 +168,18 @@ fn read(mut input: BufReader<impl Read>, outgoing: &mpsc::Sender<std::io::Result
             line.pop_if(|last| *last == b'\r');
         }
         if !line.is_empty() {
-            piece.push_back((number, line.into()));
+            batch.push_back((number, line.into()));
         }
-        let is_more_there = input.buffer().contains(&b'\n');
-        if !piece.is_empty() && !is_more_there {
+        let has_buffered_line = input.buffer().contains(&b'\n');
+        if !batch.is_empty() && !has_buffered_line {
             // The receiver is dropped when publishing fails.
-            if outgoing.blocking_send(Ok(std::mem::take(&mut piece))).is_err() {
+            if outgoing.blocking_send(Ok(std::mem::take(&mut batch))).is_err() {
                 return;
             }
         }
     }
-    if !piece.is_empty() {
-        let _ = outgoing.blocking_send(Ok(piece));
+    if !batch.is_empty() {
+        let _ = outgoing.blocking_send(Ok(batch));
     }
 }
 
@@ -211,13 +211,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_messages_and_empty_ones_are_none() {
+    fn each_non_empty_line_is_a_message() {
         let lines = |text: &[u8]| {
             let (outgoing, mut incoming) = mpsc::channel(100);
             read(BufReader::new(text), &outgoing);
             drop(outgoing);
-            let pieces = std::iter::from_fn(|| incoming.blocking_recv());
-            pieces.flat_map(|piece| piece.expect("memory can be read")).collect::<Vec<_>>()
+            let batches = std::iter::from_fn(|| incoming.blocking_recv());
+            batches.flat_map(|batch| batch.expect("memory can be read")).collect::<Vec<_>>()
         };
         let expected: [(u64, &[u8]); 5] =
             [(1, b"one"), (3, b"two"), (4, b"\xff"), (6, b" "), (7, b"last")];

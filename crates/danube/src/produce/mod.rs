@@ -50,7 +50,7 @@ pub struct Arguments {
     /// The routing key: messages with the same key go to one partition, in order
     #[arg(short, long, value_name = "KEY")]
     key: Option<String>,
-    /// How many partitions to publish to [default: those of the topic]
+    /// Number of partitions to publish to [default: all of the topic's]
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     partitions: Option<u32>,
     /// How many times to publish the text or file [default: once]
@@ -157,8 +157,8 @@ async fn publish(
         };
         tokio::select! {
             biased;
-            answered = publisher.next_acks(), if publisher.pending() > 0 => {
-                let receipts = answered?;
+            acked = publisher.next_acks(), if publisher.pending() > 0 => {
+                let receipts = acked?;
                 bar.inc(receipts.len() as u64);
                 let text = || receipts.iter().map(Sent::to_string).collect::<Vec<_>>().join("\n");
                 bar.suspend(|| output::print_more(arguments.output, &receipts, text))?;

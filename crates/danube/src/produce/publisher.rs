@@ -68,7 +68,8 @@ impl Publisher {
             let producer = compat::Producer::create(&cluster, spec).await?;
             return Ok(Publisher::Compatible { producer, receipts: Vec::new() });
         }
-        let failed = |error| wire::failure(&format!("no producer on topic `{topic}`"), &error);
+        let failed =
+            |error| wire::failure(&format!("cannot create a producer on topic `{topic}`"), &error);
         let client = broker.client().connect().await.map_err(failed)?;
         let builder = client.producer(topic.as_str()).name(&arguments.producer_name);
         let builder = match arguments.reliable {
@@ -96,25 +97,25 @@ impl Publisher {
     /// Returns the number of sent messages whose acknowledgement has not been returned yet.
     pub fn pending(&self) -> usize {
         match self {
-            Publisher::Native { pending: under_way, .. } => under_way.len(),
-            Publisher::Compatible { receipts: told, .. } => told.len(),
+            Publisher::Native { pending, .. } => pending.len(),
+            Publisher::Compatible { receipts, .. } => receipts.len(),
         }
     }
 
     pub async fn send(&mut self, message: compat::Message) -> Result<(), Failure> {
         match self {
-            Publisher::Compatible { producer, receipts: told } => {
+            Publisher::Compatible { producer, receipts } => {
                 let sent = producer.send(&message).await?;
-                told.push(Sent { topic: sent.topic, request: sent.request_id, offset: None });
+                receipts.push(Sent { topic: sent.topic, request: sent.request_id, offset: None });
             }
-            Publisher::Native { producer, pending: under_way, .. } => {
+            Publisher::Native { producer, pending, .. } => {
                 let content = NewMessage::new(message.payload).attributes(message.attributes);
                 let content = match &message.key {
                     Some(key) => content.key(key),
                     None => content,
                 };
                 let sent = producer.enqueue(content).await;
-                under_way.push_back(sent.map_err(|error| refused(producer, &error))?);
+                pending.push_back(sent.map_err(|error| refused(producer, &error))?);
             }
         }
         Ok(())
@@ -123,15 +124,13 @@ impl Publisher {
     /// Waits for the oldest pending acknowledgement and returns all that are ready. Cancel safe.
     /// Fails if the oldest message was rejected.
     pub async fn next_acks(&mut self) -> Result<Vec<Sent>, Failure> {
-        let (producer, under_way, answered) = match self {
-            Publisher::Compatible { receipts: told, .. } => return Ok(std::mem::take(told)),
-            Publisher::Native { producer, pending: under_way, acked: answered } => {
-                (producer, under_way, answered)
-            }
+        let (producer, pending, acked) = match self {
+            Publisher::Compatible { receipts, .. } => return Ok(std::mem::take(receipts)),
+            Publisher::Native { producer, pending, acked } => (producer, pending, acked),
         };
         let mut receipts = Vec::new();
-        while let Some(oldest) = under_way.front_mut() {
-            let answer = match receipts.is_empty() {
+        while let Some(oldest) = pending.front_mut() {
+            let result = match receipts.is_empty() {
                 true => oldest.await,
                 false => match oldest.now_or_never() {
                     Some(Ok(sent)) => Ok(sent),
@@ -139,12 +138,12 @@ impl Publisher {
                     _ => break,
                 },
             };
-            let sent = answer.map_err(|error| refused(producer, &error))?;
-            under_way.pop_front();
-            *answered += 1;
+            let sent = result.map_err(|error| refused(producer, &error))?;
+            pending.pop_front();
+            *acked += 1;
             receipts.push(Sent {
                 topic: sent.topic().to_owned(),
-                request: *answered,
+                request: *acked,
                 offset: Some(sent.offset()),
             });
         }
@@ -164,7 +163,7 @@ impl Publisher {
             Publisher::Native { producer, .. } => producer
                 .close()
                 .await
-                .map_err(|error| wire::failure("the producer cannot be closed", &error)),
+                .map_err(|error| wire::failure("cannot close the producer", &error)),
             Publisher::Compatible { .. } => Ok(()),
         }
     }

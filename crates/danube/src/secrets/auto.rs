@@ -45,8 +45,8 @@ pub struct CertificateIssuer {
 }
 
 impl AutoTlsFiles {
-    /// Collects the broker's host names and addresses from `options`, plus the names in `more`.
-    pub fn of(options: &BrokerOptions, more: &[String]) -> AutoTlsFiles {
+    /// Collects the broker's host names and addresses from `options`, plus `extra_names`.
+    pub fn of(options: &BrokerOptions, extra_names: &[String]) -> AutoTlsFiles {
         let advertised = options
             .advertised_addr
             .iter()
@@ -54,8 +54,10 @@ impl AutoTlsFiles {
             .filter_map(|at| at.rsplit_once(':'));
         let advertised = advertised.map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        let named =
-            ["localhost".to_owned(), machine].into_iter().chain(advertised).chain(more.to_vec());
+        let named = ["localhost".to_owned(), machine]
+            .into_iter()
+            .chain(advertised)
+            .chain(extra_names.to_vec());
         // Skip host names that are not valid in a certificate.
         let named = named.filter_map(|name| ServerName::try_from(name).ok());
         let raft_addr = options.cluster.as_ref().map(|cluster| cluster.raft_addr);
@@ -98,24 +100,23 @@ impl AutoTlsFiles {
     /// or is missing although a CA certificate exists.
     pub fn open(
         self,
-        given: Option<&str>,
+        configured: Option<&str>,
         now: WallMs,
     ) -> Result<(TokenKey, CertificateIssuer), Failure> {
         std::fs::create_dir_all(&self.dir).map_err(|error| {
-            Failure::refused(format!("cannot make {}: {error}", self.dir.display()))
+            Failure::refused(format!("cannot create {}: {error}", self.dir.display()))
         })?;
-        let secret = self.secret(given)?;
+        let secret = self.secret(configured)?;
         let authority = secret.authority();
         let found = files::read_if_exists(&self.authority())?;
-        let is_ours = found.as_ref().is_some_and(|pem| authority.owns_certificate(pem));
-        if found.is_some() && !is_ours {
+        let matches_secret = found.as_ref().is_some_and(|pem| authority.owns_certificate(pem));
+        if found.is_some() && !matches_secret {
             tracing::warn!(
                 authority = %self.authority().display(),
-                "the cluster's secret is another than before: clients need the new certificate of \
-                 the authority, and new tokens"
+                "the cluster secret has changed; clients need the new CA certificate and new tokens"
             );
         }
-        if !is_ours || found.is_none_or(|pem| expires_soon(&pem, now, CA_RENEW_BEFORE_MS)) {
+        if !matches_secret || found.is_none_or(|pem| expires_soon(&pem, now, CA_RENEW_BEFORE_MS)) {
             files::write(&self.authority(), &authority.certificate(now), FileReaders::All)?;
         }
 
@@ -134,39 +135,39 @@ impl AutoTlsFiles {
             let issued = tokens.issue(admin, now, ADMIN_TOKEN_TTL_MS, true);
             files::write(&self.token(), &issued.token, FileReaders::Owner)?;
         }
-        let maker = CertificateIssuer { tls_files: self, authority };
-        maker.make_certificate(now)?;
-        Ok((tokens, maker))
+        let issuer = CertificateIssuer { tls_files: self, authority };
+        issuer.make_certificate(now)?;
+        Ok((tokens, issuer))
     }
 
     /// Returns the configured cluster secret, else the stored one, else a newly generated one.
-    fn secret(&self, given: Option<&str>) -> Result<ClusterSecret, Failure> {
+    fn secret(&self, configured: Option<&str>) -> Result<ClusterSecret, Failure> {
         let path = self.dir.join("cluster_ca.secret");
         let read = |text: &str, source: &str| {
             ClusterSecret::new(text).map_err(|error| {
-                Failure::usage(format!("the cluster's secret in {source} {error}"))
-                    .help("make one with `head -c 32 /dev/urandom | base64`")
+                Failure::usage(format!("the cluster secret in {source} {error}"))
+                    .help("generate one with `head -c 32 /dev/urandom | base64`")
             })
         };
-        if let Some(given) = given {
-            return read(given, "DANUBE_CLUSTER_SECRET (cluster_secret)");
+        if let Some(configured) = configured {
+            return read(configured, "DANUBE_CLUSTER_SECRET (cluster_secret)");
         }
-        if let Some(kept) = files::read_if_exists(&path)? {
-            return read(&String::from_utf8_lossy(&kept), &path.display().to_string());
+        if let Some(stored) = files::read_if_exists(&path)? {
+            return read(&String::from_utf8_lossy(&stored), &path.display().to_string());
         }
         if files::read_if_exists(&self.authority())?.is_some() {
             return Err(Failure::usage(format!(
-                "{} was made from a cluster's secret that is not given now",
+                "{} was generated from a cluster secret that is no longer configured",
                 self.authority().display()
             ))
             .help(format!(
-                "set DANUBE_CLUSTER_SECRET as before, or remove {} to begin with new keys",
+                "set DANUBE_CLUSTER_SECRET as before, or remove {} to generate new keys",
                 self.dir.display()
             )));
         }
-        let made = ClusterSecret::generate();
-        files::write(&path, made.expose(), FileReaders::Owner)?;
-        Ok(made)
+        let generated = ClusterSecret::generate();
+        files::write(&path, generated.expose(), FileReaders::Owner)?;
+        Ok(generated)
     }
 }
 
@@ -174,21 +175,21 @@ impl CertificateIssuer {
     /// Reissues the broker's certificate if it is invalid, expires soon or lacks one of the
     /// broker's names.
     pub fn make_certificate(&self, now: WallMs) -> Result<(), Failure> {
-        let CertificateIssuer { tls_files: home, authority } = self;
-        let (certificate, key) = (home.certificate(), home.key());
+        let CertificateIssuer { tls_files, authority } = self;
+        let (certificate, key) = (tls_files.certificate(), tls_files.key());
         let found = files::read_if_exists(&certificate)?.zip(files::read_if_exists(&key)?);
         let found = found.and_then(|(certificate, key)| Certificate::read(&certificate, &key).ok());
-        let ca = files::read_if_exists(&home.authority())?.unwrap_or_default();
+        let ca = files::read_if_exists(&tls_files.authority())?.unwrap_or_default();
         let later = WallMs(now.0 + RENEW_BEFORE_MS);
-        let is_good = found.is_some_and(|found| {
-            found.check(&ca, later).is_ok() && home.names.iter().all(|name| found.is_for(name))
+        let is_valid = found.is_some_and(|found| {
+            found.check(&ca, later).is_ok() && tls_files.names.iter().all(|name| found.is_for(name))
         });
-        if is_good {
+        if is_valid {
             return Ok(());
         }
-        let made = authority.issue(&home.names, now);
-        files::write(&key, &made.key, FileReaders::Owner)?;
-        files::write(&certificate, &made.certificate, FileReaders::All)
+        let generated = authority.issue(&tls_files.names, now);
+        files::write(&key, &generated.key, FileReaders::Owner)?;
+        files::write(&certificate, &generated.certificate, FileReaders::All)
     }
 }
 

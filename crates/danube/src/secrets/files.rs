@@ -60,15 +60,15 @@ mod tests {
 
     #[test]
     fn secret_is_owner_only_despite_leftover_files() {
-        let home = tempfile::tempdir().expect("a temporary directory can be made");
-        let path = home.path().join("jwt.secret");
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let path = dir.path().join("jwt.secret");
         for leftover in [&path, &path.with_added_extension("new")] {
             std::fs::write(leftover, "old").expect("it can be written");
         }
         write(&path, "secret", FileReaders::Owner).expect("it can be written");
-        let mode = std::fs::metadata(&path).expect("it is there").permissions().mode();
+        let mode = std::fs::metadata(&path).expect("the file exists").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(read_if_exists(&path).expect("readable").as_deref(), Some(&b"secret"[..]));
-        assert_eq!(std::fs::read_dir(home.path()).expect("a directory").count(), 1);
+        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 1);
     }
 }

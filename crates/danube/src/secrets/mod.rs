@@ -24,43 +24,45 @@ pub fn open(
     auth: &Auth,
     options: &mut BrokerOptions,
 ) -> Result<Option<CertificateReloader>, Failure> {
-    let (follow, tokens, super_admins, authority) = match auth {
+    let (reloader, tokens, super_admins, authority) = match auth {
         Auth::None { insecure } => {
-            let mut reached =
+            let mut listeners =
                 [Some(options.broker_addr), options.admin_addr, options.extra_admin_addr]
                     .into_iter()
                     .flatten();
-            let beyond = reached.find(|address| !address.ip().is_loopback());
-            if let Some(address) = beyond.filter(|_| !insecure) {
+            let exposed = listeners.find(|address| !address.ip().is_loopback());
+            if let Some(address) = exposed.filter(|_| !insecure) {
                 tracing::warn!(
                     %address,
-                    "whoever reaches this broker may read, publish and delete anything; --auth-mode \
-                     auto-tls lets in only who has a token, --insecure says that you know"
+                    "authentication is off: any client that reaches this address can read, publish \
+                     and delete anything; enable it with --auth-mode auto-tls, or pass --insecure \
+                     to silence this warning"
                 );
             }
             return Ok(None);
         }
         Auth::AutoTls { cluster_secret, names, super_admins } => {
-            let home = auto::AutoTlsFiles::of(options, names);
-            let (certificate, key) = (home.certificate(), home.key());
-            let authority = home.authority();
-            let (tokens, maker) = home.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
+            let tls_files = auto::AutoTlsFiles::of(options, names);
+            let (certificate, key) = (tls_files.certificate(), tls_files.key());
+            let authority = tls_files.authority();
+            let (tokens, issuer) =
+                tls_files.open(cluster_secret.as_ref().map(Hidden::expose), now())?;
             let super_admins =
                 super_admins.iter().cloned().chain([auto::bootstrap_admin()]).collect();
             (
-                CertificateReloader::new(certificate, key, Some(maker))?,
+                CertificateReloader::new(certificate, key, Some(issuer))?,
                 tokens,
                 super_admins,
                 Some(authority),
             )
         }
         Auth::Tls { cert, key, ca, secret, super_admins } => {
-            let follow = CertificateReloader::new(cert.clone(), key.clone(), None)?;
+            let reloader = CertificateReloader::new(cert.clone(), key.clone(), None)?;
             if let Some(ca) = ca {
                 let pem = files::read(ca)?;
-                follow.tls().certificate().check(&pem, now()).map_err(|error| {
+                reloader.tls().certificate().check(&pem, now()).map_err(|error| {
                     let (cert, ca) = (cert.display(), ca.display());
-                    Failure::usage(format!("{cert} does not go with {ca}: {error}"))
+                    Failure::usage(format!("{cert} cannot be verified with {ca}: {error}"))
                 })?;
             }
             let (secret, source) = match secret {
@@ -72,17 +74,17 @@ pub fn open(
             let secret = Zeroizing::new(secret.trim_ascii_end().to_vec());
             let tokens = TokenKey::new(&secret);
             let tokens = tokens.map_err(|error| Failure::usage(format!("{source}: {error}")))?;
-            (follow, tokens, super_admins.clone(), ca.clone())
+            (reloader, tokens, super_admins.clone(), ca.clone())
         }
     };
     options.security = SecurityOptions {
         tokens: Some(tokens),
         super_admins,
-        tls: Some(follow.tls()),
+        tls: Some(reloader.tls()),
         authority,
         ..options.security.clone()
     };
-    Ok(Some(follow))
+    Ok(Some(reloader))
 }
 
 fn now() -> WallMs {

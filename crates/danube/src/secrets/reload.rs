@@ -34,7 +34,7 @@ impl CertificateReloader {
     pub fn new(
         certificate: PathBuf,
         key: PathBuf,
-        maker: Option<CertificateIssuer>,
+        issuer: Option<CertificateIssuer>,
     ) -> Result<CertificateReloader, Failure> {
         let (pem, key_pem) = (files::read(&certificate)?, files::read(&key)?);
         let read = Certificate::read(&pem, &key_pem).map_err(|error| {
@@ -47,7 +47,7 @@ impl CertificateReloader {
             key,
             seen: [Some(pem), Some(key_pem)],
             tls,
-            issuer: maker,
+            issuer,
             hangups,
         })
     }
@@ -60,14 +60,14 @@ impl CertificateReloader {
     /// Returns a sample `danube ctl` command that uses the bootstrap admin's token, in mode
     /// `auto-tls`.
     pub fn first_command(&self, mut address: SocketAddr) -> Option<String> {
-        let home = &self.issuer.as_ref()?.tls_files;
+        let tls_files = &self.issuer.as_ref()?.tls_files;
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         Some(format!(
             "danube ctl --endpoint https://{address} --ca {} --token-file {} topics list",
-            shell_word(&home.authority().to_string_lossy()),
-            shell_word(&home.token().to_string_lossy())
+            shell_word(&tls_files.authority().to_string_lossy()),
+            shell_word(&tls_files.token().to_string_lossy())
         ))
     }
 
@@ -78,13 +78,13 @@ impl CertificateReloader {
                 () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                 _ = self.hangups.recv() => {}
             }
-            let looked = tokio::task::spawn_blocking(move || {
+            let reloaded = tokio::task::spawn_blocking(move || {
                 self.reload(now());
                 self
             });
-            match looked.await {
-                Ok(same) => self = same,
-                Err(error) => return tracing::error!(%error, "changed certificates go unseen"),
+            match reloaded.await {
+                Ok(reloader) => self = reloader,
+                Err(error) => return tracing::error!(%error, "certificate reloading has stopped"),
             }
         }
     }
@@ -92,10 +92,10 @@ impl CertificateReloader {
     /// Renews the certificate if due, then installs it if the files changed and are valid.
     fn reload(&mut self, now: WallMs) {
         if self.tls.certificate().expires_at().0 < now.0 + RENEW_BEFORE_MS
-            && let Some(maker) = &self.issuer
-            && let Err(failure) = maker.make_certificate(now)
+            && let Some(issuer) = &self.issuer
+            && let Err(failure) = issuer.make_certificate(now)
         {
-            tracing::warn!(reason = failure.message, "no new certificate can be made");
+            tracing::warn!(reason = failure.message, "failed to renew the certificate");
         }
         let found = [&self.certificate, &self.key].map(|path| std::fs::read(path).ok());
         if found == self.seen {
@@ -105,13 +105,13 @@ impl CertificateReloader {
         match Certificate::read(certificate, key) {
             Ok(read) => {
                 self.tls.replace(read);
-                tracing::info!(file = %self.certificate.display(), "a new certificate is shown");
+                tracing::info!(file = %self.certificate.display(), "reloaded the certificate");
             }
             Err(error) => {
                 self.tls.count_refused();
                 tracing::warn!(
                     file = %self.certificate.display(), key = %self.key.display(), %error,
-                    "the certificate has changed and cannot be used; the old one is still shown"
+                    "the new certificate cannot be used; still serving the previous one"
                 );
             }
         }

@@ -44,7 +44,7 @@ fn print(topic: &TopicName, log: &TopicLog) -> Result<(), Failure> {
     while next < end {
         let (tx, rx) = sync_channel::<Result<ReadBatch, ReadError>>(1);
         log.read(next, LIMIT, move |read| drop(tx.send(read)));
-        let read = rx.recv().map_err(|_| Failure::refused("the log gave no answer"))?;
+        let read = rx.recv().map_err(|_| Failure::refused("a log read never completed"))?;
         let read = read.map_err(|error| Failure::refused(error.to_string()))?;
         for (offset, bytes) in &read.records {
             let record = Record::parse(bytes.clone()).map_err(|error| {

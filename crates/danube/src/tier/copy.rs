@@ -15,8 +15,8 @@ use tempfile::TempDir;
 pub(super) struct Source {
     #[command(flatten)]
     at: ObjectStoreArguments,
-    /// Directory with enough space for a temporary copy of the log [default: where temporary files
-    /// are]
+    /// Directory with enough space for a temporary copy of the log [default: the system's temporary
+    /// directory]
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
 }
@@ -31,24 +31,24 @@ pub(super) struct RestoredLog {
 
 impl Source {
     pub(super) async fn take(self) -> Result<RestoredLog, Failure> {
-        let place = self.at.location()?;
+        let location = self.at.location()?;
         let scratch = self.scratch.unwrap_or_else(std::env::temp_dir);
         let dir = tempfile::Builder::new()
             .prefix("danube-tier-")
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(&scratch);
         let dir = dir.map_err(|error| {
-            Failure::refused(format!("no directory can be made in {}: {error}", scratch.display()))
+            Failure::refused(format!("cannot create a directory in {}: {error}", scratch.display()))
         })?;
         let refused = |error: String| Failure::refused(error);
-        let store = place.open().map_err(|error| refused(error.to_string()))?;
-        let found =
-            restore(&store, &place.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {})
+        let store = location.open().map_err(|error| refused(error.to_string()))?;
+        let restored =
+            restore(&store, &location.to_string(), dir.path(), RestoreMode::Copy, |_| None, |_| {})
                 .await;
-        let found = found.map_err(|error| refused(error.to_string()))?;
-        let catalog =
-            Catalog::decode(&found.catalog_snapshot).map_err(|fault| refused(fault.to_string()))?;
-        Ok(RestoredLog { dir, catalog, bytes: found.bytes, last_start: found.last_start })
+        let restored = restored.map_err(|error| refused(error.to_string()))?;
+        let catalog = Catalog::decode(&restored.catalog_snapshot)
+            .map_err(|fault| refused(fault.to_string()))?;
+        Ok(RestoredLog { dir, catalog, bytes: restored.bytes, last_start: restored.last_start })
     }
 }
 

@@ -19,35 +19,35 @@ pub(super) struct Doctor {
 
 impl Doctor {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let place = self.at.location()?;
-        let store = place.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let location = self.at.location()?;
+        let store = location.open().map_err(|error| Failure::refused(error.to_string()))?;
         let report = probe(&store).await;
         output::print(self.output, &document(&report), &text(&report))?;
         match report.fault() {
             None => Ok(()),
             Some(fault) => {
-                Err(Failure::refused(format!("{place} cannot be trusted with a log: {fault}")))
+                Err(Failure::refused(format!("{location} cannot store a log safely: {fault}")))
             }
         }
     }
 }
 
 fn document(ProbeReport(findings): &ProbeReport) -> serde_json::Value {
-    let findings = findings.iter().map(|found| {
-        let ms = u64::try_from(found.took.as_millis()).unwrap_or(u64::MAX);
-        json!({"check": found.check.as_str(), "about": found.check.description(), "took_ms": ms, "fault": found.fault})
+    let findings = findings.iter().map(|finding| {
+        let ms = u64::try_from(finding.took.as_millis()).unwrap_or(u64::MAX);
+        json!({"check": finding.check.as_str(), "about": finding.check.description(), "took_ms": ms, "fault": finding.fault})
     });
     findings.collect()
 }
 
 fn text(ProbeReport(findings): &ProbeReport) -> String {
     let mut table = Table::new(&["CHECK", "TOOK", "WHAT", "FOUND"]);
-    for found in findings {
+    for finding in findings {
         table.row([
-            found.check.as_str().to_owned(),
-            format!("{} ms", found.took.as_millis()),
-            found.check.description().to_owned(),
-            found.fault.clone().unwrap_or_else(|| "yes".to_owned()),
+            finding.check.as_str().to_owned(),
+            format!("{} ms", finding.took.as_millis()),
+            finding.check.description().to_owned(),
+            finding.fault.clone().unwrap_or_else(|| "yes".to_owned()),
         ]);
     }
     table.render()

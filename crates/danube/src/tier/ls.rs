@@ -18,28 +18,30 @@ pub(super) struct Ls {
 
 impl Ls {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let place = self.at.location()?;
-        let store = place.open().map_err(|error| Failure::refused(error.to_string()))?;
-        let found = take_inventory(&store).await.map_err(|error| {
-            Failure::refused(format!("{place} does not say what it has: {error}"))
-        })?;
+        let location = self.at.location()?;
+        let store = location.open().map_err(|error| Failure::refused(error.to_string()))?;
+        let inventory = take_inventory(&store)
+            .await
+            .map_err(|error| Failure::refused(format!("cannot list {location}: {error}")))?;
         // A cluster has no log at its root. List the per-broker prefixes, so that the data does not
         // look lost.
-        let below = danube_tier::prefixes(&store).await.unwrap_or_default();
-        let brokers = below.iter().filter(|name| name.starts_with("broker-"));
-        let brokers: Vec<String> = brokers.map(|name| format!("{place}/{name}")).collect();
-        let (mut document, mut text) = (document(&found), text(&found));
+        let prefixes = danube_tier::prefixes(&store).await.unwrap_or_default();
+        let brokers = prefixes.iter().filter(|name| name.starts_with("broker-"));
+        let brokers: Vec<String> = brokers.map(|name| format!("{location}/{name}")).collect();
+        let (mut document, mut text) = (document(&inventory), text(&inventory));
         if !brokers.is_empty() {
-            text +=
-                &format!("\nbelow it, each broker of a cluster has one:\n{}", brokers.join("\n"));
+            text += &format!(
+                "\neach broker of the cluster has its own log under this prefix:\n{}",
+                brokers.join("\n")
+            );
             document["brokers"] = json!(brokers);
         }
         output::print(self.output, &document, &text)
     }
 }
 
-fn document(found: &StorageInventory) -> Value {
-    let logs = found.generations.iter().map(|log| {
+fn document(inventory: &StorageInventory) -> Value {
+    let logs = inventory.generations.iter().map(|log| {
         json!({
             "log": log.generation, "host": log.host, "begun_at": log.begun_at, "objects": log.objects.count,
             "bytes": log.objects.bytes, "ended": log.is_fenced,
@@ -47,17 +49,17 @@ fn document(found: &StorageInventory) -> Value {
     });
     json!({
         "logs": logs.collect::<Vec<_>>(),
-        "files": found.files.count, "file_bytes": found.files.bytes,
-        "states": found.checkpoints.count, "restorable_since": found.restorable_since,
+        "files": inventory.files.count, "file_bytes": inventory.files.bytes,
+        "states": inventory.checkpoints.count, "restorable_since": inventory.restorable_since,
     })
 }
 
-fn text(found: &StorageInventory) -> String {
-    if found.generations.is_empty() {
+fn text(inventory: &StorageInventory) -> String {
+    if inventory.generations.is_empty() {
         return "there is no log".to_owned();
     }
     let mut table = Table::new(&["LOG", "BEGUN", "BY", "OBJECTS", "BYTES", "ENDED"]);
-    for log in &found.generations {
+    for log in &inventory.generations {
         table.row([
             log.generation.to_string(),
             time(log.begun_at),
@@ -67,10 +69,12 @@ fn text(found: &StorageInventory) -> String {
             if log.is_fenced { "yes" } else { "no" }.to_owned(),
         ]);
     }
-    let older =
-        format!("{} files of older messages, {} bytes", found.files.count, found.files.bytes);
-    let since = match found.restorable_since {
-        Some(at) => format!("a restore begins with the state of {}", time(at)),
+    let older = format!(
+        "{} files of older messages, {} bytes",
+        inventory.files.count, inventory.files.bytes
+    );
+    let since = match inventory.restorable_since {
+        Some(at) => format!("a restore starts from the checkpoint of {}", time(at)),
         None => "nothing can be restored yet".to_owned(),
     };
     format!("{}\n{older}; {since}", table.render())

@@ -24,13 +24,13 @@ impl Verify {
             output::line(format!("damage: {}; {}", problem.what, problem.impact))?;
         }
         if !report.is_healthy() {
-            return Err(Failure::refused("what is there can be restored in part only")
-                .help("keep the broker's own disk, and store the log in another place"));
+            return Err(Failure::refused("the stored log can be restored only in part")
+                .help("keep the broker's own disk, and store the log in another location"));
         }
         let messages: u64 = report.topics.iter().map(|topic| topic.next - topic.start).sum();
         let topics = copy.catalog.topics().count();
         output::line(format!(
-            "all is whole: {topics} topics with {messages} offsets, {} bytes",
+            "the log is intact: {topics} topics with {messages} offsets, {} bytes",
             copy.bytes
         ))
     }

@@ -22,7 +22,7 @@ pub struct BareSync {
 impl BareSync {
     /// Creates the baseline file, preallocated like a journal file.
     pub fn make(path: &Path) -> Result<BareSync, Failure> {
-        let fail = io("the bare file");
+        let fail = io("baseline file");
         let options = File::options().read(true).write(true).create_new(true).open(path);
         let file = options.map_err(&fail)?;
         let flags = rustix::fs::FallocateFlags::empty();
@@ -34,12 +34,12 @@ impl BareSync {
     }
 
     /// Times one 4 KiB append followed by `fdatasync`.
-    pub fn one(&mut self) -> Result<Duration, Failure> {
+    pub fn time_append(&mut self) -> Result<Duration, Failure> {
         let block = [b'd'; BLOCK];
-        let begun = Instant::now();
-        self.file.write_all_at(&block, self.at).map_err(io("the bare file"))?;
-        self.file.sync_data().map_err(io("the bare file"))?;
-        let took = begun.elapsed();
+        let started = Instant::now();
+        self.file.write_all_at(&block, self.at).map_err(io("baseline file"))?;
+        self.file.sync_data().map_err(io("baseline file"))?;
+        let took = started.elapsed();
         self.at = (self.at + BLOCK as u64) % FILE_BYTES;
         Ok(took)
     }
@@ -47,25 +47,25 @@ impl BareSync {
 
 /// Times writing `total` bytes as repeated `chunk`s, computing a checksum for each.
 pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Duration, Failure> {
-    let fail = io("the bare file");
+    let fail = io("baseline file");
     std::fs::create_dir_all(dir).map_err(&fail)?;
-    let (mut written, mut check) = (0, 0_u32);
-    let begun = Instant::now();
+    let (mut written, mut checksum) = (0, 0_u32);
+    let started = Instant::now();
     let mut files = Vec::new();
     while written < total {
         let path = dir.join(format!("bare-{}", files.len()));
         let file = File::options().write(true).create_new(true).open(path).map_err(&fail)?;
         let mut at = 0;
         while at < FILE_BYTES && written < total {
-            check ^= crc32c::crc32c(chunk);
+            checksum ^= crc32c::crc32c(chunk);
             file.write_all_at(chunk, at).map_err(&fail)?;
             at += chunk.len() as u64;
             written += chunk.len();
         }
         files.push(file);
     }
-    let took = begun.elapsed();
-    std::hint::black_box(check);
+    let took = started.elapsed();
+    std::hint::black_box(checksum);
     for file in files {
         file.sync_all().map_err(&fail)?;
     }
@@ -74,7 +74,7 @@ pub fn write_with_checksum(dir: &Path, chunk: &[u8], total: usize) -> Result<Dur
 
 /// Evicts the files under `dir` from the page cache and returns their paths.
 pub fn evict_from_page_cache(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let fail = io("the journal's files");
+    let fail = io("journal files");
     let mut files = Vec::new();
     let mut dirs = vec![dir.to_path_buf()];
     while let Some(dir) = dirs.pop() {
@@ -97,15 +97,15 @@ pub fn evict_from_page_cache(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
 
 /// Times reading `files` with `cat`, discarding the output.
 pub fn cat(files: &[PathBuf]) -> Result<Duration, Failure> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let status =
         Command::new("cat").args(files).stdin(Stdio::null()).stdout(Stdio::null()).status();
-    let took = begun.elapsed();
+    let took = started.elapsed();
     match status {
         Ok(status) if status.success() => Ok(took),
         Ok(status) => {
-            Err(Failure::refused(format!("`cat` of the journal's files ends with {status}")))
+            Err(Failure::refused(format!("`cat` of the journal files failed with {status}")))
         }
-        Err(error) => Err(Failure::refused(format!("`cat` cannot be started: {error}"))),
+        Err(error) => Err(Failure::refused(format!("cannot run `cat`: {error}"))),
     }
 }

@@ -32,16 +32,16 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     announce("idle topics");
     let dir = scratch.sub("idle");
     fill(&dir, topics)?;
-    let seen = start(&dir, topics)?;
+    let measured = start(&dir, topics)?;
     let number = |key: &str| {
-        seen[key].as_f64().ok_or_else(|| Failure::refused(format!("no `{key}` was measured")))
+        measured[key].as_f64().ok_or_else(|| Failure::refused(format!("no `{key}` was measured")))
     };
     let bytes = (number("after_kib")? - number("before_kib")?) * 1024.0;
     let share = f64::from(topics) / 20_000.0;
     Ok(vec![
         Row {
             name: "memory per idle topic",
-            limit_name: "the budget",
+            limit_name: "budget",
             unit: "KiB",
             engine: bytes / 1024.0 / f64::from(topics),
             limit: 12.0,
@@ -49,7 +49,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
         },
         Row {
             name: "memory of all idle topics",
-            limit_name: "the budget for as many",
+            limit_name: "budget for this many topics",
             unit: "MiB",
             engine: number("after_kib")? / 1024.0,
             limit: 400.0 * share,
@@ -57,7 +57,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
         },
         Row {
             name: "recovery of all idle topics",
-            limit_name: "the budget for as many",
+            limit_name: "budget for this many topics",
             unit: "ms",
             engine: number("recovery_ms")?,
             limit: 5_000.0 * share,
@@ -84,16 +84,16 @@ fn fill(dir: &Path, topics: u32) -> Result<(), Failure> {
             let _ = tx.send(outcome.map_err(|error| error.to_string()));
         });
         for _ in 0..2 {
-            let answer: Result<(), String> =
-                rx.recv().map_err(|_| Failure::refused("an append was never answered"))?;
-            answer.map_err(Failure::refused)?;
+            let result: Result<(), String> =
+                rx.recv().map_err(|_| Failure::refused("an append never completed"))?;
+            result.map_err(Failure::refused)?;
         }
     }
     close(&store)
 }
 
 fn start(dir: &Path, topics: u32) -> Result<Value, Failure> {
-    let program = std::env::current_exe().map_err(super::io("this program"))?;
+    let program = std::env::current_exe().map_err(super::io("cannot locate the danube binary"))?;
     let output = Command::new(program)
         .args(["bench", "log-idle"])
         .arg(dir)
@@ -101,23 +101,26 @@ fn start(dir: &Path, topics: u32) -> Result<Value, Failure> {
         .stdin(Stdio::null())
         .stderr(Stdio::inherit())
         .output()
-        .map_err(super::io("the process that starts on idle topics"))?;
+        .map_err(super::io("cannot run `danube bench log-idle`"))?;
     serde_json::from_slice(&output.stdout).map_err(|error| {
-        Failure::refused(format!("the process that starts on idle topics said nothing: {error}"))
+        Failure::refused(format!("`danube bench log-idle` printed no valid result: {error}"))
     })
 }
 
 /// Opens the log and prints its recovery time and memory use as JSON.
 pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let before = resident_kib();
-    let begun = Instant::now();
+    let started = Instant::now();
     let store = open(&arguments.dir, 2)?;
-    let recovery = begun.elapsed();
+    let recovery = started.elapsed();
     let logs: Vec<_> =
         (1..=arguments.topics).map(|id| store.topic(TopicId(id), Epoch(1))).collect();
-    let whole = logs.iter().filter(|log| log.bounds().next == Offset(MESSAGES)).count();
-    if whole != logs.len() {
-        return Err(Failure::refused(format!("{whole} of {} topics are whole", logs.len())));
+    let recovered = logs.iter().filter(|log| log.bounds().next == Offset(MESSAGES)).count();
+    if recovered != logs.len() {
+        return Err(Failure::refused(format!(
+            "only {recovered} of {} topics were fully recovered",
+            logs.len()
+        )));
     }
     let document = json!({
         "before_kib": before,

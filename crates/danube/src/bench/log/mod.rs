@@ -81,8 +81,8 @@ impl Scratch {
     fn make(dir: &Path) -> Result<Scratch, Failure> {
         let path = dir.join(format!("danube-bench-log-{}", std::process::id()));
         std::fs::create_dir(&path).map_err(|error| {
-            Failure::usage(format!("--dir: `{}` cannot be made: {error}", path.display()))
-                .help("give a directory on the disk to measure that you may write to")
+            Failure::usage(format!("--dir: cannot create `{}`: {error}", path.display()))
+                .help("give a writable directory on the disk to measure")
         })?;
         Ok(Scratch(path))
     }

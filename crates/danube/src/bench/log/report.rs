@@ -115,7 +115,7 @@ mod tests {
     use expect_test::expect;
 
     #[test]
-    fn a_row_says_whether_its_target_is_met() {
+    fn row_shows_whether_its_target_is_met() {
         let row = |engine, target| Row {
             name: "one append",
             limit_name: "bare",

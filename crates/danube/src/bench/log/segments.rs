@@ -34,8 +34,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
         let _ = std::fs::remove_dir_all(dir);
         let us = |time: Duration| time.as_secs_f64() * 1e6;
         let (engine, limit) = (us(busy), us(idle));
-        let (limit_name, unit, target) =
-            ("the same with nothing else to do", "us", Target::AtMost(2.0));
+        let (limit_name, unit, target) = ("p99 without compaction", "us", Target::AtMost(2.0));
         rows.push(Row { name, limit_name, unit, engine, limit, target });
     }
     Ok(rows)
@@ -65,11 +64,11 @@ fn publish(dir: &Path, mode: WalSyncMode) -> Result<(Duration, Duration), Failur
     let log = store.topic(TopicId(2), Epoch(1));
     let mut busy = Vec::new();
     while busy.len() < SAMPLES_MIN || (store.stats().files > 1 && busy.len() < SAMPLES_MAX) {
-        busy.push(one(&log, mode)?);
+        busy.push(time_append(&log, mode)?);
     }
     let mut idle = Vec::new();
     while idle.len() < busy.len().min(20_000) {
-        let took = one(&log, mode)?;
+        let took = time_append(&log, mode)?;
         // Skip samples taken while another full journal file is being compacted.
         if store.stats().files == 1 {
             idle.push(took);
@@ -79,21 +78,21 @@ fn publish(dir: &Path, mode: WalSyncMode) -> Result<(Duration, Duration), Failur
     Ok((p99(&mut busy), p99(&mut idle)))
 }
 
-fn one(log: &TopicLog, mode: WalSyncMode) -> Result<Duration, Failure> {
+fn time_append(log: &TopicLog, mode: WalSyncMode) -> Result<Duration, Failure> {
     let record = Bytes::from(vec![b'd'; SIZE]);
-    let begun = Instant::now();
+    let started = Instant::now();
     append(log, vec![record], mode)?;
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
 fn append(log: &TopicLog, records: Vec<Bytes>, mode: WalSyncMode) -> Result<(), Failure> {
-    let (tx, answer) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     log.append(records, mode, move |outcome| {
         // The receiver is dropped only after the run has failed.
         let _ = tx.send(outcome.map(drop).map_err(|error| error.to_string()));
     });
-    let answer = answer.recv().map_err(|_| Failure::refused("an append was never answered"))?;
-    answer.map_err(Failure::refused)
+    let result = rx.recv().map_err(|_| Failure::refused("an append never completed"))?;
+    result.map_err(Failure::refused)
 }
 
 fn p99(times: &mut [Duration]) -> Duration {

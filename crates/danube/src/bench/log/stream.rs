@@ -16,7 +16,7 @@ const SIZE: usize = 1024;
 /// Maximum number of appends in flight.
 const IN_FLIGHT: usize = 64;
 /// Number of times the log and baseline measurements alternate.
-const TURNS: u32 = 9;
+const ROUNDS: u32 = 9;
 /// Size limit of one read from the log.
 const READ: ReadLimit = ReadLimit { records_max: 4096, bytes_max: 1 << 20 };
 
@@ -28,13 +28,13 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     announce("os_cache_flush, batches of 100 messages of 1 KiB");
     let (mut engine, mut bare) = (Vec::new(), Vec::new());
     let kept = scratch.sub("stream");
-    for turn in 0..TURNS {
-        let dir = scratch.sub(&format!("bare-stream-{turn}"));
+    for round in 0..ROUNDS {
+        let dir = scratch.sub(&format!("bare-stream-{round}"));
         bare.push(baseline::write_with_checksum(&dir, &chunk, bytes)?);
         let _ = std::fs::remove_dir_all(dir);
-        let dir = scratch.sub(&format!("stream-{turn}"));
+        let dir = scratch.sub(&format!("stream-{round}"));
         engine.push(write(&dir, batches)?);
-        if turn == 0 {
+        if round == 0 {
             std::fs::rename(dir, &kept).map_err(super::io("the journal"))?;
         } else {
             let _ = std::fs::remove_dir_all(dir);
@@ -43,10 +43,10 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
 
     announce("a cold sequential read of a backlog");
     let (mut reads, mut cats) = (Vec::new(), Vec::new());
-    for turn in 0..TURNS {
+    for round in 0..ROUNDS {
         let files = baseline::evict_from_page_cache(&kept)?;
         cats.push(baseline::cat(&files)?);
-        reads.push(read_cold(&kept, turn + 2, batches * BATCH)?);
+        reads.push(read_cold(&kept, round + 2, batches * BATCH)?);
     }
     let rate = |times: &mut Vec<Duration>| bytes as f64 / 1e6 / median(times).as_secs_f64();
     Ok(vec![
@@ -78,12 +78,12 @@ fn write(dir: &Path, batches: usize) -> Result<Duration, Failure> {
     let log = topic(&store);
     let record = Bytes::from(vec![b'd'; SIZE]);
     let (tx, rx) = mpsc::sync_channel(IN_FLIGHT);
-    let begun = Instant::now();
+    let started = Instant::now();
     for at in 0..batches + IN_FLIGHT {
         if at >= IN_FLIGHT.min(batches) && at - IN_FLIGHT.min(batches) < batches {
-            let answer: Result<(), String> =
-                rx.recv().map_err(|_| Failure::refused("an append was never answered"))?;
-            answer.map_err(Failure::refused)?;
+            let result: Result<(), String> =
+                rx.recv().map_err(|_| Failure::refused("an append never completed"))?;
+            result.map_err(Failure::refused)?;
         }
         if at < batches {
             let tx = tx.clone();
@@ -94,7 +94,7 @@ fn write(dir: &Path, batches: usize) -> Result<Duration, Failure> {
             });
         }
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     close(&store)?;
     Ok(took)
 }
@@ -105,7 +105,7 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
     // Recovery has loaded the files into the page cache again.
     baseline::evict_from_page_cache(dir)?;
     let (mut next, mut seen) = (Offset(0), 0);
-    let begun = Instant::now();
+    let started = Instant::now();
     while seen < messages {
         let batch = read(&log, next)?;
         if batch.records.is_empty() {
@@ -114,17 +114,17 @@ fn read_cold(dir: &Path, start: u32, messages: usize) -> Result<Duration, Failur
         seen += batch.records.len();
         next = batch.next;
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     close(&store)?;
     Ok(took)
 }
 
 fn read(log: &TopicLog, from: Offset) -> Result<ReadBatch, Failure> {
-    let (tx, answer) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     log.read(from, READ, move |outcome| {
         // The receiver is dropped only after the run has failed.
         let _ = tx.send(outcome);
     });
-    let outcome = answer.recv().map_err(|_| Failure::refused("a read was never answered"))?;
+    let outcome = rx.recv().map_err(|_| Failure::refused("a read never completed"))?;
     outcome.map_err(|error| Failure::refused(error.to_string()))
 }

@@ -28,28 +28,29 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
     let log = store.topic(TopicId(1), Epoch(1));
 
     announce("fsync_batch, one append in flight");
-    let (mut bare, mut one, mut rounds) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut bare, mut sequential, mut rounds) = (Vec::new(), Vec::new(), Vec::new());
     append(&log)?;
     for _ in 0..TURNS {
         for _ in 0..scale.syncs / TURNS {
-            bare.push(bare_file.one()?);
+            bare.push(bare_file.time_append()?);
         }
         for _ in 0..scale.syncs / TURNS {
-            one.push(append(&log)?);
+            sequential.push(append(&log)?);
         }
     }
-    let alone = f64::from(scale.syncs) / one.iter().sum::<Duration>().as_secs_f64();
+    let sequential_rate =
+        f64::from(scale.syncs) / sequential.iter().sum::<Duration>().as_secs_f64();
 
     announce("fsync_batch, 256 appends in flight");
-    let many = throughput(&log, scale.syncs as usize * 50)?;
+    let pipelined_rate = throughput(&log, scale.syncs as usize * 50)?;
 
     announce("fsync_batch, a message to each of 1,000 topics per round");
     let topics: Vec<TopicLog> =
         (2..2 + TOPICS).map(|id| store.topic(TopicId(id), Epoch(1))).collect();
     round(&topics)?;
-    let mut bare_beside = Vec::new();
+    let mut round_baseline = Vec::new();
     for _ in 0..scale.rounds {
-        bare_beside.push(bare_file.one()?);
+        round_baseline.push(bare_file.time_append()?);
         rounds.push(round(&topics)?);
     }
     finish(store)?;
@@ -60,7 +61,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "fsync_batch, one in flight, median",
             limit_name: "4 KiB append + fdatasync",
             unit: "us",
-            engine: us(&mut one),
+            engine: us(&mut sequential),
             limit: us(&mut bare),
             target: Target::AtMost(1.5),
         },
@@ -68,8 +69,8 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             name: "fsync_batch, 256 in flight",
             limit_name: "one in flight",
             unit: "append/s",
-            engine: many,
-            limit: alone,
+            engine: pipelined_rate,
+            limit: sequential_rate,
             target: Target::AtLeast(20.0),
         },
         Row {
@@ -77,7 +78,7 @@ pub fn measure(scratch: &Scratch, scale: Scale) -> Result<Vec<Row>, Failure> {
             limit_name: "4 KiB append + fdatasync",
             unit: "us",
             engine: us(&mut rounds),
-            limit: us(&mut bare_beside),
+            limit: us(&mut round_baseline),
             target: Target::AtMost(10.0),
         },
     ])
@@ -97,24 +98,22 @@ fn send(log: &TopicLog, record: Bytes, tx: SyncSender<AppendResult>) {
 }
 
 fn wait(rx: &Receiver<AppendResult>) -> Result<(), Failure> {
-    rx.recv()
-        .map_err(|_| Failure::refused("an append was never answered"))?
-        .map_err(Failure::refused)
+    rx.recv().map_err(|_| Failure::refused("an append never completed"))?.map_err(Failure::refused)
 }
 
 fn append(log: &TopicLog) -> Result<Duration, Failure> {
     let (tx, rx) = mpsc::sync_channel(1);
-    let begun = Instant::now();
+    let started = Instant::now();
     send(log, Bytes::from(vec![b'd'; SIZE]), tx);
     wait(&rx)?;
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
 /// Returns the appends per second achieved with [`IN_FLIGHT`] appends in flight.
 fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
     let (tx, rx) = mpsc::sync_channel(IN_FLIGHT);
     let record = Bytes::from(vec![b'd'; SIZE]);
-    let begun = Instant::now();
+    let started = Instant::now();
     for at in 0..count + IN_FLIGHT {
         if at >= IN_FLIGHT {
             wait(&rx)?;
@@ -123,7 +122,7 @@ fn throughput(log: &TopicLog, count: usize) -> Result<f64, Failure> {
             send(log, record.clone(), tx.clone());
         }
     }
-    Ok(count as f64 / begun.elapsed().as_secs_f64())
+    Ok(count as f64 / started.elapsed().as_secs_f64())
 }
 
 /// Times one append to each of `topics`. The caller wakes only once, after the last completes, so
@@ -132,7 +131,7 @@ fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
     let (tx, failures) = mpsc::sync_channel::<String>(topics.len());
     let stored = Arc::new(AtomicUsize::new(0));
     let record = Bytes::from(vec![b'd'; SIZE]);
-    let begun = Instant::now();
+    let started = Instant::now();
     for log in topics {
         let (tx, stored) = (tx.clone(), Arc::clone(&stored));
         log.append(vec![record.clone()], WalSyncMode::FsyncBatch, move |outcome| match outcome {
@@ -145,10 +144,10 @@ fn round(topics: &[TopicLog]) -> Result<Duration, Failure> {
     if let Ok(failure) = failures.recv() {
         return Err(Failure::refused(failure));
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     if stored.load(Relaxed) == topics.len() {
         Ok(took)
     } else {
-        Err(Failure::refused("an append was never answered"))
+        Err(Failure::refused("an append never completed"))
     }
 }

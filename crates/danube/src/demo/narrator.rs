@@ -28,7 +28,7 @@ pub enum EventOutcome {
 
 /// Prints the demo and runs its `ctl` commands against the broker.
 pub struct Narrator {
-    is_watched: bool,
+    has_pauses: bool,
     has_colours: bool,
     session: Session,
 }
@@ -40,7 +40,7 @@ impl Narrator {
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let admin = broker.addresses().admin;
         Narrator {
-            is_watched: is_terminal && !fast,
+            has_pauses: is_terminal && !fast,
             has_colours: is_terminal && !no_colour,
             session: Session::new(format!("http://{admin}"), Credentials::default()),
         }
@@ -64,21 +64,21 @@ impl Narrator {
     /// Prints one event line: the actor, the job and the coloured outcome.
     pub async fn event(
         &self,
-        who: &str,
-        what: &str,
-        turn: EventOutcome,
-        how: &str,
+        actor: &str,
+        job: &str,
+        outcome: EventOutcome,
+        detail: &str,
     ) -> Result<(), Failure> {
-        let colour = if turn == EventOutcome::Good { GREEN } else { RED };
-        output::styled_line(format!("    {who:<10}{what:<18}{}", self.coloured(colour, how)))?;
+        let colour = if outcome == EventOutcome::Good { GREEN } else { RED };
+        output::styled_line(format!("    {actor:<10}{job:<18}{}", self.coloured(colour, detail)))?;
         self.pause(EVENT_PAUSE).await;
         Ok(())
     }
 
     /// Prints a `danube ctl` command, runs it and prints its output.
     pub async fn ctl(&self, words: &str) -> Result<Reply, Failure> {
-        let typed = format!("$ danube ctl {words}");
-        output::styled_line(format!("  {}", self.coloured(BOLD, &typed)))?;
+        let command_line = format!("$ danube ctl {words}");
+        output::styled_line(format!("  {}", self.coloured(BOLD, &command_line)))?;
         self.pause(READING_PAUSE).await;
         let (words, as_json) = match words.strip_suffix(" --output json") {
             Some(words) => (words, true),
@@ -107,7 +107,7 @@ impl Narrator {
     }
 
     async fn pause(&self, pause: Duration) {
-        if self.is_watched {
+        if self.has_pauses {
             tokio::time::sleep(pause).await;
         }
     }
