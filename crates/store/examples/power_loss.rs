@@ -1,33 +1,33 @@
-//! Many histories of the power-loss model, on all cores, with a report.
+//! Runs many histories of the power-loss simulation on all cores and prints a report.
 //!
 //! `cargo run --release -p danube-store --example power_loss -- --histories 100000 --seed 1`
-//! runs them and prints the seeds that are wrong; `--story SEED` tells one of them, and `--lie N`
-//! plants bug number N of the harness's own first.
+//! prints the failing seeds. `--story SEED` prints the event log of one history, and `--lie N`
+//! plants bug number N of `PlantedBug::ALL`.
 //!
-//! Law: what it prints is enough to see the same again on any machine.
+//! A printed seed reproduces its history on any machine, unless it uses background threads.
 
 #[path = "../tests/it/sim/mod.rs"]
 mod sim;
 
 use sim::history::{self, Counts};
-use sim::lies::Lie;
+use sim::planted_bugs::PlantedBug;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Wrong seeds that are told; a broken engine has more than anybody reads.
-const TOLD_MAX: usize = 20;
+/// Maximum number of failing seeds to print.
+const PRINTED_FAILURES_MAX: usize = 20;
 
 fn main() -> ExitCode {
-    let (mut histories, mut first, mut story, mut lie) = (10_000, 1, None, None);
+    let (mut histories, mut first, mut trace_seed, mut bug) = (10_000, 1, None, None);
     let mut arguments = std::env::args().skip(1);
     while let Some(flag) = arguments.next() {
         let value = arguments.next().and_then(|text| text.parse::<u64>().ok());
         match (flag.as_str(), value) {
             ("--histories", Some(value)) => histories = value,
             ("--seed", Some(value)) => first = value,
-            ("--story", Some(value)) => story = Some(value),
-            ("--lie", Some(value)) => lie = Lie::ALL.get(value as usize).copied(),
+            ("--story", Some(value)) => trace_seed = Some(value),
+            ("--lie", Some(value)) => bug = PlantedBug::ALL.get(value as usize).copied(),
             _ => {
                 eprintln!(
                     "usage: power_loss [--histories COUNT] [--seed FIRST] [--story SEED] [--lie N]"
@@ -36,25 +36,25 @@ fn main() -> ExitCode {
             }
         }
     }
-    match story {
-        Some(seed) => tell(seed, lie),
-        None => run(first, histories, lie),
+    match trace_seed {
+        Some(seed) => print_history(seed, bug),
+        None => run(first, histories, bug),
     }
 }
 
-fn tell(seed: u64, lie: Option<Lie>) -> ExitCode {
-    let outcome = history::run(seed, lie, true);
-    outcome.story.iter().for_each(|line| println!("{line}"));
+fn print_history(seed: u64, bug: Option<PlantedBug>) -> ExitCode {
+    let outcome = history::run(seed, bug, true);
+    outcome.event_log.iter().for_each(|line| println!("{line}"));
     match outcome.violation {
         Some(violation) => {
-            println!("seed {seed} is wrong: {violation}");
+            println!("seed {seed} failed: {violation}");
             ExitCode::from(1)
         }
         None => ExitCode::SUCCESS,
     }
 }
 
-fn run(first: u64, histories: u64, lie: Option<Lie>) -> ExitCode {
+fn run(first: u64, histories: u64, bug: Option<PlantedBug>) -> ExitCode {
     let next = AtomicU64::new(first);
     let total = Mutex::new((Counts::default(), 0_u64, Vec::new()));
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
@@ -66,8 +66,8 @@ fn run(first: u64, histories: u64, lie: Option<Lie>) -> ExitCode {
                     if seed >= first + histories {
                         return;
                     }
-                    let outcome = history::run(seed, lie, false);
-                    let mut total = total.lock().unwrap_or_else(|broken| broken.into_inner());
+                    let outcome = history::run(seed, bug, false);
+                    let mut total = total.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
                     total.0.add(&outcome.counts);
                     total.1 += outcome.trace.operations;
                     if let Some(violation) = outcome.violation {
@@ -75,19 +75,20 @@ fn run(first: u64, histories: u64, lie: Option<Lie>) -> ExitCode {
                     }
                     let done = seed + 1 - first;
                     if done.is_multiple_of(5000) {
-                        eprintln!("{done} histories, {} wrong", total.2.len());
+                        eprintln!("{done} histories, {} failed", total.2.len());
                     }
                 }
             });
         }
     });
-    let (counts, operations, mut wrong) =
-        total.into_inner().unwrap_or_else(|broken| broken.into_inner());
+    let (counts, operations, mut failures) =
+        total.into_inner().unwrap_or_else(|poisoned| poisoned.into_inner());
     println!(
-        "{histories} histories from seed {first}: {} lives, {} kills, {} power losses, {} crashes \
-         during recovery, {} bits flipped, {} groups past the cache, {} files ready early, {} acknowledged, {} refused, {operations} operations; \
-         {} histories are wrong",
-        counts.lives,
+        "{histories} histories from seed {first}: {} processes, {} kills, {} power losses, {} crashes \
+         during recovery, {} bits flipped, {} direct writes, {} spare files, {} acknowledged, \
+         {} rejected, {operations} operations; \
+         {} histories failed",
+        counts.processes,
         counts.kills,
         counts.power_losses,
         counts.during_recovery,
@@ -96,16 +97,16 @@ fn run(first: u64, histories: u64, lie: Option<Lie>) -> ExitCode {
         counts.prepared,
         counts.acknowledged,
         counts.refused,
-        wrong.len(),
+        failures.len(),
     );
     println!(
-        "{} histories had background work on threads of its own; {} files were sealed, {} compacted, {} \
-         gone, {} passes saw files that were compacted twice",
+        "{} histories used background threads; {} files were sealed, {} compacted, {} \
+         deleted, {} passes saw files that were compacted twice",
         counts.background, counts.sealed, counts.compacted, counts.released, counts.merged,
     );
-    wrong.sort();
-    for (seed, violation) in wrong.iter().take(TOLD_MAX) {
+    failures.sort();
+    for (seed, violation) in failures.iter().take(PRINTED_FAILURES_MAX) {
         println!("seed {seed}: {violation}");
     }
-    ExitCode::from(u8::from(!wrong.is_empty()))
+    ExitCode::from(u8::from(!failures.is_empty()))
 }

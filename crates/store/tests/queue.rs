@@ -1,14 +1,13 @@
-//! The queue between threads under one order of events after the other.
+//! Tests the work queue under many thread interleavings, with the shuttle scheduler.
 //!
-//! The queue's own source runs here with locks and threads that a scheduler switches between, at
-//! random and where it hurts. Law: what was taken is worked off once, each caller's in its order; what was
-//! not taken comes back; and nobody waits for ever (a scheduler that finds all threads waiting
-//! fails the test).
+//! The queue's source is compiled here against shuttle's locks. Accepted items must be consumed
+//! exactly once and in each caller's order, rejected items must be returned, and no thread may
+//! block forever (shuttle fails the test on a deadlock).
 
 #[path = "../src/shared/queue.rs"]
 mod queue;
 
-/// What the queue takes for `crate::sync` here.
+/// Replaces the store's `crate::sync` with shuttle's primitives.
 mod sync {
     use std::ops::{Deref, DerefMut};
     use std::time::Duration;
@@ -16,13 +15,13 @@ mod sync {
     #[derive(Debug)]
     pub(crate) struct Mutex<T>(shuttle::sync::Mutex<T>);
 
-    /// Empty only while its owner waits.
+    /// A lock guard. It is `None` only during a wait on a condition variable.
     pub(crate) struct Guard<'a, T>(Option<shuttle::sync::MutexGuard<'a, T>>);
 
     #[derive(Debug)]
     pub(crate) struct Condvar(shuttle::sync::Condvar);
 
-    pub(crate) struct Waited;
+    pub(crate) struct WaitResult;
 
     impl<T> Mutex<T> {
         pub(crate) fn new(value: T) -> Mutex<T> {
@@ -30,7 +29,7 @@ mod sync {
         }
 
         pub(crate) fn lock(&self) -> Guard<'_, T> {
-            Guard(Some(self.0.lock().expect("nobody panics with it")))
+            Guard(Some(self.0.lock().expect("the lock is not poisoned")))
         }
     }
 
@@ -63,16 +62,16 @@ mod sync {
 
         pub(crate) fn wait<T>(&self, guard: &mut Guard<'_, T>) {
             let locked = guard.0.take().expect("locked");
-            guard.0 = Some(self.0.wait(locked).expect("nobody panics with it"));
+            guard.0 = Some(self.0.wait(locked).expect("the lock is not poisoned"));
         }
 
-        /// There is no time here: whoever waits for a while has waited.
-        pub(crate) fn wait_for<T>(&self, _: &mut Guard<'_, T>, _: Duration) -> Waited {
-            Waited
+        /// Times out immediately, because shuttle does not model time.
+        pub(crate) fn wait_for<T>(&self, _: &mut Guard<'_, T>, _: Duration) -> WaitResult {
+            WaitResult
         }
     }
 
-    impl Waited {
+    impl WaitResult {
         pub(crate) fn timed_out(&self) -> bool {
             true
         }
@@ -84,47 +83,47 @@ use shuttle::thread;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Orders of events that are tried, each way.
-const ORDERS: usize = 5_000;
+/// Number of interleavings to try with each scheduler.
+const INTERLEAVINGS: usize = 5_000;
 const CALLERS: usize = 3;
 const ITEMS_EACH: usize = 4;
-/// Longer than a test; nobody waits for it.
-const PATIENCE: Duration = Duration::from_secs(1_000_000);
+/// A linger time that never elapses in real time.
+const LINGER: Duration = Duration::from_secs(1_000_000);
 
-fn try_orders(story: fn()) {
-    shuttle::check_random(story, ORDERS);
-    shuttle::check_pct(story, ORDERS, 3);
+fn check_interleavings(scenario: fn()) {
+    shuttle::check_random(scenario, INTERLEAVINGS);
+    shuttle::check_pct(scenario, INTERLEAVINGS, 3);
 }
 
-/// Pushes a caller's items, the first two together and every third past the bounds, and returns those that
-/// were taken.
+/// Pushes one caller's items and returns the accepted ones. The first two are pushed as a batch,
+/// and every third item bypasses the limits.
 fn push_items(queue: &Queue<(usize, usize)>, caller: usize) -> Vec<usize> {
     let together = queue.push_all((0..2).map(|at| ((caller, at), 1)));
     let check = |why: Refused| {
-        assert!(why == Refused::Full || queue.is_closed(), "only a closed queue says so");
+        assert!(why == Refused::Full || queue.is_closed(), "an open queue was reported as closed");
     };
     together.iter().for_each(|(why, _)| check(*why));
-    let is_taken = |&at: &usize| {
+    let is_accepted = |&at: &usize| {
         if at < 2 {
-            return !together.iter().any(|(_, back)| *back == (caller, at));
+            return !together.iter().any(|(_, returned)| *returned == (caller, at));
         }
         if at % 3 == 2 {
             return queue
                 .push_always((caller, at))
-                .map_err(|back| assert_eq!(back, (caller, at)))
+                .map_err(|returned| assert_eq!(returned, (caller, at)))
                 .is_ok();
         }
-        let Err((why, back)) = queue.push((caller, at), 1) else { return true };
-        assert_eq!(back, (caller, at), "it comes back");
+        let Err((why, returned)) = queue.push((caller, at), 1) else { return true };
+        assert_eq!(returned, (caller, at), "the rejected item is returned");
         check(why);
         false
     };
-    (0..ITEMS_EACH).filter(is_taken).collect()
+    (0..ITEMS_EACH).filter(is_accepted).collect()
 }
 
 #[test]
-fn what_was_taken_is_worked_off_once_and_in_order() {
-    try_orders(|| {
+fn accepted_items_are_consumed_once_and_in_order() {
+    check_interleavings(|| {
         let queue = Arc::new(Queue::new(4, 3));
         let callers: Vec<_> = (0..CALLERS)
             .map(|caller| {
@@ -137,23 +136,23 @@ fn what_was_taken_is_worked_off_once_and_in_order() {
             thread::spawn(move || queue.close())
         };
         let mut done = vec![Vec::new(); CALLERS];
-        while let Some(items) = queue.drain_with(2, PATIENCE) {
+        while let Some(items) = queue.drain_with(2, LINGER) {
             assert!(!items.is_empty());
             for (caller, at) in items {
                 done[caller].push(at);
             }
         }
-        closer.join().expect("ends");
+        closer.join().expect("joins");
         for (caller, done) in callers.into_iter().zip(done) {
-            assert_eq!(caller.join().expect("ends"), done);
+            assert_eq!(caller.join().expect("joins"), done);
         }
         assert_eq!(queue.load(), (0, 0));
     });
 }
 
 #[test]
-fn whoever_waits_until_all_is_done_finds_it_done() {
-    try_orders(|| {
+fn wait_idle_returns_only_when_the_queue_is_drained() {
+    check_interleavings(|| {
         let queue = Arc::new(Queue::new(9, 9));
         let writer = {
             let queue = queue.clone();
@@ -172,19 +171,19 @@ fn whoever_waits_until_all_is_done_finds_it_done() {
         assert_eq!(queue.load(), (0, 0));
         queue.close();
         queue.wait_idle();
-        assert_eq!(writer.join().expect("ends"), 3);
+        assert_eq!(writer.join().expect("joins"), 3);
     });
 }
 
 #[test]
-fn what_is_pushed_quietly_is_worked_off_once_those_wake_who_were_told_to() {
-    try_orders(|| {
+fn quietly_pushed_items_are_consumed_after_the_requested_wake() {
+    check_interleavings(|| {
         let queue = Arc::new(Queue::new(9, 9));
         let callers: Vec<_> = (0..CALLERS)
             .map(|caller| {
                 let queue = queue.clone();
                 thread::spawn(move || {
-                    if queue.push_quietly(caller, 1).expect("there is room") {
+                    if queue.push_quietly(caller, 1).expect("the queue has capacity") {
                         queue.wake();
                     }
                 })
@@ -192,8 +191,8 @@ fn what_is_pushed_quietly_is_worked_off_once_those_wake_who_were_told_to() {
             .collect();
         let mut done = 0;
         while done < CALLERS {
-            done += queue.drain(1).expect("nobody closes it").len();
+            done += queue.drain(1).expect("the queue is open").len();
         }
-        callers.into_iter().for_each(|caller| caller.join().expect("ends"));
+        callers.into_iter().for_each(|caller| caller.join().expect("joins"));
     });
 }

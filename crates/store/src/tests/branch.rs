@@ -1,4 +1,4 @@
-//! Branches: what they share with the topic that they are made of, whatever becomes of either.
+//! Tests that a branch shares its source topic's messages, whatever later happens to either topic.
 
 use super::{files, open, options, put, read, record, start_append, texts, topic, wait};
 use crate::disk::OsDisk;
@@ -15,16 +15,16 @@ use std::sync::{Arc, mpsc};
 
 /// Makes topic `id` a branch of `source` that ends at `end`.
 fn branch(store: &Store, source: u32, id: u32, end: u64) -> TopicLog {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let branch = topic(store, id);
     store.branch(&topic(store, source), &branch, Offset(end), move |outcome| {
-        tell.send(outcome).expect("somebody waits");
+        tx.send(outcome).expect("the receiver is alive");
     });
-    wait(&answers).expect("it is branched");
+    wait(&rx).expect("the branch is created");
     branch
 }
 
-/// Removes what the topic has below `to`, as far as files allow.
+/// Purges the messages below offset `to`, and lets retention delete their files.
 fn purge(log: &TopicLog, to: u64) {
     record(log, SubscriptionId::PURGED.0, ProgressStep::Moved { cursor: Offset(to) })
         .expect("records");
@@ -37,8 +37,8 @@ enum Op {
     Append { topic: usize, sizes: Vec<usize> },
     Branch { topic: usize, part: u64 },
     Purge { topic: usize, part: u64 },
-    Forget { topic: usize },
-    Tend,
+    Delete { topic: usize },
+    Maintain,
     Reopen,
     Crash,
 }
@@ -50,14 +50,14 @@ fn op() -> impl Strategy<Value = Op> {
         9 => (topic(), sizes).prop_map(|(topic, sizes)| Op::Append { topic, sizes }),
         4 => (topic(), 0_u64..9).prop_map(|(topic, part)| Op::Branch { topic, part }),
         1 => (topic(), 0_u64..9).prop_map(|(topic, part)| Op::Purge { topic, part }),
-        1 => topic().prop_map(|topic| Op::Forget { topic }),
-        3 => Just(Op::Tend),
+        1 => topic().prop_map(|topic| Op::Delete { topic }),
+        3 => Just(Op::Maintain),
         1 => Just(Op::Reopen),
         1 => Just(Op::Crash),
     ]
 }
 
-/// Messages of a topic, and how many of the first were purged.
+/// For each topic id, its messages and the number of leading messages that were purged.
 type Model = BTreeMap<u32, (Vec<Bytes>, u64)>;
 
 fn check(store: &Store, model: &Model) {
@@ -93,7 +93,8 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
     let mut store = open(dir.path());
     let (mut model, mut next, mut fill) = (Model::from([(1, (Vec::new(), 0))]), 2, 0_u8);
     for op in ops {
-        let pick = |topic: usize| *model.keys().nth(topic % model.len()).expect("there is one");
+        let pick =
+            |topic: usize| *model.keys().nth(topic % model.len()).expect("the model has a topic");
         match op {
             Op::Append { topic: at, sizes } => {
                 let id = pick(at);
@@ -104,9 +105,9 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
                 let records: Vec<Bytes> = sizes.into_iter().map(record).collect();
                 let sync = WalSyncMode::OsCacheFlush;
                 let appended = start_append(&topic(&store, id), records.clone(), sync);
-                let (known, _) = model.get_mut(&id).expect("it is there");
-                assert_eq!(wait(&appended).expect("appends").first.0, known.len() as u64);
-                known.extend(records);
+                let (stored, _) = model.get_mut(&id).expect("the topic is in the model");
+                assert_eq!(wait(&appended).expect("appends").first.0, stored.len() as u64);
+                stored.extend(records);
             }
             Op::Branch { topic, part } => {
                 let source = pick(topic);
@@ -118,17 +119,17 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
             }
             Op::Purge { topic: at, part } => {
                 let id = pick(at);
-                let (messages, purged) = model.get_mut(&id).expect("it is there");
+                let (messages, purged) = model.get_mut(&id).expect("the topic is in the model");
                 *purged += (messages.len() as u64 - *purged) * part / 8;
                 purge(&topic(&store, id), *purged);
             }
-            Op::Forget { topic } if model.len() > 1 => {
+            Op::Delete { topic } if model.len() > 1 => {
                 let id = pick(topic);
                 store.delete_topic(danube_core::TopicId(id));
                 model.remove(&id);
             }
-            Op::Forget { .. } => {}
-            Op::Tend => store.run_maintenance().expect("tends"),
+            Op::Delete { .. } => {}
+            Op::Maintain => store.run_maintenance().expect("runs maintenance"),
             Op::Reopen => {
                 drop(store);
                 store = open(dir.path());
@@ -148,10 +149,10 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
         check(&store, &model);
     }
     drop(store);
-    let report = doctor::examine(&(Arc::new(OsDisk) as _), dir.path()).expect("looks");
-    let known = |id: u32| model.contains_key(&id);
-    let hit = report.problems.iter().flat_map(|problem| &problem.lost);
-    assert_eq!(hit.filter(|lost| known(lost.topic.0)).count(), 0, "{:?}", report.problems);
+    let report = doctor::examine(&(Arc::new(OsDisk) as _), dir.path()).expect("examines");
+    let is_live = |id: u32| model.contains_key(&id);
+    let losses = report.problems.iter().flat_map(|problem| &problem.lost);
+    assert_eq!(losses.filter(|lost| is_live(lost.topic.0)).count(), 0, "{:?}", report.problems);
     check(&open(dir.path()), &model);
 }
 
@@ -159,7 +160,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_branch_has_what_its_source_had_and_both_go_on_alone(
+    fn a_branch_starts_with_the_source_messages_and_then_diverges(
         ops in prop::collection::vec(op(), 1..40),
         cache in prop_oneof![Just(0), Just(1_usize << 24)],
     ) {
@@ -179,36 +180,36 @@ fn a_branch_copies_no_message_and_outlives_its_source() {
     let store = open(dir.path());
     let source = topic(&store, 1);
     fill(&source, 0..200);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let bytes = |store: &Store| store.stats().bytes;
     let before = bytes(&store);
     let log = branch(&store, 1, 2, 150);
-    assert!(bytes(&store) - before < 200, "one frame says all of it");
+    assert!(bytes(&store) - before < 200, "branching writes a single small frame");
     assert!(texts(&log) == texts(&source)[..150]);
-    assert_eq!(branch(&store, 1, 2, 7).bounds().next.0, 150, "it is one already");
+    assert_eq!(branch(&store, 1, 2, 7).bounds().next.0, 150, "branching again has no effect");
     put(&log, "its own");
     purge(&source, 200);
     store.delete_topic(source.id());
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     drop(store);
     let store = open(dir.path());
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let texts = texts(&topic(&store, 2));
     assert_eq!((texts.len(), &*texts[150]), (151, "its own"));
     store.delete_topic(log.id());
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     drop(store);
     let store = open(dir.path());
-    store.run_maintenance().expect("tends");
-    assert_eq!(store.stats().segments, 0, "nobody has the files any more");
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(store.stats().segments, 0, "no topic references the segments");
 }
 
 #[test]
-fn a_branch_of_what_is_lost_has_what_is_left() {
+fn a_branch_past_the_end_of_its_source_ends_where_the_source_does() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     fill(&topic(&store, 1), 0..9);
-    // Topic 3 has nothing, and of topic 1 a machine took the end along.
+    // Topic 3 is empty and topic 1 is too short, as after a failover that lost recent writes.
     let ends = [(branch(&store, 1, 2, 20), 9), (branch(&store, 3, 4, 20), 0)];
     for (log, end) in &ends {
         assert!(log.is_recorded());
@@ -224,38 +225,43 @@ fn a_branch_of_what_is_lost_has_what_is_left() {
 }
 
 #[test]
-fn a_branch_is_there_where_both_checkpoints_are_lost_and_where_its_machine_is() {
-    let (home, away) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("two"));
-    let store = open(home.path());
+fn a_branch_survives_a_rebuild_from_uploads_and_the_loss_of_both_checkpoints() {
+    let (source_dir, target_dir) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let store = open(source_dir.path());
     fill(&topic(&store, 1), 0..100);
-    store.run_maintenance().expect("tends");
-    let (base, mut cutter) =
-        (store.snapshotter().take().expect("there is a base"), store.wal_reader());
+    store.run_maintenance().expect("runs maintenance");
+    let (snapshot, mut reader) =
+        (store.snapshotter().take().expect("takes a snapshot"), store.wal_reader());
     branch(&store, 1, 2, 90);
     fill(&topic(&store, 2), 90..200);
-    let mut new = LogRebuilder::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
-    for file in &base.files {
-        fs::copy(&file.path, new.path(file.number)).expect("copies");
+    let mut rebuilder = LogRebuilder::begin(target_dir.path(), &snapshot.checkpoint)
+        .expect("the checkpoint is valid");
+    for file in &snapshot.files {
+        fs::copy(&file.path, rebuilder.path(file.number)).expect("copies");
     }
-    while let Some(WalChunk { bytes, end, .. }) = cutter.next_chunk(0, 7, usize::MAX).expect("cuts")
+    while let Some(WalChunk { bytes, end, .. }) =
+        reader.next_chunk(0, 7, usize::MAX).expect("reads a chunk")
     {
-        new.append_chunk(&bytes).expect("it follows");
-        cutter.mark_uploaded(end);
+        rebuilder.append_chunk(&bytes).expect("the chunk is contiguous");
+        reader.mark_uploaded(end);
     }
-    new.finish().expect("it is written");
+    rebuilder.finish().expect("finishes");
     let expected = texts(&topic(&store, 2));
     assert_eq!(expected.len(), 200);
-    assert!(texts(&topic(&open(away.path()), 2)) == expected);
+    assert!(texts(&topic(&open(target_dir.path()), 2)) == expected);
 
-    drop(cutter);
-    store.run_maintenance().expect("tends");
-    assert!(files(home.path(), "compacted-").len() + files(home.path(), "journal-").len() > 1);
+    drop(reader);
+    store.run_maintenance().expect("runs maintenance");
+    assert!(
+        files(source_dir.path(), "compacted-").len() + files(source_dir.path(), "journal-").len()
+            > 1
+    );
     drop(store);
     for copy in ["checkpoint.1", "checkpoint.2"] {
-        fs::write(home.path().join(copy), "damaged").expect("writes");
+        fs::write(source_dir.path().join(copy), "damaged").expect("writes");
     }
-    let repaired = doctor::repair(&(Arc::new(OsDisk) as _), home.path()).expect("repairs");
+    let repaired = doctor::repair(&(Arc::new(OsDisk) as _), source_dir.path()).expect("repairs");
     assert!(repaired.after.is_healthy(), "{:?}", repaired.after.problems);
-    assert!(texts(&topic(&open(home.path()), 2)) == expected, "{:?}", repaired.done);
+    assert!(texts(&topic(&open(source_dir.path()), 2)) == expected, "{:?}", repaired.done);
 }

@@ -1,4 +1,4 @@
-//! Topics that go from one log to another.
+//! Tests moving a topic between logs, by exporting and importing frames or by adopting segments.
 
 use super::format::hex;
 use super::{ALL, append, open_producer, options, put, read, record, texts, topic, wait};
@@ -11,46 +11,51 @@ use expect_test::expect_file;
 use std::path::Path;
 use std::sync::mpsc;
 
-/// A store whose files are sealed as soon as they are full.
+/// Opens a store that seals journal files as soon as they are full.
 fn open(dir: &Path) -> Store {
     let options = StoreOptions { journal_files_keep: 0, ..options(dir) };
     Store::open(options, &mut |_| {}).expect("opens")
 }
 
 fn copy(log: &TopicLog, from: Offset, bytes_max: usize) -> ExportedFrames {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     log.export_messages(from, bytes_max, move |outcome| {
-        tell.send(outcome).expect("somebody waits")
+        tx.send(outcome).expect("the receiver is alive")
     });
-    wait(&answers).expect("copies")
+    wait(&rx).expect("copies")
 }
 
-/// Has `to` take all of `from`, some bytes at a time.
-pub(super) fn take_all(from: &TopicLog, to: &TopicLog, bytes_max: usize) {
+/// Imports all messages and the state of `from` into `to`, in chunks of about `bytes_max`.
+pub(super) fn import_all(from: &TopicLog, to: &TopicLog, bytes_max: usize) {
     let mut next = from.bounds().start.max(to.bounds().next);
     while next < from.bounds().next {
         let copied = copy(from, next, bytes_max);
-        assert!(copied.next > next, "it goes on");
-        to.import_frames(&copied.frames.into()).expect("takes");
+        assert!(copied.next > next, "the export advances");
+        to.import_frames(&copied.frames.into()).expect("imports");
         next = copied.next;
     }
-    to.import_frames(&from.export_state().into()).expect("takes");
+    to.import_frames(&from.export_state().into()).expect("imports");
 }
 
-/// Appends a message that `producer` numbers; the offset that it has.
+/// Appends one message with a producer sequence number and returns its offset.
 fn put_numbered(log: &TopicLog, producer: ProducerId, epoch: u32, sequence: u64) -> Offset {
     let origin = BatchOrigin { producer, epoch, after: sequence - 1, first_sequence: sequence };
     let mut builder = crate::RecordBatchBuilder::with_origin(origin, 1, 8);
     builder.push(|out| out.put_slice(format!("numbered {sequence}").as_bytes()));
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let batch = builder.build().expect("has a record");
-    let told = move |outcome| tell.send(outcome).expect("somebody waits");
-    log.append_batch(batch, WalSyncMode::FsyncBatch, &mut crate::PendingAppends::default(), told);
-    wait(&answers).expect("appends").first
+    let on_done = move |outcome| tx.send(outcome).expect("the receiver is alive");
+    log.append_batch(
+        batch,
+        WalSyncMode::FsyncBatch,
+        &mut crate::PendingAppends::default(),
+        on_done,
+    );
+    wait(&rx).expect("appends").first
 }
 
 #[test]
-fn a_topic_has_the_same_in_another_log_after_a_restart_too() {
+fn an_imported_topic_matches_its_source_before_and_after_a_restart() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
     let source = open(dirs[0].path());
     let from = topic(&source, 7);
@@ -60,22 +65,22 @@ fn a_topic_has_the_same_in_another_log_after_a_restart_too() {
         put(&from, &format!("message {number} {}", "x".repeat(900)));
         put(&topic(&source, 8), "another's");
     }
-    // Some are in sealed files, and the first are gone.
+    // Let maintenance seal some of the messages and drop the oldest.
     record(&from, worker.0, ProgressStep::Moved { cursor: Offset(120) }).expect("records");
     from.set_retention(Retention { drop_finished: true, ..Retention::FOREVER });
     from.set_subscriptions([(worker, Offset(0))]);
-    source.run_maintenance().expect("tends");
-    assert!(from.bounds().start > Offset(0), "something is gone");
+    source.run_maintenance().expect("runs maintenance");
+    assert!(from.bounds().start > Offset(0), "retention dropped the oldest messages");
     assert_eq!(put_numbered(&from, producer, epoch, 1), Offset(300));
     record(&from, worker.0, ProgressStep::Finished { first: Offset(200), end: Offset(210) })
         .expect("ok");
 
     let target = open(dirs[1].path());
-    // What an earlier try has left.
+    // Simulate leftovers from an earlier import attempt.
     put(&topic(&target, 7), "of another try");
     target.delete_topic(TopicId(7));
     let to = target.topic(TopicId(7), Epoch(2));
-    take_all(&from, &to, 5_000);
+    import_all(&from, &to, 5_000);
 
     let check = |store: &Store| {
         let to = store.topic(TopicId(7), Epoch(2));
@@ -90,14 +95,14 @@ fn a_topic_has_the_same_in_another_log_after_a_restart_too() {
     let target = open(dirs[1].path());
     check(&target);
     let to = target.topic(TopicId(7), Epoch(2));
-    // Sent again, and new.
+    // A retried batch is deduplicated, and the next one is appended.
     assert_eq!(put_numbered(&to, producer, epoch, 1), Offset(300));
     assert_eq!(put_numbered(&to, producer, epoch, 2), Offset(301));
     assert!(append(&topic(&target, 7), "of an old owner", WalSyncMode::FsyncBatch).is_err());
 }
 
 #[test]
-fn a_topic_without_messages_goes_on_above_all_that_it_had() {
+fn an_imported_empty_topic_continues_at_its_next_offset() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
     let (source, target) = (open(dirs[0].path()), open(dirs[1].path()));
     let from = topic(&source, 7);
@@ -105,14 +110,14 @@ fn a_topic_without_messages_goes_on_above_all_that_it_had() {
     record(&from, 1, ProgressStep::Moved { cursor: Offset(1) }).expect("records");
     from.set_retention(Retention { drop_finished: true, ..Retention::FOREVER });
     from.set_subscriptions([(SubscriptionId(1), Offset(0))]);
-    // The file that has it is full by then.
+    // Fill the journal file that holds the message, so that it can be sealed.
     for _ in 0..200 {
         put(&topic(&source, 8), &"x".repeat(1000));
     }
-    source.run_maintenance().expect("tends");
+    source.run_maintenance().expect("runs maintenance");
     assert_eq!(from.bounds().start, Offset(1));
-    take_all(&from, &topic(&target, 7), 1000);
-    target.run_maintenance().expect("tends");
+    import_all(&from, &topic(&target, 7), 1000);
+    target.run_maintenance().expect("runs maintenance");
     drop(target);
     let target = open(dirs[1].path());
     let to = topic(&target, 7);
@@ -122,7 +127,7 @@ fn a_topic_without_messages_goes_on_above_all_that_it_had() {
 }
 
 #[test]
-fn the_bytes_that_go_to_another_log_are_pinned() {
+fn exported_frames_match_the_golden_file() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     let log = topic(&store, 7);
@@ -135,7 +140,7 @@ fn the_bytes_that_go_to_another_log_are_pinned() {
 }
 
 #[test]
-fn what_is_not_whole_or_of_another_topic_is_refused() {
+fn import_rejects_damaged_frames_and_frames_of_another_topic() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     put(&topic(&store, 7), "a message");
@@ -146,26 +151,28 @@ fn what_is_not_whole_or_of_another_topic_is_refused() {
         let mut bad = frames.clone();
         bad[at] ^= 1;
         assert_eq!(other.import_frames(&bad.into()), Err(ImportError::Damaged), "byte {at}");
-        let cut = Bytes::copy_from_slice(&frames[..at]);
-        assert_eq!(other.import_frames(&cut).is_err(), at > 0, "{at} bytes");
+        let truncated = Bytes::copy_from_slice(&frames[..at]);
+        assert_eq!(other.import_frames(&truncated).is_err(), at > 0, "{at} bytes");
     }
     assert_eq!(texts(&other), ["a message"]);
 }
 
-/// Has `heir` go on with topic 7 of `former`, whatever it had of that before.
-fn inherit(former: &Store, heir: &Store) {
-    heir.delete_topic(TopicId(7));
-    let (from, to) = (topic(former, 7), topic(heir, 7));
-    let inherited = heir.adopt_segments(former, &[(from.clone(), to.clone())], |files| {
-        files.iter().try_for_each(|(there, here)| std::fs::copy(&there.path, &here.path).map(drop))
+/// Makes `successor` take over topic 7 from `former`, discarding its own copy of that topic.
+fn take_over(former: &Store, successor: &Store) {
+    successor.delete_topic(TopicId(7));
+    let (from, to) = (topic(former, 7), topic(successor, 7));
+    let adopted = successor.adopt_segments(former, &[(from.clone(), to.clone())], |files| {
+        files
+            .iter()
+            .try_for_each(|(remote, local)| std::fs::copy(&remote.path, &local.path).map(drop))
     });
-    inherited.expect("inherits");
-    assert!(to.count() > from.count() / 2, "most of it is not copied");
-    take_all(&from, &to, 5_000);
+    adopted.expect("adopts");
+    assert!(to.count() > from.count() / 2, "most messages come from adopted segments");
+    import_all(&from, &to, 5_000);
 }
 
 #[test]
-fn inherited_files_outlast_restarts_compactions_an_earlier_stay_and_further_heirs() {
+fn adopted_segments_survive_restarts_compaction_and_repeated_failovers() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
     let open = |at: usize| {
         let options = StoreOptions { journal_files_keep: 2, ..options(dirs[at % 2].path()) };
@@ -177,43 +184,48 @@ fn inherited_files_outlast_restarts_compactions_an_earlier_stay_and_further_heir
             put(&topic(&former, 7), &format!("{turn} {number} {}", "x".repeat(900)));
             put(&topic(&former, 8), &"y".repeat(1_500 * (turn % 2)));
         }
-        former.run_maintenance().expect("tends");
+        former.run_maintenance().expect("runs maintenance");
         let expected = texts(&topic(&former, 7));
-        assert_eq!(topic(&former, 7).bounds().next.0, 300 * turn as u64, "no offset is left out");
-        let mut heir = open(turn);
-        let others = texts(&topic(&heir, 8));
-        // The first try is called off.
-        inherit(&former, &heir);
-        inherit(&former, &heir);
+        assert_eq!(topic(&former, 7).bounds().next.0, 300 * turn as u64, "no offset is skipped");
+        let mut successor = open(turn);
+        let others = texts(&topic(&successor, 8));
+        // Adopt twice, as if the first attempt had been cancelled.
+        take_over(&former, &successor);
+        take_over(&former, &successor);
         for _ in 0..2 {
-            assert!(texts(&topic(&heir, 7)) == expected, "turn {turn}");
-            drop(heir);
+            assert!(texts(&topic(&successor, 7)) == expected, "turn {turn}");
+            drop(successor);
             let disk: std::sync::Arc<dyn crate::disk::Disk> =
                 std::sync::Arc::new(crate::disk::OsDisk);
             let report = crate::doctor::examine(&disk, dirs[turn % 2].path()).expect("examines");
             assert!(report.is_healthy(), "{report:?}");
-            heir = open(turn);
-            assert!(texts(&topic(&heir, 7)) == expected && texts(&topic(&heir, 8)) == others);
-            heir.run_maintenance().expect("tends");
+            successor = open(turn);
+            assert!(
+                texts(&topic(&successor, 7)) == expected && texts(&topic(&successor, 8)) == others
+            );
+            successor.run_maintenance().expect("runs maintenance");
         }
-        former = heir;
+        former = successor;
     }
 }
 
 #[test]
-fn files_that_cannot_be_brought_change_nothing() {
+fn a_failed_segment_transfer_changes_nothing() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().expect("directory"));
-    let [former, heir] = dirs.each_ref().map(|dir| open(dir.path()));
+    let [former, successor] = dirs.each_ref().map(|dir| open(dir.path()));
     for _ in 0..300 {
         put(&topic(&former, 7), &"x".repeat(900));
     }
-    former.run_maintenance().expect("tends");
-    let mut left = None;
-    let refused = heir.adopt_segments(&former, &[(topic(&former, 7), topic(&heir, 7))], |files| {
-        std::fs::write(left.insert(files[0].1.path.clone()), "half")?;
-        Err(std::io::Error::other("the store is away"))
-    });
+    former.run_maintenance().expect("runs maintenance");
+    let mut partial_file = None;
+    let refused =
+        successor.adopt_segments(&former, &[(topic(&former, 7), topic(&successor, 7))], |files| {
+            std::fs::write(partial_file.insert(files[0].1.path.clone()), "half")?;
+            Err(std::io::Error::other("the store is away"))
+        });
     assert!(refused.expect_err("fails").to_string().contains("the store is away"));
-    heir.run_maintenance().expect("tends");
-    assert!(!heir.has_topic(TopicId(7)) && !left.expect("begun").exists());
+    successor.run_maintenance().expect("runs maintenance");
+    assert!(
+        !successor.has_topic(TopicId(7)) && !partial_file.expect("the transfer started").exists()
+    );
 }

@@ -1,4 +1,4 @@
-//! Crashes: the last file as it was at any moment.
+//! Tests crash recovery by truncating the last journal file at many positions.
 
 use super::*;
 
@@ -22,9 +22,9 @@ fn write_last(to: tempfile::TempDir, file: &Path, bytes: &[u8]) -> tempfile::Tem
 }
 
 #[test]
-fn whatever_was_written_before_the_crash_is_there_and_nothing_else() {
+fn recovery_keeps_exactly_the_frames_written_before_the_crash() {
     let dir = tempfile::tempdir().expect("directory");
-    // A first process leaves a whole file behind, so that the last one is not the only one.
+    // Start with a cleanly closed file, so that the truncated file is not the only one.
     let store = open(dir.path());
     put(&topic(&store, 1), "old");
     store.close().expect("closes");
@@ -44,12 +44,12 @@ fn whatever_was_written_before_the_crash_is_there_and_nothing_else() {
                 bytes.resize(len as usize + zeros, 0);
             });
             let store = open(crashed.path());
-            assert_eq!(store.stats().topics_damaged, 0, "cut at {len}");
+            assert_eq!(store.stats().topics_damaged, 0, "truncated at {len}");
             for id in 1..=3 {
                 let log = topic(&store, id);
                 let expected = ends.iter().filter(|(end, of)| *of == id && *end <= len).count();
                 let expected = expected + usize::from(id == 1);
-                assert_eq!(texts(&log).len(), expected, "topic {id}, cut at {len}");
+                assert_eq!(texts(&log).len(), expected, "topic {id}, truncated at {len}");
             }
             let log = topic(&store, 1);
             let before = texts(&log);
@@ -63,7 +63,7 @@ fn whatever_was_written_before_the_crash_is_there_and_nothing_else() {
 }
 
 #[test]
-fn a_cursor_never_sits_ahead_of_what_is_still_to_come() {
+fn new_messages_get_offsets_above_all_acknowledged_ones() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     let finished = ProgressStep::Finished { first: Offset(0), end: Offset(40) };
@@ -83,15 +83,15 @@ fn a_crash_loop_does_not_fill_the_disk() {
     for round in 0..12_u64 {
         let store = open(dir.path());
         put(&topic(&store, 1), &round.to_string());
-        store.run_maintenance().expect("works");
-        // What a kill leaves behind is what is there now.
+        store.run_maintenance().expect("runs maintenance");
+        // Simulate a kill by copying the directory while the store is open.
         let killed = tempfile::tempdir().expect("directory");
         for entry in fs::read_dir(dir.path()).expect("lists").map(|entry| entry.expect("reads")) {
             if entry.file_type().expect("has a type").is_file() {
                 fs::copy(entry.path(), killed.path().join(entry.file_name())).expect("copies");
             } else {
                 let to = killed.path().join(entry.file_name());
-                fs::create_dir(&to).expect("makes");
+                fs::create_dir(&to).expect("creates");
                 for file in fs::read_dir(entry.path()).expect("lists") {
                     let file = file.expect("reads");
                     fs::copy(file.path(), to.join(file.file_name())).expect("copies");
@@ -102,7 +102,7 @@ fn a_crash_loop_does_not_fill_the_disk() {
         dir = killed;
     }
     let store = open(dir.path());
-    store.run_maintenance().expect("works");
+    store.run_maintenance().expect("runs maintenance");
     let files = journal_files(dir.path()).len();
     assert!(files <= 4, "{files} journal files are left after 12 kills");
     let rounds: Vec<String> = (0..12).map(|round| round.to_string()).collect();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Everything large goes past the cache, from the first on.
+/// Returns options under which every large batch uses direct I/O.
 fn direct(dir: &Path) -> StoreOptions {
     StoreOptions {
         file_bytes_max: 256 << 10,
@@ -18,37 +18,37 @@ fn batch(first: usize, count: usize) -> Vec<Bytes> {
 }
 
 #[test]
-fn what_goes_past_the_cache_and_what_does_not_stand_side_by_side() {
+fn direct_and_buffered_writes_can_be_mixed_in_one_file() {
     let dir = tempfile::tempdir().expect("directory");
     let mut written = 0;
-    for life in 0..3 {
+    for start in 0..3 {
         let store = Store::open(direct(dir.path()), &mut |_| {}).expect("opens");
         let log = topic(&store, 1);
         for turn in 0..60 {
-            // Now large, now small; what is small ends anywhere in a unit.
+            // Alternate large and small batches. The small ones end at unaligned positions.
             let count = if turn % 3 == 2 { 1 + turn % 7 } else { 20 + turn };
             let sync =
                 if turn % 5 == 0 { WalSyncMode::FsyncBatch } else { WalSyncMode::OsCacheFlush };
             wait(&start_append(&log, batch(written, count), sync)).expect("appends");
             written += count;
             if turn % 10 == 9 {
-                assert_eq!(texts(&log).len(), written, "life {life}, turn {turn}");
+                assert_eq!(texts(&log).len(), written, "start {start}, turn {turn}");
             }
         }
-        if life == 1 {
-            store.run_maintenance().expect("compacts what is full");
+        if start == 1 {
+            store.run_maintenance().expect("compacts the full files");
         }
         let all = texts(&log);
         assert!(all.iter().enumerate().all(|(at, text)| *text == format!("{at:0>200}")));
         store.close().expect("closes");
     }
-    assert!(journal_files(dir.path()).len() < 10, "full ones were compacted");
+    assert!(journal_files(dir.path()).len() < 10, "full files were compacted");
     let store = Store::open(direct(dir.path()), &mut |_| {}).expect("opens");
     assert_eq!(texts(&topic(&store, 1)).len(), written);
 }
 
 #[test]
-fn a_process_that_dies_has_written_what_went_past_the_cache() {
+fn direct_writes_survive_a_process_crash() {
     let dir = tempfile::tempdir().expect("directory");
     let after = tempfile::tempdir().expect("directory");
     let store = Store::open(direct(dir.path()), &mut |_| {}).expect("opens");

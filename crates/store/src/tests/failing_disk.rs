@@ -1,4 +1,4 @@
-//! A real disk that fails, counts, stalls and calls back on demand.
+//! A wrapper around the real disk that injects failures and stalls, counts calls and runs hooks.
 
 use crate::disk::{Disk, DiskFile, OsDisk};
 use parking_lot::{Condvar, Mutex};
@@ -6,38 +6,37 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What is wrong with the disk, and what was done to it.
+/// The faults to inject, and counters of the calls made so far.
 #[derive(Default)]
 pub(super) struct Condition {
     pub fail_write: bool,
     pub fail_sync: bool,
-    /// This sync, counted from 1, and all later ones fail.
+    /// Number (from 1) of the first sync that fails. All later syncs fail too.
     pub fail_syncs_from: Option<u64>,
     pub fail_set_len: bool,
     pub fail_create: bool,
     pub fail_preallocate: bool,
-    /// So many changes succeed, and none after them: what there is then is what a crash leaves.
+    /// Number of mutating operations that still succeed. All later ones fail, simulating a crash.
     pub changes_left: Option<u64>,
-    /// This file cannot be read.
+    /// A file whose reads fail.
     pub fail_read: Option<PathBuf>,
-    /// Happens once, just before this file is opened.
-    pub before_open: Option<(PathBuf, Action)>,
-    /// Syncs wait until this is false again.
+    /// A hook that runs once, just before the given file is opened.
+    pub before_open: Option<(PathBuf, Hook)>,
+    /// Blocks syncs while set.
     pub stall_sync: bool,
-    /// Writes do.
+    /// Blocks writes while set.
     pub stall_write: bool,
-    /// Reads of this file do, until it is another.
+    /// A file whose reads block while it is set here.
     pub stall_read: Option<PathBuf>,
-    /// Whether it can tell that the machine has kept running.
-    pub knows_boots: bool,
-    /// Files that were to be made.
+    /// Whether the disk reports a boot id, which lets recovery rule out a power loss.
+    pub has_boot_id: bool,
+    /// The path of every `create` call, including failed ones.
     pub creates: Vec<PathBuf>,
     pub syncs: u64,
     pub stalled: u64,
 }
 
-/// What happens at some moment.
-type Action = Box<dyn FnOnce() + Send>;
+type Hook = Box<dyn FnOnce() + Send>;
 
 #[derive(Default, Clone)]
 pub(super) struct FailingDisk(Arc<(Mutex<Condition>, Condvar)>);
@@ -58,12 +57,12 @@ impl FailingDisk {
         self.0.0.lock().syncs
     }
 
-    /// Whether something is still to happen before a file is opened.
-    pub fn is_waiting(&self) -> bool {
+    /// Returns whether the `before_open` hook has not run yet.
+    pub fn is_hook_pending(&self) -> bool {
         self.0.0.lock().before_open.is_some()
     }
 
-    /// Waits while `stalls` says so.
+    /// Blocks the calling thread while `stalls` returns true.
     fn stall(&self, stalls: fn(&Condition) -> bool) {
         let (condition, changed) = &*self.0;
         let mut condition = condition.lock();
@@ -83,13 +82,13 @@ impl FailingDisk {
         }
     }
 
-    /// Waits until a file was to be made at `path` for the `count`th time.
+    /// Waits until `create` has been called `count` times for `path`.
     pub fn wait_for_creates(&self, path: &Path, count: usize) {
-        let is_wanted = |made: &&PathBuf| made.as_path() == path;
+        let is_wanted = |created: &&PathBuf| created.as_path() == path;
         let mut condition = self.0.0.lock();
         while condition.creates.iter().filter(is_wanted).count() < count {
-            let waited = self.0.1.wait_for(&mut condition, super::PATIENCE);
-            assert!(!waited.timed_out(), "{} was never made", path.display());
+            let waited = self.0.1.wait_for(&mut condition, super::TIMEOUT);
+            assert!(!waited.timed_out(), "{} was never created", path.display());
         }
     }
 
@@ -97,7 +96,7 @@ impl FailingDisk {
         if fails(&self.0.0.lock()) { Err(io::Error::from_raw_os_error(28)) } else { Ok(()) }
     }
 
-    /// Before anything changes.
+    /// Counts a mutating operation, and fails it once `changes_left` is used up.
     fn change(&self) -> io::Result<()> {
         match &mut self.0.0.lock().changes_left {
             None => Ok(()),
@@ -117,15 +116,15 @@ impl FailingDisk {
 impl Disk for FailingDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let checked = self.check(|condition| condition.fail_create).and_then(|()| self.change());
-        let made = checked.and_then(|()| OsDisk.create(path));
+        let created = checked.and_then(|()| OsDisk.create(path));
         self.set(|condition| condition.creates.push(path.to_path_buf()));
-        Ok(self.file(path, made?))
+        Ok(self.file(path, created?))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        let action = self.0.0.lock().before_open.take_if(|(wanted, _)| wanted == path);
-        if let Some((_, action)) = action {
-            action();
+        let hook = self.0.0.lock().before_open.take_if(|(wanted, _)| wanted == path);
+        if let Some((_, hook)) = hook {
+            hook();
         }
         Ok(self.file(path, OsDisk.open(path)?))
     }
@@ -158,7 +157,7 @@ impl Disk for FailingDisk {
     }
 
     fn boot_id(&self) -> Option<[u8; 16]> {
-        if self.0.0.lock().knows_boots { OsDisk.boot_id() } else { None }
+        if self.0.0.lock().has_boot_id { OsDisk.boot_id() } else { None }
     }
 }
 
@@ -183,7 +182,7 @@ impl DiskFile for FailingFile {
         }
         self.disk.change()?;
         if let Err(error) = self.disk.check(|condition| condition.fail_write) {
-            // As a full disk does: some of it gets there.
+            // Write part of the data first, as a full disk does.
             let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
             self.file.write_at(at, &mut [IoSlice::new(&bytes[..bytes.len() * 2 / 3])])?;
             return Err(error);

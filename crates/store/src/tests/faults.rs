@@ -1,5 +1,5 @@
-//! The disk refuses: nothing acknowledged is lost, nothing refused appears, and publishing goes
-//! on by itself once the cause is gone.
+//! Tests disk errors: no acknowledged message is lost, no rejected message appears, and appends
+//! resume without a restart once the error clears.
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
@@ -11,8 +11,9 @@ fn open_failing(dir: &Path) -> (FailingDisk, Store) {
     (disk, opened.expect("opens"))
 }
 
-/// Two topics append before, during and after `fault`; reopening must agree with the answers.
-fn survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) {
+/// Appends before, during and after `fault`, and asserts that the reopened log holds exactly the
+/// acknowledged messages. `refused` is whether appends must fail during the fault.
+fn assert_survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
     let (one, two) = (topic(&store, 1), topic(&store, 2));
@@ -22,17 +23,17 @@ fn survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) {
     for text in ["during", "during again"] {
         let outcome = append(&one, text, mode);
         if refused {
-            let error = outcome.expect_err("the disk refuses");
-            let said = error.to_string();
-            assert!(said.contains("journal-") && said.contains("os error 28"), "{said}");
+            let error = outcome.expect_err("the disk fails");
+            let message = error.to_string();
+            assert!(message.contains("journal-") && message.contains("os error 28"), "{message}");
             assert_eq!(error.kind(), danube_core::FaultKind::Retry);
         } else {
-            outcome.expect("goes on all the same");
+            outcome.expect("succeeds despite the fault");
         }
     }
     disk.set(|condition| *condition = Condition::default());
     let expected = if refused { 1 } else { 3 };
-    let after = append(&one, "after", mode).expect("goes on without a restart");
+    let after = append(&one, "after", mode).expect("succeeds without a restart");
     assert_eq!(after.first, Offset(expected), "refused appends consume no offset");
     put(&two, "after");
     let (ones, twos) = (texts(&one), texts(&two));
@@ -45,15 +46,15 @@ fn survives(fault: fn(&mut Condition), mode: WalSyncMode, refused: bool) {
 }
 
 #[test]
-fn a_failed_write_is_taken_back() {
+fn a_failed_write_is_rolled_back() {
     let fault = |condition: &mut Condition| condition.fail_write = true;
-    survives(fault, WalSyncMode::OsCacheFlush, true);
-    survives(fault, WalSyncMode::FsyncBatch, true);
+    assert_survives(fault, WalSyncMode::OsCacheFlush, true);
+    assert_survives(fault, WalSyncMode::FsyncBatch, true);
 }
 
 #[test]
-fn a_failed_write_that_cannot_be_cut_goes_on_in_a_new_file() {
-    survives(
+fn a_failed_write_rotates_the_file_if_truncation_fails() {
+    assert_survives(
         |condition| (condition.fail_write, condition.fail_set_len) = (true, true),
         WalSyncMode::OsCacheFlush,
         true,
@@ -61,9 +62,9 @@ fn a_failed_write_that_cannot_be_cut_goes_on_in_a_new_file() {
 }
 
 #[test]
-fn a_failed_sync_is_taken_back_even_where_it_cannot_be_cut() {
-    survives(|condition| condition.fail_sync = true, WalSyncMode::FsyncBatch, true);
-    survives(
+fn a_failed_sync_is_rolled_back_even_if_truncation_fails() {
+    assert_survives(|condition| condition.fail_sync = true, WalSyncMode::FsyncBatch, true);
+    assert_survives(
         |condition| (condition.fail_sync, condition.fail_set_len) = (true, true),
         WalSyncMode::FsyncBatch,
         true,
@@ -71,8 +72,8 @@ fn a_failed_sync_is_taken_back_even_where_it_cannot_be_cut() {
 }
 
 #[test]
-fn a_new_file_that_cannot_be_made_is_tried_again() {
-    survives(
+fn a_failed_file_creation_is_retried() {
+    assert_survives(
         |condition| (condition.fail_sync, condition.fail_create) = (true, true),
         WalSyncMode::FsyncBatch,
         true,
@@ -80,8 +81,8 @@ fn a_new_file_that_cannot_be_made_is_tried_again() {
 }
 
 #[test]
-fn it_works_where_nothing_can_be_preallocated() {
-    survives(|condition| condition.fail_preallocate = true, WalSyncMode::FsyncBatch, false);
+fn appends_work_without_preallocation() {
+    assert_survives(|condition| condition.fail_preallocate = true, WalSyncMode::FsyncBatch, false);
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
     disk.set(|condition| condition.fail_preallocate = true);
@@ -91,12 +92,12 @@ fn it_works_where_nothing_can_be_preallocated() {
 }
 
 #[test]
-fn a_failed_sync_takes_back_its_own_part_of_the_group_only() {
+fn a_failed_sync_fails_only_the_appends_that_need_it() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
     let (flushed, synced) = (topic(&store, 1), topic(&store, 2));
     put(&topic(&store, 3), "makes the file");
-    // A sync that stalls lets one group gather behind it.
+    // Stall a sync so that the next two appends are committed as one group.
     disk.set(|condition| condition.stall_sync = true);
     let record = |text: &'static str| vec![Bytes::from_static(text.as_bytes())];
     let stalled = start_append(&topic(&store, 3), record("x"), WalSyncMode::FsyncBatch);
@@ -113,7 +114,7 @@ fn a_failed_sync_takes_back_its_own_part_of_the_group_only() {
     wait(&kept).expect("needs no sync");
     assert_eq!(texts(&flushed), ["kept"]);
     disk.set(|condition| *condition = Condition::default());
-    append(&synced, "after", WalSyncMode::FsyncBatch).expect("goes on");
+    append(&synced, "after", WalSyncMode::FsyncBatch).expect("appends");
     assert_eq!(texts(&synced), ["after"]);
     drop(store);
     let store = open(dir.path());
@@ -122,15 +123,15 @@ fn a_failed_sync_takes_back_its_own_part_of_the_group_only() {
 }
 
 #[test]
-fn offsets_promised_by_async_never_mean_another_message() {
+fn offsets_of_lost_async_appends_are_never_reused() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
     let log = topic(&store, 1);
     put(&log, "zero");
     disk.set(|condition| condition.fail_write = true);
-    let lost = append(&log, "lost", WalSyncMode::Async).expect("is promised nothing");
+    let lost = append(&log, "lost", WalSyncMode::Async).expect("is acknowledged before the write");
     assert_eq!(lost.first, Offset(1));
-    append(&log, "refused", WalSyncMode::OsCacheFlush).expect_err("the disk refuses");
+    append(&log, "refused", WalSyncMode::OsCacheFlush).expect_err("the disk fails");
     disk.set(|condition| condition.fail_write = false);
     assert_eq!(put(&log, "two"), Offset(2));
     let offsets = |log: &TopicLog| -> Vec<u64> {
@@ -140,18 +141,18 @@ fn offsets_promised_by_async_never_mean_another_message() {
     assert_eq!(offsets(&log), [0, 2]);
     drop(store);
     let store = open(dir.path());
-    assert_eq!(offsets(&topic(&store, 1)), [0, 2], "a hole that is no damage");
+    assert_eq!(offsets(&topic(&store, 1)), [0, 2], "the gap is not treated as damage");
     assert_eq!(read(&topic(&store, 1), 1, ALL).expect("reads").records[0].0, Offset(2));
 }
 
 #[test]
-fn what_failed_stays_void_when_the_topic_that_came_after_it_is_deleted() {
+fn a_failed_append_stays_invisible_after_the_topic_written_next_is_deleted() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_failing(dir.path());
     let (kept, deleted) = (topic(&store, 1), topic(&store, 2));
     put(&kept, "kept");
     disk.set(|condition| (condition.fail_sync, condition.fail_set_len) = (true, true));
-    append(&kept, "refused", WalSyncMode::FsyncBatch).expect_err("the disk refuses");
+    append(&kept, "refused", WalSyncMode::FsyncBatch).expect_err("the disk fails");
     disk.set(|condition| *condition = Condition::default());
     let text = "x".repeat(40 << 10);
     for _ in 0..5 {

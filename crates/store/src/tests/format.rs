@@ -1,4 +1,4 @@
-//! The bytes on disk, pinned: a file written by any earlier build of this format must open.
+//! Golden-file tests of the journal format: files from any earlier build of this format must open.
 
 use super::failing_disk::FailingDisk;
 use super::*;
@@ -25,10 +25,10 @@ fn unhex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_journals_bytes_are_pinned() {
+fn journal_bytes_match_the_golden_file() {
     let dir = tempfile::tempdir().expect("directory");
     let options = StoreOptions { incarnation: Incarnation(7), ..options(dir.path()) };
-    // A disk that does not know which running of the machine this is.
+    // This disk reports no boot id, which keeps the file header deterministic.
     let disk = Arc::new(FailingDisk::default());
     let store = Store::open_on(disk, options, &mut |_| {}).expect("opens");
     let log = store.topic(TopicId(5), Epoch(3));
@@ -62,7 +62,7 @@ fn a_journals_bytes_are_pinned() {
 }
 
 #[test]
-fn the_pinned_bytes_open() {
+fn the_golden_journal_opens() {
     let dir = tempfile::tempdir().expect("directory");
     let bytes = unhex(include_str!("testdata/journal.hex"));
     fs::write(dir.path().join("journal-00000000000000000000.log"), bytes).expect("writes");

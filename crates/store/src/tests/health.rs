@@ -1,11 +1,11 @@
-//! A disk that refuses is told of for as long as it does.
+//! Tests that the store reports a disk failure for as long as it lasts.
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
 use std::sync::Arc;
 
 #[test]
-fn a_failing_disk_is_told_of_until_a_write_or_a_probe_succeeds() {
+fn a_disk_failure_is_reported_until_a_write_or_probe_succeeds() {
     let dir = tempfile::tempdir().expect("directory");
     let disk = FailingDisk::default();
     let store = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
@@ -18,13 +18,13 @@ fn a_failing_disk_is_told_of_until_a_write_or_a_probe_succeeds() {
     for fault in faults {
         for by_probe in [true, false] {
             disk.set(fault);
-            append(&log, "refused", WalSyncMode::FsyncBatch).expect_err("the disk refuses");
-            let why = store.disk_failure().expect("it is noted").why;
+            append(&log, "refused", WalSyncMode::FsyncBatch).expect_err("the disk fails");
+            let why = store.disk_failure().expect("the failure is recorded").why;
             assert!(why.contains("journal") && why.contains("os error 28"), "{why}");
             store.probe();
             assert!(store.disk_failure().is_some(), "the probe fails as well");
             disk.set(|condition| *condition = Condition::default());
-            assert!(store.disk_failure().is_some(), "nothing was tried since");
+            assert!(store.disk_failure().is_some(), "no write or probe has succeeded yet");
             match by_probe {
                 true => store.probe(),
                 false => drop(append(&log, "after", WalSyncMode::FsyncBatch).expect("stored")),
@@ -33,5 +33,5 @@ fn a_failing_disk_is_told_of_until_a_write_or_a_probe_succeeds() {
         }
     }
     store.close().expect("closes");
-    assert!(store.disk_failure().is_some(), "a log that has ended takes nothing");
+    assert!(store.disk_failure().is_some(), "a closed log reports a failure");
 }

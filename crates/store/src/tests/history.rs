@@ -1,4 +1,4 @@
-//! History: from the journal into compacted files and back, over restarts, lost files and damage.
+//! Tests reading older messages across compaction, restarts, missing files and damage.
 
 use super::*;
 use crate::disk::{Disk, OsDisk};
@@ -6,7 +6,7 @@ use crate::{OpenError, doctor};
 use danube_core::Retention;
 use std::sync::Arc;
 
-/// Files small enough that a few messages fill one, and none of them is spared.
+/// Returns options with small journal files that are sealed as soon as they are full.
 fn small(dir: &Path) -> StoreOptions {
     StoreOptions { journal_files_keep: 0, cache_bytes_max: 20_000, ..options(dir) }
 }
@@ -19,7 +19,7 @@ fn text(at: u64) -> String {
     format!("{at}: {}", "x".repeat(5_000))
 }
 
-/// Appends messages `range` to `log`, which is to have as many as `range` begins with.
+/// Appends the messages in `range`. The next offset of `log` must be `range.start`.
 fn fill(log: &TopicLog, range: std::ops::Range<u64>) {
     for at in range {
         assert_eq!(put(log, &text(at)), Offset(at));
@@ -35,14 +35,14 @@ fn finished(first: u64, end: u64) -> ProgressStep {
 }
 
 #[test]
-fn history_is_read_from_compacted_files_journal_and_memory_without_a_seam() {
+fn reads_are_contiguous_across_compacted_files_journal_and_cache() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_small(dir.path());
     let (one, two) = (topic(&store, 1), topic(&store, 2));
     for round in 0..4 {
         fill(&one, round * 20..round * 20 + 20);
         put(&two, &format!("two {round}"));
-        store.run_maintenance().expect("tends");
+        store.run_maintenance().expect("runs maintenance");
         assert_eq!(texts(&one), expected(0..round * 20 + 20), "round {round}");
     }
     let stats = store.stats();
@@ -57,11 +57,12 @@ fn history_is_read_from_compacted_files_journal_and_memory_without_a_seam() {
     drop(store);
     let store = open_small_after(dir.path(), &[1, 2], 80);
     fill(&topic(&store, 1), 80..100);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     assert_eq!(texts(&topic(&store, 1)), expected(0..100));
 }
 
-/// A copy of the directory, as a crash leaves it, opens and has all of topic 1.
+/// Asserts that a crash copy of `dir` has `count` messages in topic 1. Returns a store on `dir`, or
+/// on the copy if `dir` is locked.
 fn open_small_after(dir: &Path, topics: &[u32], count: u64) -> Store {
     let copy = tempfile::tempdir().expect("directory");
     copy_dir(dir, copy.path());
@@ -70,7 +71,7 @@ fn open_small_after(dir: &Path, topics: &[u32], count: u64) -> Store {
     assert_eq!(store.stats().topics_damaged, 0);
     assert_eq!(texts(&topic(&store, 1)), expected(0..count));
     drop(store);
-    // What the crash left is no hindrance to the process that goes on.
+    // The original directory must open too, unless its store is still running.
     match Store::open(small(dir), &mut |_| {}) {
         Ok(store) => store,
         Err(OpenError::Locked { .. }) => open_small(copy.path()),
@@ -78,7 +79,7 @@ fn open_small_after(dir: &Path, topics: &[u32], count: u64) -> Store {
     }
 }
 
-/// Copies a directory as it is at one moment: begins again when a file got another name meanwhile.
+/// Copies a directory that is in use, starting over if a file is renamed or deleted meanwhile.
 pub(super) fn copy_dir(from: &Path, to: &Path) {
     while let Err(error) = try_copy_dir(from, to) {
         assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
@@ -107,32 +108,32 @@ fn a_drained_work_queue_is_never_written_twice() {
     let log = topic(&store, 1);
     log.set_retention(Retention { drop_finished: true, ..Retention::FOREVER });
     fill(&log, 0..40);
-    store.run_maintenance().expect("tends");
-    assert!(store.stats().segments > 0, "nobody has said that there are no subscriptions to come");
+    store.run_maintenance().expect("runs maintenance");
+    assert!(store.stats().segments > 0, "messages are kept until the subscriptions are set");
     log.set_subscriptions([(SubscriptionId(1), Offset(0)), (SubscriptionId(2), Offset(0))]);
     fill(&log, 40..80);
     record(&log, 1, finished(0, 80)).expect("records");
-    store.run_maintenance().expect("tends");
-    assert!(store.stats().segments > 0, "the other one has finished nothing");
-    // All but one, in the middle of what is in segments by now.
+    store.run_maintenance().expect("runs maintenance");
+    assert!(store.stats().segments > 0, "subscription 2 has acknowledged nothing");
+    // Acknowledge everything except offset 17, which is in a segment by now.
     record(&log, 2, finished(0, 17)).expect("records");
     record(&log, 2, finished(18, 80)).expect("records");
     fill(&log, 80..100);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let left = read(&log, 0, ALL).expect("reads");
     assert_eq!((left.start, left.records[0].0), (Offset(17), Offset(17)), "the gap is explicit");
-    assert_eq!(left.records[1].0, Offset(80), "nothing of what is finished is left");
+    assert_eq!(left.records[1].0, Offset(80), "acknowledged messages are dropped");
     fill(&log, 100..101);
     record(&log, 2, finished(17, 18)).expect("records");
     record(&log, 1, finished(80, 101)).expect("records");
     record(&log, 2, finished(80, 101)).expect("records");
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     assert_eq!(store.stats().segments, 0);
     assert_eq!(files(dir.path(), "compacted-").len(), 0);
     drop(store);
     let store = open_small(dir.path());
     let log = topic(&store, 1);
-    assert_eq!(log.bounds().next, Offset(101), "offsets go on");
+    assert_eq!(log.bounds().next, Offset(101), "offsets do not restart");
     assert_eq!(log.subscription(SubscriptionId(2), Offset(0)).cursor(), Offset(101));
 }
 
@@ -153,7 +154,7 @@ fn progress_outlives_the_journal_files_it_was_written_to() {
     record(&log, 1, failed).expect("records");
     record(&log, 2, ProgressStep::Moved { cursor: Offset(5) }).expect("records");
     fill(&topic(&store, 2), 0..30);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let before = log.subscriptions();
     assert!(!journal_files(dir.path()).iter().any(|path| path.ends_with(format!("{:020}.log", 0))));
     drop(store);
@@ -166,15 +167,15 @@ fn progress_outlives_the_journal_files_it_was_written_to() {
 }
 
 #[test]
-fn one_lost_checkpoint_is_no_loss_and_two_are_refused_by_name() {
+fn one_checkpoint_copy_is_enough_and_losing_both_fails_the_open() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_small(dir.path());
     fill(&topic(&store, 1), 0..40);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     assert!(store.stats().checkpoint > 0);
     fill(&topic(&store, 1), 40..50);
     drop(store);
-    let harm: [fn(&Path); 3] = [
+    let corruptions: [fn(&Path); 3] = [
         |path| fs::remove_file(path).expect("removes"),
         |path| fs::write(path, vec![0; 500]).expect("writes"),
         |path| {
@@ -184,20 +185,20 @@ fn one_lost_checkpoint_is_no_loss_and_two_are_refused_by_name() {
             fs::write(path, bytes).expect("writes");
         },
     ];
-    for harm in harm {
-        for harmed in [&[1][..], &[2], &[1, 2]] {
+    for corrupt in corruptions {
+        for corrupted in [&[1][..], &[2], &[1, 2]] {
             let copy = tempfile::tempdir().expect("directory");
             copy_dir(dir.path(), copy.path());
-            for number in harmed {
-                harm(&copy.path().join(format!("checkpoint.{number}")));
+            for number in corrupted {
+                corrupt(&copy.path().join(format!("checkpoint.{number}")));
             }
             match Store::open(small(copy.path()), &mut |_| {}) {
                 Ok(store) => {
-                    assert_eq!(harmed.len(), 1);
+                    assert_eq!(corrupted.len(), 1);
                     assert_eq!(texts(&topic(&store, 1)), expected(0..50));
                 }
                 Err(error) => {
-                    assert_eq!(harmed.len(), 2, "{error}");
+                    assert_eq!(corrupted.len(), 2, "{error}");
                     assert!(error.to_string().contains("checkpoint."), "{error}");
                     assert!(matches!(error, OpenError::Checkpoint { .. }), "{error}");
                 }
@@ -207,12 +208,12 @@ fn one_lost_checkpoint_is_no_loss_and_two_are_refused_by_name() {
 }
 
 #[test]
-fn damage_in_a_compacted_file_stops_the_topic_that_it_hits_and_a_missing_one_all_that_need_it() {
+fn a_damaged_compacted_file_stops_one_topic_and_a_missing_one_stops_all_its_topics() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open_small(dir.path());
     put(&topic(&store, 2), "other");
     fill(&topic(&store, 1), 0..40);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     drop(store);
     let compacted = |dir: &Path| files(dir, "compacted-").remove(0);
     let len = fs::metadata(compacted(dir.path())).expect("file").len();
@@ -247,8 +248,8 @@ fn damage_in_a_compacted_file_stops_the_topic_that_it_hits_and_a_missing_one_all
         let name = victim.file_name().expect("name").to_string_lossy().into_owned();
         let other = read(&topic(&store, 2), 0, ALL);
         match error {
-            Some(said) => {
-                assert!(said.contains(&name), "byte {at}: {said}");
+            Some(message) => {
+                assert!(message.contains(&name), "byte {at}: {message}");
                 assert_eq!(other.is_ok(), at != u64::MAX, "byte {at}");
                 stopped += 1;
             }
@@ -259,14 +260,14 @@ fn damage_in_a_compacted_file_stops_the_topic_that_it_hits_and_a_missing_one_all
 }
 
 #[test]
-fn journal_files_are_used_again_and_their_former_life_is_never_seen() {
+fn recycled_journal_files_never_expose_their_old_contents() {
     let dir = tempfile::tempdir().expect("directory");
     let options =
         |dir: &Path| StoreOptions { spare_files_max: 2, journal_files_max: 0, ..small(dir) };
     let store = Store::open(options(dir.path()), &mut |_| {}).expect("opens");
     let log = topic(&store, 1);
     fill(&log, 0..60);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let spares = || {
         let all =
             fs::read_dir(dir.path()).expect("lists").map(|entry| entry.expect("entry").path());
@@ -279,7 +280,7 @@ fn journal_files_are_used_again_and_their_former_life_is_never_seen() {
             let copy = tempfile::tempdir().expect("directory");
             copy_dir(dir.path(), copy.path());
             let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-            let report = doctor::examine(&disk, copy.path()).expect("can be looked at");
+            let report = doctor::examine(&disk, copy.path()).expect("examines");
             assert!(report.problems.is_empty(), "{:?}", report.problems);
             let store = Store::open(options(copy.path()), &mut |_| {}).expect("opens");
             assert_eq!(store.stats().topics_damaged, 0);
@@ -287,19 +288,19 @@ fn journal_files_are_used_again_and_their_former_life_is_never_seen() {
         }
     }
     assert_eq!(spares(), 0, "both are in use again");
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     assert_eq!(spares(), 2);
     assert_eq!(texts(&log), expected(0..100));
 }
 
 #[test]
-fn background_work_happens_by_itself() {
+fn maintenance_runs_in_the_background() {
     let dir = tempfile::tempdir().expect("directory");
     let options = StoreOptions { background: true, sync_interval_ms: 1, ..small(dir.path()) };
     let store = Store::open(options, &mut |_| {}).expect("opens");
     let log = topic(&store, 1);
     let mut count = 0;
-    // Reads go on while files move under them.
+    // Keep reading while maintenance seals and compacts the files.
     while store.stats().segments == 0 || store.stats().checkpoint == 0 {
         fill(&log, count..count + 20);
         count += 20;

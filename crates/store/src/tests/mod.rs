@@ -1,7 +1,7 @@
-//! Tests of the whole store: through its face, on real files, with crashes made by copying them
-//! and with a disk that fails on demand.
+//! Tests of the whole store through its public API, on real files. Crashes are simulated by copying
+//! the directory, and disk errors by `FailingDisk`.
 
-mod beside;
+mod atomic_frames;
 mod branch;
 mod copy;
 mod crash;
@@ -13,14 +13,14 @@ mod format;
 mod health;
 mod history;
 mod model;
-mod next;
+mod normal_operation;
 mod power;
 mod queue;
 mod repair;
 mod retention;
+mod rotation;
 mod sealed;
 mod sequence;
-mod service;
 mod ship;
 mod spares;
 mod stalls;
@@ -39,11 +39,11 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 const ALL: ReadLimit = ReadLimit { records_max: usize::MAX, bytes_max: usize::MAX };
-/// Long enough for any machine; reached only when an answer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Upper bound on any wait. It is reached only if the store hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn options(dir: &Path) -> StoreOptions {
-    // Each start of a process has a number above all earlier ones.
+    // Every open needs a higher incarnation than all earlier ones.
     static STARTS: AtomicU32 = AtomicU32::new(100);
     let incarnation = Incarnation(STARTS.fetch_add(1, Ordering::Relaxed));
     StoreOptions {
@@ -61,15 +61,15 @@ fn topic(store: &Store, id: u32) -> TopicLog {
     store.topic(TopicId(id), Epoch(1))
 }
 
-fn wait<T>(answers: &Receiver<T>) -> T {
-    answers.recv_timeout(PATIENCE).expect("every call answers")
+fn wait<T>(rx: &Receiver<T>) -> T {
+    rx.recv_timeout(TIMEOUT).expect("the callback is called")
 }
 
-/// Opens a producer and waits until it is: only then are its batches taken.
+/// Opens a producer and waits for the result. Its batches are rejected until then.
 fn open_producer(log: &TopicLog, producer: ProducerId) -> OpenedProducer {
-    let (tell, answers) = mpsc::sync_channel(1);
-    log.open_producer(producer, move |outcome| tell.send(outcome).expect("somebody waits"));
-    wait(&answers).expect("opens")
+    let (tx, rx) = mpsc::sync_channel(1);
+    log.open_producer(producer, move |outcome| tx.send(outcome).expect("the receiver is alive"));
+    wait(&rx).expect("opens")
 }
 
 fn start_append(
@@ -77,9 +77,9 @@ fn start_append(
     records: Vec<Bytes>,
     sync: WalSyncMode,
 ) -> Receiver<Result<Appended, AppendError>> {
-    let (tell, answers) = mpsc::sync_channel(1);
-    log.append(records, sync, move |outcome| tell.send(outcome).expect("somebody waits"));
-    answers
+    let (tx, rx) = mpsc::sync_channel(1);
+    log.append(records, sync, move |outcome| tx.send(outcome).expect("the receiver is alive"));
+    rx
 }
 
 fn append(log: &TopicLog, text: &str, sync: WalSyncMode) -> Result<Appended, AppendError> {
@@ -91,21 +91,21 @@ fn put(log: &TopicLog, text: &str) -> Offset {
 }
 
 fn record(log: &TopicLog, subscription: u32, step: ProgressStep) -> Result<(), AppendError> {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let records = vec![ProgressRecord { subscription: SubscriptionId(subscription), step }];
     log.record(records, WalSyncMode::OsCacheFlush, move |outcome| {
-        tell.send(outcome).expect("somebody waits");
+        tx.send(outcome).expect("the receiver is alive");
     });
-    wait(&answers)
+    wait(&rx)
 }
 
 fn read(log: &TopicLog, from: u64, limit: ReadLimit) -> Result<ReadBatch, ReadError> {
-    let (tell, answers) = mpsc::sync_channel(1);
-    log.read(Offset(from), limit, move |outcome| tell.send(outcome).expect("somebody waits"));
-    wait(&answers)
+    let (tx, rx) = mpsc::sync_channel(1);
+    log.read(Offset(from), limit, move |outcome| tx.send(outcome).expect("the receiver is alive"));
+    wait(&rx)
 }
 
-/// Everything in the topic, checked to have offsets without gap or repeat from `bounds().start`.
+/// Reads the whole topic, and asserts that offsets are contiguous from `bounds().start`.
 fn texts(log: &TopicLog) -> Vec<String> {
     let mut texts = Vec::new();
     let mut next = log.bounds().start.0;
@@ -128,12 +128,12 @@ fn journal_files(dir: &Path) -> Vec<PathBuf> {
     files(dir, "journal-")
 }
 
-/// Files of the log whose names begin so, in order.
-fn files(dir: &Path, begin: &str) -> Vec<PathBuf> {
+/// Returns the sorted paths of the `.log` files whose names start with `prefix`.
+fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
     let all = fs::read_dir(dir).expect("lists").map(|entry| entry.expect("entry").path());
     let is_wanted = |path: &PathBuf| {
         let name = path.file_name().expect("name").to_string_lossy();
-        name.starts_with(begin) && name.ends_with(".log")
+        name.starts_with(prefix) && name.ends_with(".log")
     };
     let mut files: Vec<PathBuf> = all.filter(is_wanted).collect();
     files.sort();

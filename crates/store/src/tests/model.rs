@@ -1,4 +1,4 @@
-//! Random histories against the simplest model: a vector per topic.
+//! Compares random operation sequences with a model that keeps one vector per topic.
 
 use super::*;
 use proptest::prelude::*;
@@ -9,8 +9,8 @@ enum Op {
     Append { topic: u32, sizes: Vec<usize>, sync: WalSyncMode },
     Read { topic: u32, from: u64, records_max: usize, bytes_max: usize },
     Finish { topic: u32, first: u64, count: u64 },
-    Forget { topic: u32 },
-    Tend,
+    Delete { topic: u32 },
+    Maintain,
     Reopen,
 }
 
@@ -29,23 +29,23 @@ fn op() -> impl Strategy<Value = Op> {
         ),
         2 => (topic(), 0_u64..40, 0_u64..9)
             .prop_map(|(topic, first, count)| Op::Finish { topic, first, count }),
-        1 => topic().prop_map(|topic| Op::Forget { topic }),
-        2 => Just(Op::Tend),
+        1 => topic().prop_map(|topic| Op::Delete { topic }),
+        2 => Just(Op::Maintain),
         1 => Just(Op::Reopen),
     ]
 }
 
 #[derive(Default)]
 struct Model {
-    /// Life of each topic: a deleted one comes back under another id.
-    lives: BTreeMap<u32, u32>,
+    /// How often each topic was deleted. A recreated topic gets a new id.
+    deletions: BTreeMap<u32, u32>,
     records: BTreeMap<TopicId, Vec<Bytes>>,
     progress: BTreeMap<TopicId, danube_core::delivery::progress::Progress>,
 }
 
 impl Model {
     fn id(&self, topic: u32) -> TopicId {
-        TopicId(topic + 10 * self.lives.get(&topic).copied().unwrap_or(0))
+        TopicId(topic + 10 * self.deletions.get(&topic).copied().unwrap_or(0))
     }
 
     fn check(&self, log: &TopicLog, from: u64, limit: ReadLimit) {
@@ -89,9 +89,9 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
                     .collect();
                 let log = log(topic);
                 let appended = wait(&start_append(&log, records.clone(), sync)).expect("appends");
-                let known = model.records.entry(log.id()).or_default();
-                assert_eq!(appended.first.0, known.len() as u64);
-                known.extend(records);
+                let stored = model.records.entry(log.id()).or_default();
+                assert_eq!(appended.first.0, stored.len() as u64);
+                stored.extend(records);
                 // An `async` append is visible only after the write that comes next.
                 record(&log, 7, ProgressStep::Moved { cursor: Offset(0) }).expect("records");
             }
@@ -100,18 +100,20 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
             }
             Op::Finish { topic, first, count } => {
                 let log = log(topic);
-                let known = model.records.get(&log.id()).map_or(0, Vec::len) as u64;
-                let (first, end) = (Offset(first.min(known)), Offset((first + count).min(known)));
+                let len = model.records.get(&log.id()).map_or(0, Vec::len) as u64;
+                let (first, end) = (Offset(first.min(len)), Offset((first + count).min(len)));
                 record(&log, 1, ProgressStep::Finished { first, end }).expect("records");
                 let progress = model.progress.entry(log.id()).or_default();
                 progress.apply(&ProgressStep::Finished { first, end });
                 assert_eq!(log.subscriptions().get(&SubscriptionId(1)), Some(&*progress));
             }
-            Op::Forget { topic } => {
+            Op::Delete { topic } => {
                 store.as_ref().expect("open").delete_topic(model.id(topic));
-                *model.lives.entry(topic).or_default() += 1;
+                *model.deletions.entry(topic).or_default() += 1;
             }
-            Op::Tend => store.as_ref().expect("open").run_maintenance().expect("tends"),
+            Op::Maintain => {
+                store.as_ref().expect("open").run_maintenance().expect("runs maintenance")
+            }
             Op::Reopen => {
                 drop(store.take());
                 store = Some(reopen());
@@ -128,7 +130,7 @@ fn run(ops: Vec<Op>, cache_bytes_max: usize) {
         let progress = model.progress.get(&log.id());
         assert_eq!(log.subscriptions().get(&SubscriptionId(1)), progress);
     }
-    // A deleted topic may have lost a file to the deletion; the catalog says that it is gone.
+    // A deleted topic may be missing files. Drop such topics, as the broker does from the catalog.
     store.retain(&|id| (0..4).any(|topic| model.id(topic) == id));
     assert_eq!(store.stats().topics_damaged, 0);
 }

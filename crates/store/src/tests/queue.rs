@@ -1,10 +1,10 @@
-//! The queue between threads, by hand; `tests/queue.rs` tries it under many orders of events.
+//! Unit tests of the work queue. `tests/queue.rs` tests it under many thread interleavings.
 
 use crate::shared::queue::{Queue, Refused};
 use std::time::Duration;
 
 #[test]
-fn it_is_bounded_by_count_and_by_bytes_and_drains_in_order() {
+fn queue_is_bounded_by_count_and_bytes_and_drains_in_order() {
     let queue = Queue::new(3, 10);
     assert_eq!(queue.push('a', 4), Ok(()));
     assert_eq!(queue.push('b', 7), Err((Refused::Full, 'b')));
@@ -17,15 +17,15 @@ fn it_is_bounded_by_count_and_by_bytes_and_drains_in_order() {
     assert_eq!(queue.drain(1), Some(vec!['b']), "at least one");
     queue.close();
     assert_eq!(queue.push('f', 0), Err((Refused::Closed, 'f')));
-    assert_eq!(queue.push_always('g'), Ok(()), "somebody still works it off");
+    assert_eq!(queue.push_always('g'), Ok(()), "the consumer is still draining");
     assert_eq!(queue.drain(9), Some(vec!['c', 'e', 'g']));
     assert_eq!(queue.drain(9), None);
-    assert_eq!(queue.push_always('h'), Err('h'), "nobody would ever see it");
+    assert_eq!(queue.push_always('h'), Err('h'), "the consumer has exited");
 }
 
 #[test]
-fn one_alone_never_waits_and_enough_of_them_wait_no_longer() {
-    // A patience that no test would outlive.
+fn linger_is_skipped_for_a_single_item_and_ends_when_the_batch_is_full() {
+    // The test would hang if a drain waited for this linger time.
     let forever = Duration::from_secs(1_000_000);
     let queue = Queue::new(9, 100);
     assert_eq!(queue.push('a', 1), Ok(()));
@@ -34,9 +34,13 @@ fn one_alone_never_waits_and_enough_of_them_wait_no_longer() {
     std::thread::scope(|scope| {
         let drained = scope.spawn(|| queue.drain_with(10, forever));
         assert_eq!(queue.push('d', 8), Ok(()));
-        assert_eq!(drained.join().expect("ends"), Some(vec!['b', 'c', 'd']));
+        assert_eq!(drained.join().expect("joins"), Some(vec!['b', 'c', 'd']));
     });
     assert_eq!((queue.push('e', 1), queue.push('f', 1)), (Ok(()), Ok(())));
     queue.close();
-    assert_eq!(queue.drain_with(10, forever), Some(vec!['e', 'f']), "closing waits for nobody");
+    assert_eq!(
+        queue.drain_with(10, forever),
+        Some(vec!['e', 'f']),
+        "a closed queue does not linger"
+    );
 }

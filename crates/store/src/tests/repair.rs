@@ -1,4 +1,4 @@
-//! Repairs that something comes between: a full disk, one that refuses to read, a crash.
+//! Tests repairs that are interrupted by a full disk, a read error or a crash.
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::history::copy_dir;
@@ -7,57 +7,57 @@ use crate::disk::{Disk, OsDisk};
 use crate::doctor::{self, LostRange};
 use std::sync::Arc;
 
-/// Messages of each topic, and the one that is damaged.
+/// Number of messages per topic.
 const MESSAGES: u64 = 15;
-const HIT: u64 = 2;
+const DAMAGED_OFFSET: u64 = 2;
 
 fn text(id: u32, at: u64) -> String {
     format!("{id}: {at}: {}", "x".repeat(30_000))
 }
 
-fn small(dir: &Path, stays: bool) -> StoreOptions {
+fn small(dir: &Path, sealed_only: bool) -> StoreOptions {
     StoreOptions {
         file_bytes_max: 300_000,
         journal_files_keep: 0,
         spare_files_max: 0,
         cache_bytes_max: 0,
-        large_frame_bytes_min: if stays { 1000 } else { 1 << 20 },
+        large_frame_bytes_min: if sealed_only { 1000 } else { 1 << 20 },
         ..options(dir)
     }
 }
 
-/// Topics 1 and 2 in sealed files, compacted unless they are to stay; the damaged message is one of
-/// topic 1. Returns the file that it is in, too.
-fn patient(stays: bool) -> (tempfile::TempDir, PathBuf) {
+/// Creates a log with topics 1 and 2 in segments, which are compacted unless `sealed_only` is set,
+/// and damages one message of topic 1. Returns the directory and the damaged file.
+fn damaged_log(sealed_only: bool) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("directory");
-    let store = Store::open(small(dir.path(), stays), &mut |_| {}).expect("opens");
+    let store = Store::open(small(dir.path(), sealed_only), &mut |_| {}).expect("opens");
     for at in 0..MESSAGES {
         for id in [1, 2] {
             assert_eq!(put(&topic(&store, id), &text(id, at)), Offset(at));
         }
     }
-    store.run_maintenance().expect("tends");
-    store.run_maintenance().expect("tends");
-    assert_eq!(store.stats().files_compacted > 0, !stays);
+    store.run_maintenance().expect("runs maintenance");
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(store.stats().files_compacted > 0, !sealed_only);
     drop(store);
-    let mark = format!("1: {HIT}: ");
-    for (path, mut bytes) in everything(dir.path()) {
-        if let Some(at) = bytes.windows(mark.len()).position(|it| it == mark.as_bytes()) {
+    let mark = format!("1: {DAMAGED_OFFSET}: ");
+    for (path, mut bytes) in read_all_files(dir.path()) {
+        if let Some(at) = bytes.windows(mark.len()).position(|window| window == mark.as_bytes()) {
             bytes[at + 1000] ^= 1;
             fs::write(&path, bytes).expect("writes");
             return (dir, path);
         }
     }
-    panic!("it is in no file");
+    panic!("no file contains the message to damage");
 }
 
-/// All files with their bytes.
-fn everything(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+/// Returns the path and contents of every file under `dir`, except the lock file.
+fn read_all_files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut all = Vec::new();
     for entry in fs::read_dir(dir).expect("lists") {
         let path = entry.expect("entry").path();
         if path.is_dir() {
-            all.extend(everything(&path));
+            all.extend(read_all_files(&path));
         } else if !path.ends_with("LOCK") {
             all.push((path.clone(), fs::read(&path).expect("reads")));
         }
@@ -81,28 +81,32 @@ fn read_all(log: &TopicLog) -> Result<Vec<u64>, ReadError> {
     }
 }
 
-/// What a repair on a disk that is well comes to: all that holds, and the damaged bytes kept.
-fn check_repaired(dir: &Path, stays: bool, damaged: &[u8], what: &str) {
+/// Repairs `dir` on a healthy disk, and asserts that all intact messages are readable and that the
+/// damaged file is quarantined.
+fn check_repaired(dir: &Path, sealed_only: bool, damaged: &[u8], what: &str) {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let repaired = doctor::repair(&disk, dir).expect("repairs");
     assert!(repaired.after.problems.is_empty(), "{what}: {:?}", repaired.after.problems);
-    let store = Store::open(small(dir, stays), &mut |_| {}).expect("opens");
+    let store = Store::open(small(dir, sealed_only), &mut |_| {}).expect("opens");
     let one = read_all(&topic(&store, 1)).expect("reads");
-    // Those in the same frame are lost with it.
+    // Messages in the same frame as the damaged one are lost too.
     let lost: Vec<u64> = (0..MESSAGES).filter(|at| !one.contains(at)).collect();
-    assert!(lost.contains(&HIT) && lost.len() <= if stays { 1 } else { 3 }, "{what}: {lost:?}");
+    assert!(
+        lost.contains(&DAMAGED_OFFSET) && lost.len() <= if sealed_only { 1 } else { 3 },
+        "{what}: {lost:?}"
+    );
     let two = read_all(&topic(&store, 2)).expect("reads");
     assert_eq!(two, (0..MESSAGES).collect::<Vec<_>>(), "{what}");
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     drop(store);
-    let kept = everything(&dir.join("quarantine"));
+    let kept = read_all_files(&dir.join("quarantine"));
     assert!(kept.iter().any(|(_, bytes)| bytes == damaged), "{what}");
 }
 
 #[test]
-fn a_crash_anywhere_in_a_repair_loses_nothing_and_the_next_one_goes_on() {
-    for stays in [false, true] {
-        let (dir, victim) = patient(stays);
+fn a_crash_at_any_step_of_a_repair_loses_nothing_and_the_next_repair_completes() {
+    for sealed_only in [false, true] {
+        let (dir, victim) = damaged_log(sealed_only);
         let damaged = fs::read(&victim).expect("reads");
         let mut steps = 0;
         loop {
@@ -114,16 +118,17 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_and_the_next_one_goes_on() {
             if doctor::repair(&disk, copy.path()).is_ok() {
                 break;
             }
-            let what = format!("{stays}, after {steps} changes");
+            let what = format!("{sealed_only}, after {steps} changes");
             let started = tempfile::tempdir().expect("directory");
             copy_dir(copy.path(), started.path());
-            check_repaired(copy.path(), stays, &damaged, &what);
-            // A start comes first, and removes what is left over.
-            let store = Store::open(small(started.path(), stays), &mut |_| {}).expect("opens");
+            check_repaired(copy.path(), sealed_only, &damaged, &what);
+            // Also open the store before the second repair, which removes the leftover files.
+            let store =
+                Store::open(small(started.path(), sealed_only), &mut |_| {}).expect("opens");
             let _ = read_all(&topic(&store, 1));
-            store.run_maintenance().expect("tends");
+            store.run_maintenance().expect("runs maintenance");
             drop(store);
-            check_repaired(started.path(), stays, &damaged, &format!("{what}, and a start"));
+            check_repaired(started.path(), sealed_only, &damaged, &format!("{what}, and a start"));
             steps += 1;
         }
         assert!(steps > 10, "{steps}");
@@ -131,39 +136,39 @@ fn a_crash_anywhere_in_a_repair_loses_nothing_and_the_next_one_goes_on() {
 }
 
 #[test]
-fn a_disk_that_is_full_or_refuses_to_read_changes_nothing() {
+fn a_repair_changes_nothing_on_a_full_or_unreadable_disk() {
     type Change = fn(&mut Condition, &Path);
     let table: [(&str, Change); 5] = [
-        ("no room for bytes", |it, _| it.fail_write = true),
-        ("no room for a file", |it, _| it.fail_create = true),
-        ("no sync", |it, _| it.fail_sync = true),
-        ("not the first time, but then", |it, _| it.fail_syncs_from = Some(2)),
-        ("a read that fails is no damage", |it, path| it.fail_read = Some(path.to_path_buf())),
+        ("writes fail", |condition, _| condition.fail_write = true),
+        ("file creation fails", |condition, _| condition.fail_create = true),
+        ("syncs fail", |condition, _| condition.fail_sync = true),
+        ("later syncs fail", |condition, _| condition.fail_syncs_from = Some(2)),
+        ("reads fail", |condition, path| condition.fail_read = Some(path.to_path_buf())),
     ];
-    for stays in [false, true] {
-        let (dir, victim) = patient(stays);
+    for sealed_only in [false, true] {
+        let (dir, victim) = damaged_log(sealed_only);
         let damaged = fs::read(&victim).expect("reads");
-        let before = everything(dir.path());
+        let before = read_all_files(dir.path());
         for (what, change) in table {
             let failing = FailingDisk::default();
             failing.set(|condition| change(condition, &victim));
             let disk: Arc<dyn Disk> = Arc::new(failing.clone());
             let error = doctor::repair(&disk, dir.path()).map(|_| ()).expect_err(what);
-            assert!(everything(dir.path()) == before, "{stays}, {what}: {error}");
+            assert!(read_all_files(dir.path()) == before, "{sealed_only}, {what}: {error}");
             if what.contains("read") {
                 let name = victim.file_name().expect("name").to_string_lossy();
                 assert!(error.to_string().contains(&*name), "{error}");
                 doctor::examine(&disk, dir.path()).map(|_| ()).expect_err(what);
             }
         }
-        check_repaired(dir.path(), stays, &damaged, "on a disk that is well again");
+        check_repaired(dir.path(), sealed_only, &damaged, "after the disk has recovered");
     }
 }
 
 #[test]
-fn what_a_checkpoint_has_by_now_stays_when_the_disk_refuses_the_rest() {
-    for stays in [false, true] {
-        let (dir, victim) = patient(stays);
+fn a_repair_can_be_repeated_after_a_sync_failure_at_any_step() {
+    for sealed_only in [false, true] {
+        let (dir, victim) = damaged_log(sealed_only);
         let damaged = fs::read(&victim).expect("reads");
         let mut first = 1;
         loop {
@@ -175,7 +180,12 @@ fn what_a_checkpoint_has_by_now_stays_when_the_disk_refuses_the_rest() {
             if doctor::repair(&disk, copy.path()).is_ok() {
                 break;
             }
-            check_repaired(copy.path(), stays, &damaged, &format!("{stays}, from sync {first} on"));
+            check_repaired(
+                copy.path(),
+                sealed_only,
+                &damaged,
+                &format!("{sealed_only}, from sync {first} on"),
+            );
             first += 1;
         }
         assert!(first > 3, "{first}");
@@ -183,7 +193,7 @@ fn what_a_checkpoint_has_by_now_stays_when_the_disk_refuses_the_rest() {
 }
 
 #[test]
-fn a_file_with_gaps_loses_no_more_than_was_hit_and_progress_stays() {
+fn repairing_a_sparse_segment_loses_only_the_damaged_message_and_keeps_progress() {
     let dir = tempfile::tempdir().expect("directory");
     let store = Store::open(small(dir.path(), false), &mut |_| {}).expect("opens");
     let log = topic(&store, 1);
@@ -196,18 +206,21 @@ fn a_file_with_gaps_loses_no_more_than_was_hit_and_progress_stays() {
     for at in 0..messages {
         put(&log, &text(1, at));
     }
-    // Every third message is still to be finished.
+    // Leave every third message unacknowledged.
     for at in (0..messages).filter(|at| at % 3 != 0) {
         let step = ProgressStep::Finished { first: Offset(at), end: Offset(at + 1) };
         record(&log, 1, step).expect("records");
     }
-    store.run_maintenance().expect("tends");
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
+    store.run_maintenance().expect("runs maintenance");
     drop(store);
-    let mut files = everything(dir.path());
-    files.retain(|(_, bytes)| bytes.windows(6).any(|it| it == b"1: 6: "));
+    let mut files = read_all_files(dir.path());
+    files.retain(|(_, bytes)| bytes.windows(6).any(|window| window == b"1: 6: "));
     let (path, mut bytes) = files.remove(0);
-    let at = bytes.windows(6).position(|it| it == b"1: 6: ").expect("it is there");
+    let at = bytes
+        .windows(6)
+        .position(|window| window == b"1: 6: ")
+        .expect("the file contains the message");
     bytes[at + 1000] ^= 1;
     fs::write(path, bytes).expect("writes");
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
@@ -220,7 +233,7 @@ fn a_file_with_gaps_loses_no_more_than_was_hit_and_progress_stays() {
     let found = read_all(&log).expect("reads");
     assert!(found.starts_with(&[0, 3, 9]), "{found:?}");
     let progress = log.subscription(SubscriptionId(1), Offset(0));
-    assert_eq!(progress.cursor(), Offset(0), "nothing that was not finished counts as finished");
+    assert_eq!(progress.cursor(), Offset(0), "the cursor has not moved");
     for (from, next) in [(1, 3), (4, 9), (6, 9), (7, 9)] {
         let batch = read(&log, from, ReadLimit { records_max: 1, bytes_max: 1 }).expect("reads");
         assert_eq!(batch.start, Offset(next), "from {from}");

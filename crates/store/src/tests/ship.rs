@@ -1,4 +1,4 @@
-//! What is shipped of one log opens as another.
+//! Tests reading the journal as WAL chunks, and rebuilding a log from a snapshot and chunks.
 
 use super::failing_disk::FailingDisk;
 use super::{ALL, files, journal_files, open, options, put, read, record, topic};
@@ -9,15 +9,17 @@ use danube_core::{Offset, SubscriptionId, WalSyncMode};
 use std::fs;
 use std::sync::{Arc, mpsc};
 
-/// Of no matter here.
+/// An arbitrary chunk id.
 const ID: u128 = 7;
 
-/// Cuts all that there is, in pieces of about so many bytes.
-fn ship(cutter: &mut WalReader, cuts: &mut Vec<WalChunk>, bytes_max: usize) {
-    while let Some(cut) = cutter.next_chunk(cuts.len() as u64, ID, bytes_max).expect("cuts") {
-        assert_eq!(WalChunk::id(&cut.bytes), Some(ID));
-        cutter.mark_uploaded(cut.end);
-        cuts.push(cut);
+/// Reads all pending frames as chunks of about `bytes_max`, and marks them as uploaded.
+fn ship(reader: &mut WalReader, chunks: &mut Vec<WalChunk>, bytes_max: usize) {
+    while let Some(chunk) =
+        reader.next_chunk(chunks.len() as u64, ID, bytes_max).expect("reads a chunk")
+    {
+        assert_eq!(WalChunk::id(&chunk.bytes), Some(ID));
+        reader.mark_uploaded(chunk.end);
+        chunks.push(chunk);
     }
 }
 
@@ -43,45 +45,59 @@ fn write(store: &Store, messages: std::ops::Range<u64>) {
 }
 
 #[test]
-fn a_log_goes_on_elsewhere_from_a_base_and_what_was_cut_since() {
-    let (home, away) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("two"));
-    let store = open(home.path());
-    let mut cutter = store.wal_reader();
-    assert_eq!(cutter.next_chunk(0, ID, 1).expect("cuts"), None, "nothing came yet");
-    // Over several journal files, with a cut in the middle of one and compaction between.
-    let mut cuts = Vec::new();
+fn a_log_is_rebuilt_from_a_snapshot_and_later_chunks() {
+    let (source_dir, target_dir) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let store = open(source_dir.path());
+    let mut reader = store.wal_reader();
+    assert_eq!(reader.next_chunk(0, ID, 1).expect("reads a chunk"), None, "nothing is written yet");
+    // Span several journal files, with a chunk boundary inside one and a compaction in between.
+    let mut chunks = Vec::new();
     write(&store, 0..100);
-    ship(&mut cutter, &mut cuts, 10_000);
-    assert!(cuts.len() > 5, "{}", cuts.len());
-    store.run_maintenance().expect("tends");
+    ship(&mut reader, &mut chunks, 10_000);
+    assert!(chunks.len() > 5, "{}", chunks.len());
+    store.run_maintenance().expect("runs maintenance");
     write(&store, 100..250);
-    ship(&mut cutter, &mut cuts, 30_000);
-    let base = store.snapshotter().take().expect("there is a base");
-    assert!(!base.files.is_empty() && base.lsn > 0, "{base:?}");
-    // What the base has goes meanwhile, and is read all the same.
+    ship(&mut reader, &mut chunks, 30_000);
+    let snapshot = store.snapshotter().take().expect("takes a snapshot");
+    assert!(!snapshot.files.is_empty() && snapshot.lsn > 0, "{snapshot:?}");
+    // The snapshot's files must stay readable after maintenance deletes them.
     write(&store, 250..350);
-    ship(&mut cutter, &mut cuts, 1 << 20);
-    let names =
-        || files(home.path(), "journal-").into_iter().chain(files(home.path(), "compacted-"));
+    ship(&mut reader, &mut chunks, 1 << 20);
+    let names = || {
+        files(source_dir.path(), "journal-")
+            .into_iter()
+            .chain(files(source_dir.path(), "compacted-"))
+    };
     let before: Vec<_> = names().collect();
-    store.run_maintenance().expect("tends");
-    assert!(before.iter().any(|file| !names().any(|there| there == *file)), "{before:?}");
+    store.run_maintenance().expect("runs maintenance");
+    assert!(before.iter().any(|file| !names().any(|name| name == *file)), "{before:?}");
 
-    let mut new = LogRebuilder::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
-    for file in &base.files {
-        let bytes = file.read(0, file.len as usize).expect("it is held");
+    let mut rebuilder = LogRebuilder::begin(target_dir.path(), &snapshot.checkpoint)
+        .expect("the checkpoint is valid");
+    for file in &snapshot.files {
+        let bytes = file.read(0, file.len as usize).expect("the snapshot holds the file open");
         assert_eq!(bytes.len() as u64, file.len);
-        fs::write(new.path(file.number), bytes).expect("writes");
+        fs::write(rebuilder.path(file.number), bytes).expect("writes");
     }
-    let holds = cuts.iter().rposition(|cut| cut.begin <= base.lsn).expect("it was cut");
-    cuts[holds..].iter().for_each(|cut| new.append_chunk(&cut.bytes).expect("it follows"));
-    new.finish().expect("it is written");
+    let first_needed = chunks
+        .iter()
+        .rposition(|chunk| chunk.begin <= snapshot.lsn)
+        .expect("a chunk contains the snapshot's LSN");
+    chunks[first_needed..]
+        .iter()
+        .for_each(|chunk| rebuilder.append_chunk(&chunk.bytes).expect("the chunk is contiguous"));
+    rebuilder.finish().expect("finishes");
 
-    let other = open(away.path());
+    let other = open(target_dir.path());
     for id in 1..=3 {
-        let [here, there] = [&store, &other].map(|store| all(&topic(store, id)));
-        assert!(here.len() > 100 && here == there, "topic {id}: {} {}", here.len(), there.len());
+        let [original, rebuilt] = [&store, &other].map(|store| all(&topic(store, id)));
+        assert!(
+            original.len() > 100 && original == rebuilt,
+            "topic {id}: {} {}",
+            original.len(),
+            rebuilt.len()
+        );
     }
     let cursor =
         |store: &Store| topic(store, 2).subscription(SubscriptionId(7), Offset(0)).cursor();
@@ -89,162 +105,169 @@ fn a_log_goes_on_elsewhere_from_a_base_and_what_was_cut_since() {
 }
 
 #[test]
-fn what_does_not_follow_or_is_damaged_is_refused_where_a_log_is_made_of_it() {
-    let (home, away) =
-        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("two"));
-    let store = open(home.path());
-    let base = store.snapshotter().take().expect("there is a base");
-    let (mut cutter, mut cuts) = (store.wal_reader(), Vec::new());
+fn a_rebuild_rejects_missing_and_damaged_chunks() {
+    let (source_dir, target_dir) =
+        (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
+    let store = open(source_dir.path());
+    let snapshot = store.snapshotter().take().expect("takes a snapshot");
+    let (mut reader, mut chunks) = (store.wal_reader(), Vec::new());
     write(&store, 0..30);
-    ship(&mut cutter, &mut cuts, 5_000);
-    assert!(cuts.len() > 3);
-    assert!(matches!(LogRebuilder::begin(away.path(), b"no"), Err(RebuildError::Checkpoint)));
-    let mut new = LogRebuilder::begin(away.path(), &base.checkpoint).expect("it is a checkpoint");
-    new.append_chunk(&cuts[0].bytes).expect("it follows");
-    new.append_chunk(&cuts[0].bytes).expect("it is there already");
-    let missing = new.append_chunk(&cuts[2].bytes).expect_err("one is missing");
-    let (end, begin) = (cuts[0].end, cuts[2].begin);
+    ship(&mut reader, &mut chunks, 5_000);
+    assert!(chunks.len() > 3);
+    assert!(matches!(LogRebuilder::begin(target_dir.path(), b"no"), Err(RebuildError::Checkpoint)));
+    let mut rebuilder = LogRebuilder::begin(target_dir.path(), &snapshot.checkpoint)
+        .expect("the checkpoint is valid");
+    rebuilder.append_chunk(&chunks[0].bytes).expect("the chunk is contiguous");
+    rebuilder.append_chunk(&chunks[0].bytes).expect("a duplicate chunk is ignored");
+    let missing = rebuilder.append_chunk(&chunks[2].bytes).expect_err("a chunk is missing");
+    let (end, begin) = (chunks[0].end, chunks[2].begin);
     assert!(
         matches!(missing, RebuildError::Missing { expected, found } if (expected, found) == (end, begin))
     );
     for at in [5, 70, 200] {
-        let mut bytes = cuts[1].bytes.clone();
+        let mut bytes = chunks[1].bytes.clone();
         bytes[at] ^= 1;
-        let refused = new.append_chunk(&bytes).expect_err("it is damaged");
+        let refused = rebuilder.append_chunk(&bytes).expect_err("the chunk is damaged");
         assert!(matches!(refused, RebuildError::Damaged(_)), "{at}: {refused}");
     }
-    let short = &cuts[1].bytes[..cuts[1].bytes.len() - 1];
-    assert!(matches!(new.append_chunk(short), Err(RebuildError::Damaged(_))));
+    let short = &chunks[1].bytes[..chunks[1].bytes.len() - 1];
+    assert!(matches!(rebuilder.append_chunk(short), Err(RebuildError::Damaged(_))));
 }
 
 #[test]
-fn what_is_not_safe_elsewhere_stays_in_the_journal() {
-    let home = tempfile::tempdir().expect("a directory");
-    let store = open(home.path());
-    let mut cutter = store.wal_reader();
+fn journal_files_are_held_until_their_frames_are_uploaded() {
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let store = open(source_dir.path());
+    let mut reader = store.wal_reader();
     write(&store, 0..300);
-    store.run_maintenance().expect("tends");
-    let before = files(home.path(), "journal-").len();
+    store.run_maintenance().expect("runs maintenance");
+    let before = files(source_dir.path(), "journal-").len();
     assert!(before > 3, "{before}");
-    let cut = cutter.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
-    store.run_maintenance().expect("tends");
-    assert!(files(home.path(), "journal-").len() >= before, "it was cut, and is not safe");
+    let chunk =
+        reader.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
+    store.run_maintenance().expect("runs maintenance");
+    assert!(files(source_dir.path(), "journal-").len() >= before, "the chunk is not uploaded yet");
     assert_eq!(store.stats().files_sealed, 0);
-    cutter.mark_uploaded(cut.end);
-    store.run_maintenance().expect("tends");
+    reader.mark_uploaded(chunk.end);
+    store.run_maintenance().expect("runs maintenance");
     let sealed = store.stats().files_sealed;
     assert!(sealed > 0);
     write(&store, 300..600);
-    store.run_maintenance().expect("tends");
-    assert_eq!(store.stats().files_sealed, sealed, "there is more to ship");
-    drop(cutter);
-    store.run_maintenance().expect("tends");
-    assert!(store.stats().files_sealed > sealed, "nobody ships any more");
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(store.stats().files_sealed, sealed, "the new frames are not uploaded yet");
+    drop(reader);
+    store.run_maintenance().expect("runs maintenance");
+    assert!(store.stats().files_sealed > sealed, "no reader holds the files");
 }
 
 #[test]
-fn a_file_that_goes_while_it_is_cut_is_passed_over_like_one_that_went_before() {
-    let (home, disk) = (tempfile::tempdir().expect("a directory"), FailingDisk::default());
-    let options = crate::StoreOptions { journal_files_held_max: 1, ..options(home.path()) };
+fn a_file_that_is_deleted_during_a_chunk_read_is_skipped() {
+    let (source_dir, disk) = (tempfile::tempdir().expect("a directory"), FailingDisk::default());
+    let options = crate::StoreOptions { journal_files_held_max: 1, ..options(source_dir.path()) };
     let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {});
     let store = Arc::new(store.expect("opens"));
     write(&store, 0..400);
-    let (mut cutter, first) = (store.wal_reader(), journal_files(home.path()).remove(0));
+    let (mut reader, first) = (store.wal_reader(), journal_files(source_dir.path()).remove(0));
     let background = Arc::clone(&store);
-    let compact = Box::new(move || background.run_maintenance().expect("tends"));
+    let compact = Box::new(move || background.run_maintenance().expect("runs maintenance"));
     disk.set(|condition| condition.before_open = Some((first.clone(), compact)));
-    let cut = cutter.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
-    assert!(!disk.is_waiting() && !first.exists());
-    let base = store.snapshotter().take().expect("there is a base");
-    assert_eq!((cut.begin, cut.end), (base.lsn, store.stats().frames));
+    let chunk =
+        reader.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
+    assert!(!disk.is_hook_pending() && !first.exists());
+    let snapshot = store.snapshotter().take().expect("takes a snapshot");
+    assert_eq!((chunk.begin, chunk.end), (snapshot.lsn, store.stats().frames));
 }
 
 #[test]
-fn who_waits_for_another_machine_is_answered_once_it_has_what_they_sent() {
-    let home = tempfile::tempdir().expect("a directory");
-    let store = open(home.path());
-    let mut cutter = store.wal_reader();
-    let (rung, rings) = mpsc::sync_channel(8);
-    cutter.on_waiter(move || rung.send(()).expect("somebody hears"));
-    let (tell, told) = mpsc::sync_channel(8);
+fn tiered_writes_are_acknowledged_once_they_are_restorable() {
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let store = open(source_dir.path());
+    let mut reader = store.wal_reader();
+    let (wake_tx, wake_rx) = mpsc::sync_channel(8);
+    reader.on_waiter(move || wake_tx.send(()).expect("the receiver is alive"));
+    let (tx, rx) = mpsc::sync_channel(8);
     let publish = |id: u32| {
-        let tell = tell.clone();
+        let tx = tx.clone();
         topic(&store, id).append(vec!["text".into()], WalSyncMode::OsCacheFlush, move |done| {
-            tell.send((id, done.map(|appended| appended.first.0))).expect("somebody hears");
+            tx.send((id, done.map(|appended| appended.first.0))).expect("the receiver is alive");
         });
         store.wait_idle();
     };
     topic(&store, 1).set_persistence(Persistence::Tier);
     publish(1);
     publish(2);
-    assert_eq!(told.try_recv(), Ok((2, Ok(0))), "only who is to wait does");
-    assert!(told.try_recv().is_err());
-    assert_eq!(rings.try_iter().count(), 1);
-    let first = cutter.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
+    assert_eq!(rx.try_recv(), Ok((2, Ok(0))), "only the tiered topic waits");
+    assert!(rx.try_recv().is_err());
+    assert_eq!(wake_rx.try_iter().count(), 1);
+    let first =
+        reader.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
     publish(1);
-    cutter.mark_uploaded(first.end);
-    assert!(told.try_recv().is_err(), "it is there, and cannot be restored yet");
-    cutter.mark_restorable(first.end);
-    assert_eq!(told.try_recv(), Ok((1, Ok(0))));
-    assert!(told.try_recv().is_err());
-    // Acknowledgements are as safe as messages.
+    reader.mark_uploaded(first.end);
+    assert!(rx.try_recv().is_err(), "uploaded, but not restorable yet");
+    reader.mark_restorable(first.end);
+    assert_eq!(rx.try_recv(), Ok((1, Ok(0))));
+    assert!(rx.try_recv().is_err());
+    // Progress records wait for the upload, like messages.
     let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
-    let (tell_step, told_step) = mpsc::sync_channel(8);
+    let (step_tx, step_rx) = mpsc::sync_channel(8);
     let record = ProgressRecord { subscription: SubscriptionId(1), step };
     topic(&store, 1).record(vec![record], WalSyncMode::OsCacheFlush, move |done| {
-        tell_step.send(done).expect("somebody hears");
+        step_tx.send(done).expect("the receiver is alive");
     });
     store.wait_idle();
-    assert!(told_step.try_recv().is_err());
-    let second = cutter.next_chunk(1, ID, usize::MAX).expect("cuts").expect("there is something");
-    cutter.mark_restorable(second.end);
-    assert_eq!((told.try_recv(), told_step.try_recv()), (Ok((1, Ok(1))), Ok(Ok(()))));
+    assert!(step_rx.try_recv().is_err());
+    let second =
+        reader.next_chunk(1, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
+    reader.mark_restorable(second.end);
+    assert_eq!((rx.try_recv(), step_rx.try_recv()), (Ok((1, Ok(1))), Ok(Ok(()))));
     publish(1);
-    drop(cutter);
-    assert_eq!(told.try_recv(), Ok((1, Err(AppendError::NotUploaded))), "nobody waits for ever");
+    drop(reader);
+    assert_eq!(rx.try_recv(), Ok((1, Err(AppendError::NotUploaded))), "pending writes fail");
     publish(1);
     store.close().expect("closes");
-    assert_eq!(told.try_recv(), Ok((1, Err(AppendError::NotUploaded))));
+    assert_eq!(rx.try_recv(), Ok((1, Err(AppendError::NotUploaded))));
 }
 
 #[test]
-fn a_write_buffer_gets_what_is_written_before_the_disk_has_it_and_the_store_does_as_well() {
-    let home = tempfile::tempdir().expect("a directory");
-    let store = open(home.path());
+fn buffered_writes_skip_the_local_sync_and_complete_through_either_destination() {
+    let source_dir = tempfile::tempdir().expect("a directory");
+    let store = open(source_dir.path());
     let log = topic(&store, 1);
     log.set_persistence(Persistence::WalBuffered);
-    let (tell, told) = mpsc::sync_channel(8);
+    let (tx, rx) = mpsc::sync_channel(8);
     let publish = |text: &'static str| {
-        let tell = tell.clone();
+        let tx = tx.clone();
         log.append(vec![text.into()], WalSyncMode::OsCacheFlush, move |done| {
-            tell.send(done.map(|appended| appended.first.0)).expect("somebody hears");
+            tx.send(done.map(|appended| appended.first.0)).expect("the receiver is alive");
         });
         store.wait_idle();
     };
     let mut shipping = store.wal_reader();
     let mut buffer = store.buffer_wal_reader(0);
     publish("a");
-    assert!(told.try_recv().is_err(), "nobody has it yet");
-    let cut = buffer.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
+    assert!(rx.try_recv().is_err(), "the write is not uploaded yet");
+    let chunk =
+        buffer.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
     assert_eq!(store.stats().syncs, 0);
-    buffer.mark_restorable(cut.end);
-    assert_eq!(told.try_recv(), Ok(Ok(0)));
+    buffer.mark_restorable(chunk.end);
+    assert_eq!(rx.try_recv(), Ok(Ok(0)));
     publish("b");
     let shipped =
-        shipping.next_chunk(0, ID, usize::MAX).expect("cuts").expect("there is something");
+        shipping.next_chunk(0, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
     shipping.mark_restorable(shipped.end);
-    assert_eq!(told.try_recv(), Ok(Ok(1)), "the store is as good");
+    assert_eq!(rx.try_recv(), Ok(Ok(1)), "an upload to the object store also counts");
     publish("c");
     buffer.stop_and_complete_waiters(false);
     publish("d");
     let refused = || Ok(Err(AppendError::NotUploaded));
-    assert_eq!((told.try_recv(), told.try_recv()), (refused(), refused()));
-    // It goes on where the store is.
+    assert_eq!((rx.try_recv(), rx.try_recv()), (refused(), refused()));
+    // A new buffer reader resumes at the position that the object store has reached.
     let mut buffer = store.buffer_wal_reader(shipped.end);
     publish("e");
-    let cut = buffer.next_chunk(1, ID, usize::MAX).expect("cuts").expect("there is something");
-    assert_eq!((cut.begin, cut.end), (shipped.end, shipped.end + 3));
+    let chunk =
+        buffer.next_chunk(1, ID, usize::MAX).expect("reads a chunk").expect("has new frames");
+    assert_eq!((chunk.begin, chunk.end), (shipped.end, shipped.end + 3));
     buffer.stop_and_complete_waiters(true);
     publish("f");
-    assert_eq!((told.try_recv(), told.try_recv()), (Ok(Ok(4)), Ok(Ok(5))));
+    assert_eq!((rx.try_recv(), rx.try_recv()), (Ok(Ok(4)), Ok(Ok(5))));
 }

@@ -1,16 +1,16 @@
-//! Journal files of zeros that are ready before they are needed.
+//! Tests spare journal files, which are filled with zeros before they are needed.
 
 use super::history::copy_dir;
 use super::*;
 use crate::format::header::spare_path;
 
-/// Spares in `dir`.
+/// Lists the spare files in `dir`.
 fn spares(dir: &Path) -> Vec<PathBuf> {
     let all = fs::read_dir(dir).expect("lists").map(|entry| entry.expect("entry").path());
     all.filter(|path| path.extension().is_some_and(|end| end == "spare")).collect()
 }
 
-fn open_sparing(dir: &Path) -> Store {
+fn open_with_spares(dir: &Path) -> Store {
     Store::open(StoreOptions { spare_files_max: 2, ..options(dir) }, &mut |_| {}).expect("opens")
 }
 
@@ -18,7 +18,7 @@ fn expected(numbers: std::ops::Range<usize>) -> Vec<String> {
     numbers.map(|number| format!("number {number}")).collect()
 }
 
-/// One at a time.
+/// Appends the messages one at a time, waiting for the writer to become idle after each.
 fn put_each(log: &TopicLog, numbers: std::ops::Range<usize>, sync: WalSyncMode) {
     for text in expected(numbers) {
         append(log, &text, sync).expect("appends");
@@ -27,24 +27,24 @@ fn put_each(log: &TopicLog, numbers: std::ops::Range<usize>, sync: WalSyncMode) 
 }
 
 #[test]
-fn they_are_made_once_when_somebody_has_waited_for_a_sync() {
+fn spares_are_created_after_the_first_synced_append() {
     let dir = tempfile::tempdir().expect("directory");
-    let store = open_sparing(dir.path());
+    let store = open_with_spares(dir.path());
     let log = topic(&store, 1);
     put_each(&log, 0..59, WalSyncMode::OsCacheFlush);
-    store.run_maintenance().expect("tends");
-    assert_eq!(spares(dir.path()).len(), 0, "nobody waits for syncs");
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(spares(dir.path()).len(), 0, "no append has needed a sync");
     put_each(&log, 59..60, WalSyncMode::FsyncBatch);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     let ready = spares(dir.path());
     assert_eq!(ready.len(), 2);
     for path in ready {
         let bytes = fs::read(path).expect("is read");
         assert!(bytes.len() == 64 << 10 && bytes.iter().all(|byte| *byte == 0));
     }
-    store.run_maintenance().expect("tends");
-    assert_eq!(spares(dir.path()).len(), 2, "no more of them");
-    // Each of them is used, and what was killed meanwhile is whole.
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(spares(dir.path()).len(), 2, "no further spares are created");
+    // Use up both spares, and check after each append that a kill would lose nothing.
     let large = Bytes::from(vec![b'l'; 20 << 10]);
     for at in 60..70 {
         put_each(&log, at..at + 1, WalSyncMode::FsyncBatch);
@@ -52,38 +52,38 @@ fn they_are_made_once_when_somebody_has_waited_for_a_sync() {
         wait(&other).expect("appends");
         let copy = tempfile::tempdir().expect("directory");
         copy_dir(dir.path(), copy.path());
-        let after = open_sparing(copy.path());
+        let after = open_with_spares(copy.path());
         assert_eq!(texts(&topic(&after, 1)), expected(0..at + 1), "killed after {at}");
     }
     assert_eq!(spares(dir.path()).len(), 0);
     store.close().expect("closes");
-    let store = open_sparing(dir.path());
+    let store = open_with_spares(dir.path());
     assert_eq!(texts(&topic(&store, 1)), expected(0..70));
 }
 
 #[test]
-fn one_that_is_not_whole_is_not_used() {
+fn an_incomplete_spare_is_not_used() {
     let dir = tempfile::tempdir().expect("directory");
     let half = spare_path(dir.path(), u64::MAX);
     fs::write(&half, vec![0; 10_000]).expect("is written");
-    let store = open_sparing(dir.path());
+    let store = open_with_spares(dir.path());
     let log = topic(&store, 1);
     put_each(&log, 0..30, WalSyncMode::FsyncBatch);
-    assert!(!half.exists(), "it was to be the first, and is removed");
-    store.run_maintenance().expect("tends");
+    assert!(!half.exists(), "the incomplete spare is removed");
+    store.run_maintenance().expect("runs maintenance");
     let ready = spares(dir.path());
     assert_eq!(ready.len(), 2, "{ready:?}");
     assert_eq!(texts(&log), expected(0..30));
 }
 
 #[test]
-fn files_of_one_length_are_used_again_when_another_holds() {
+fn files_are_recycled_after_the_file_size_changes() {
     let dir = tempfile::tempdir().expect("directory");
-    let store = open_sparing(dir.path());
+    let store = open_with_spares(dir.path());
     let (log, filler) = (topic(&store, 1), topic(&store, 2));
     let large = Bytes::from(vec![b'l'; 8 << 10]);
     let mut at = 0;
-    // KiB of a file, and how many files 64 such messages begin.
+    // Each case is a file size in KiB and the expected number of rotations for 64 messages.
     for (kib, files) in [(64, 8..=10), (256, 1..=3), (96, 5..=7), (256, 1..=3), (64, 8..=10)] {
         store.tune(crate::Tuning { file_bytes_max: Some(kib << 10), ..crate::Tuning::default() });
         let before = store.stats().rotations;
@@ -93,15 +93,15 @@ fn files_of_one_length_are_used_again_when_another_holds() {
                 .expect("appends");
             at += 1;
             if at % 16 == 0 {
-                store.run_maintenance().expect("tends");
+                store.run_maintenance().expect("runs maintenance");
             }
         }
-        let begun = store.stats().rotations - before;
-        assert!(files.contains(&begun), "{begun} files of {kib} KiB");
+        let rotations = store.stats().rotations - before;
+        assert!(files.contains(&rotations), "{rotations} files of {kib} KiB");
         let copy = tempfile::tempdir().expect("directory");
         copy_dir(dir.path(), copy.path());
         assert_eq!(
-            texts(&topic(&open_sparing(copy.path()), 1)),
+            texts(&topic(&open_with_spares(copy.path()), 1)),
             expected(0..at),
             "killed at {kib} KiB"
         );
@@ -109,9 +109,9 @@ fn files_of_one_length_are_used_again_when_another_holds() {
 }
 
 #[test]
-fn a_file_is_closed_on_request_unless_it_is_empty() {
+fn a_file_is_rotated_on_request_unless_it_is_empty() {
     let dir = tempfile::tempdir().expect("directory");
-    let store = open_sparing(dir.path());
+    let store = open_with_spares(dir.path());
     put_each(&topic(&store, 1), 0..1, WalSyncMode::FsyncBatch);
     for _ in 0..2 {
         store.rotate();

@@ -1,4 +1,4 @@
-//! A disk that does not answer: only what needs it waits.
+//! Tests that a stalled disk blocks only the operations that need it.
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
@@ -6,8 +6,8 @@ use danube_core::Retention;
 use std::sync::Arc;
 use std::thread;
 
-/// Everything that a thread that serves clients may call, on a store whose disk does not answer.
-fn use_it(store: &Store, log: &TopicLog) {
+/// Calls every method that a request-handling thread may use. None may block on the disk.
+fn call_non_blocking_methods(store: &Store, log: &TopicLog) {
     assert_eq!(texts(log), ["before"]);
     assert_eq!(log.bounds().next, Offset(1));
     assert_eq!(log.subscription(SubscriptionId(1), Offset(0)).cursor(), Offset(0));
@@ -15,9 +15,11 @@ fn use_it(store: &Store, log: &TopicLog) {
     assert_eq!(log.damage(), None);
     log.set_retention(Retention::FOREVER);
     log.set_subscriptions([(SubscriptionId(1), Offset(0))]);
-    let (tell, answers) = mpsc::sync_channel(1);
-    log.offset_at(danube_core::WallMs(1), move |found| tell.send(found).expect("somebody waits"));
-    assert_eq!(wait(&answers), Ok(Offset(1)));
+    let (tx, rx) = mpsc::sync_channel(1);
+    log.offset_at(danube_core::WallMs(1), move |found| {
+        tx.send(found).expect("the receiver is alive")
+    });
+    assert_eq!(wait(&rx), Ok(Offset(1)));
     assert_eq!(topic(store, 9).bounds().next, Offset(0));
     store.delete_topic(TopicId(2));
     store.retain(&|id| id != TopicId(3));
@@ -25,7 +27,7 @@ fn use_it(store: &Store, log: &TopicLog) {
 }
 
 #[test]
-fn nobody_waits_for_a_disk_that_stalls_but_what_is_written_to_it() {
+fn a_stalled_disk_blocks_only_writes() {
     let stalls: [fn(&mut Condition); 2] =
         [|condition| condition.stall_write = true, |condition| condition.stall_sync = true];
     for stall in stalls {
@@ -37,27 +39,27 @@ fn nobody_waits_for_a_disk_that_stalls_but_what_is_written_to_it() {
         append(&log, "before", WalSyncMode::FsyncBatch).expect("appends");
         store.wait_idle();
         disk.set(stall);
-        let (tell, answers) = mpsc::sync_channel(1);
-        let (serving, its_log) = (Arc::clone(&store), log.clone());
-        // On a thread of its own, so that one that waits is told.
-        let serves = thread::spawn(move || {
+        let (tx, rx) = mpsc::sync_channel(1);
+        let (thread_store, thread_log) = (Arc::clone(&store), log.clone());
+        // Use a separate thread, so that a blocking call fails the test with a timeout.
+        let handle = thread::spawn(move || {
             let text = vec![Bytes::from_static(b"waits")];
-            let written = start_append(&its_log, text, WalSyncMode::FsyncBatch);
-            use_it(&serving, &its_log);
-            tell.send(written).expect("somebody waits");
+            let written = start_append(&thread_log, text, WalSyncMode::FsyncBatch);
+            call_non_blocking_methods(&thread_store, &thread_log);
+            tx.send(written).expect("the receiver is alive");
         });
-        let written = wait(&answers);
+        let written = wait(&rx);
         disk.wait_for_stall();
-        assert!(written.try_recv().is_err(), "the disk has it");
+        assert!(written.try_recv().is_err(), "the write is stalled");
         disk.set(|condition| (condition.stall_write, condition.stall_sync) = (false, false));
-        assert_eq!(wait(&written).map(|it| it.first), Ok(Offset(1)));
-        serves.join().expect("ends");
+        assert_eq!(wait(&written).map(|appended| appended.first), Ok(Offset(1)));
+        handle.join().expect("joins");
     }
 }
 
-/// Whoever takes a topic over relies on it.
+/// The next owner of a topic relies on seeing all progress that was confirmed to the previous one.
 #[test]
-fn what_was_recorded_can_be_seen_by_the_time_it_is_answered() {
+fn progress_is_visible_by_the_time_its_callback_runs() {
     let dir = tempfile::tempdir().expect("directory");
     let disk = FailingDisk::default();
     let opened = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
@@ -67,22 +69,22 @@ fn what_was_recorded_can_be_seen_by_the_time_it_is_answered() {
     disk.set(|condition| condition.stall_sync = true);
     let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
     let finished = vec![ProgressRecord { subscription: SubscriptionId(1), step }];
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let seen = next.clone();
     before.record(finished, WalSyncMode::FsyncBatch, move |recorded| {
         recorded.expect("records");
-        tell.send(seen.subscription(SubscriptionId(1), Offset(0)).cursor())
-            .expect("somebody waits");
+        tx.send(seen.subscription(SubscriptionId(1), Offset(0)).cursor())
+            .expect("the receiver is alive");
     });
     disk.wait_for_stall();
     assert_eq!(next.subscription(SubscriptionId(1), Offset(0)).cursor(), Offset(0), "not durable");
-    assert!(answers.try_recv().is_err());
+    assert!(rx.try_recv().is_err());
     disk.set(|condition| condition.stall_sync = false);
-    assert_eq!(wait(&answers), Offset(1));
+    assert_eq!(wait(&rx), Offset(1));
 }
 
 #[test]
-fn who_reads_from_a_file_that_stalls_makes_nobody_else_wait() {
+fn a_stalled_read_does_not_block_reads_of_other_files() {
     let dir = tempfile::tempdir().expect("directory");
     let disk = FailingDisk::default();
     let options = StoreOptions { cache_bytes_max: 0, ..options(dir.path()) };
@@ -91,12 +93,13 @@ fn who_reads_from_a_file_that_stalls_makes_nobody_else_wait() {
     put(&topic(&store, 2), &"y".repeat(60 << 10));
     let first = journal_files(dir.path()).remove(0);
     disk.set(|condition| condition.stall_read = Some(first));
-    let (tell, answers) = mpsc::sync_channel(1);
-    topic(&store, 1).read(Offset(0), ALL, move |outcome| tell.send(outcome).expect("waits"));
+    let (tx, rx) = mpsc::sync_channel(1);
+    topic(&store, 1)
+        .read(Offset(0), ALL, move |outcome| tx.send(outcome).expect("the receiver is alive"));
     for _ in 0..3 {
         assert_eq!(texts(&topic(&store, 2)).len(), 1);
     }
-    assert!(answers.try_recv().is_err());
+    assert!(rx.try_recv().is_err());
     disk.set(|condition| condition.stall_read = None);
-    assert_eq!(wait(&answers).expect("reads").records.len(), 1);
+    assert_eq!(wait(&rx).expect("reads").records.len(), 1);
 }

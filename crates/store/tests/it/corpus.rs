@@ -1,12 +1,12 @@
-//! The fuzz targets as ordinary tests: over the corpus, and over a few thousand changed copies of
-//! it. With nightly and cargo-fuzz, `cd fuzz && cargo fuzz run open` goes on from there.
+//! Runs the fuzz targets as ordinary tests, on the corpus and on a few thousand mutations of it.
+//! For real fuzzing, run `cd fuzz && cargo fuzz run open` with nightly Rust and cargo-fuzz.
 
 use crate::sim::random::Random;
 use danube_store::fuzzing;
 use std::fs;
 use std::path::Path;
 
-/// Changed copies of each file of the corpus.
+/// Number of mutated copies of each corpus file.
 const COPIES: u64 = 60;
 
 fn run(target: &str, fuzz: fn(&[u8])) {
@@ -20,13 +20,13 @@ fn run(target: &str, fuzz: fn(&[u8])) {
         fuzz(&bytes);
         for copy in 0..COPIES {
             let mut random = Random::new(copy, number as u64);
-            fuzz(&changed(&mut random, bytes.clone()));
+            fuzz(&mutate(&mut random, bytes.clone()));
         }
     }
     fuzz(&[]);
 }
 
-fn changed(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
+fn mutate(random: &mut Random, mut bytes: Vec<u8>) -> Vec<u8> {
     for _ in 0..random.within(1, 4) {
         let at = random.below(bytes.len() as u64) as usize;
         match random.below(5) {

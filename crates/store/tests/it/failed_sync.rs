@@ -1,4 +1,4 @@
-//! A sync that fails: the kernel may drop what it had, and nobody may take that for damage.
+//! Tests that pages which the kernel drops after a failed sync are not reported as damage.
 
 use crate::sim::disk::SimDisk;
 use crate::sim::faults::{Fault, Plan};
@@ -10,26 +10,27 @@ use std::sync::Arc;
 use std::sync::mpsc;
 
 fn append(log: &TopicLog, text: &str) -> bool {
-    let (tell, answer) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let record = Bytes::copy_from_slice(text.as_bytes());
     log.append(vec![record], WalSyncMode::OsCacheFlush, move |outcome| {
-        tell.send(outcome).expect("somebody waits");
+        tx.send(outcome).expect("the receiver is alive");
     });
-    answer.recv().expect("an answer").is_ok()
+    rx.recv().expect("the callback is called").is_ok()
 }
 
 fn read(log: &TopicLog) -> Result<ReadBatch, ReadError> {
-    let (tell, answer) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let limit = ReadLimit { records_max: usize::MAX, bytes_max: usize::MAX };
-    log.read(Offset(0), limit, move |outcome| tell.send(outcome).expect("somebody waits"));
-    answer.recv().expect("an answer")
+    log.read(Offset(0), limit, move |outcome| tx.send(outcome).expect("the receiver is alive"));
+    rx.recv().expect("the callback is called")
 }
 
-/// What is acknowledged is in memory and in doubt, and read from there is what the kernel dropped.
+/// After a failed sync, acknowledged frames exist only in the writer's memory, and reading the file
+/// may return stale pages.
 #[test]
-fn what_a_failed_sync_drops_is_no_damage_and_is_written_again() {
+fn pages_dropped_by_a_failed_sync_are_rewritten_and_not_reported_as_damage() {
     let (mut waited, mut moved) = (0, 0);
-    // From whichever operation on it fails: some hit the sync before the checkpoint.
+    // Vary the first failing operation, so that some runs hit the sync before the checkpoint.
     for (seed, from) in (0..10).flat_map(|seed| (20..60).map(move |from| (seed, from))) {
         let disk = SimDisk::new(seed, false);
         let faults = vec![(from..99, Fault::Sync), (from..99, Fault::Create)];
@@ -44,7 +45,7 @@ fn what_a_failed_sync_drops_is_no_damage_and_is_written_again() {
         };
         let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).expect("opens");
         let log = store.topic(TopicId(1), Epoch(1));
-        // Full files, so that there is something to say in a checkpoint.
+        // Fill some files, so that maintenance has to write a checkpoint.
         let other = store.topic(TopicId(2), Epoch(1));
         let full = (0..2).all(|_| append(&other, &"x".repeat(4000)));
         if !(full && append(&log, "one")) {
@@ -62,8 +63,8 @@ fn what_a_failed_sync_drops_is_no_damage_and_is_written_again() {
             }
             Err(error) => panic!("seed {seed}: {error}"),
         }
-        disk.mend();
-        assert!(append(&log, "two"), "seed {seed}: the disk is whole again");
+        disk.clear_faults();
+        assert!(append(&log, "two"), "seed {seed}: the disk has recovered");
         let second = |name: &PathBuf| name.ends_with("journal-00000000000000000002.log");
         moved += u32::from(disk.names().iter().any(second));
         let texts: Vec<Bytes> =

@@ -1,10 +1,10 @@
-//! A disk that is full, for as long as it takes: what is small goes on, and so does everything
-//! once there is room.
+//! Tests a disk that stays full: small writes still succeed, and all writes resume once space is
+//! freed.
 
 use crate::sim::disk::SimDisk;
 use crate::sim::faults::{Crash, Fault, Plan};
-use crate::sim::life::{self, Request, Work};
 use crate::sim::random::Random;
+use crate::sim::requests::{self, Request, Work};
 use bytes::Bytes;
 use danube_core::delivery::progress::{ProgressRecord, ProgressStep};
 use danube_core::{Epoch, Incarnation, Offset, Retention, SubscriptionId, TopicId, WalSyncMode};
@@ -17,18 +17,18 @@ const BIG: TopicId = TopicId(1);
 const SMALL: TopicId = TopicId(2);
 const READER: SubscriptionId = SubscriptionId(1);
 
-/// A store on a disk that fills up, and what it has acknowledged.
-struct Tight {
+/// A store on a disk that fills up, with the writes that it has acknowledged.
+struct Harness {
     random: Random,
     disk: SimDisk,
     options: StoreOptions,
     store: Option<Store>,
-    kept: BTreeMap<(TopicId, u64), Bytes>,
+    acknowledged: BTreeMap<(TopicId, u64), Bytes>,
     finished: u64,
 }
 
-impl Tight {
-    fn new(seed: u64) -> Tight {
+impl Harness {
+    fn new(seed: u64) -> Harness {
         let mut random = Random::new(seed, 3);
         let options = StoreOptions {
             file_bytes_max: random.pick(&[64 << 10, 100 << 10]),
@@ -39,10 +39,10 @@ impl Tight {
             ..StoreOptions::new("/data", Incarnation(0))
         };
         let disk = SimDisk::new(seed, false);
-        let kept = BTreeMap::new();
-        let mut tight = Tight { random, disk, options, store: None, kept, finished: 0 };
-        tight.start(Plan::default());
-        tight
+        let acknowledged = BTreeMap::new();
+        let mut harness = Harness { random, disk, options, store: None, acknowledged, finished: 0 };
+        harness.start(Plan::default());
+        harness
     }
 
     fn start(&mut self, plan: Plan) {
@@ -50,13 +50,13 @@ impl Tight {
         self.options.incarnation.0 += 1;
         let disk = Arc::new(self.disk.clone());
         let store = Store::open_on(disk, self.options.clone(), &mut |_| {});
-        self.store = Some(store.expect("a full disk keeps nobody from starting"));
+        self.store = Some(store.expect("the store opens on a full disk"));
     }
 
     fn end(&mut self, crash: Crash) {
         self.disk.end();
         self.store = None;
-        self.disk.settle(crash);
+        self.disk.apply_crash(crash);
     }
 
     fn log(&self, id: TopicId) -> TopicLog {
@@ -64,35 +64,35 @@ impl Tight {
     }
 
     fn append(&mut self, id: TopicId, len: usize) -> Result<(), AppendError> {
-        let record = Bytes::from(vec![self.kept.len() as u8; len]);
+        let record = Bytes::from(vec![self.acknowledged.len() as u8; len]);
         let mode = self.random.pick(&[WalSyncMode::OsCacheFlush, WalSyncMode::FsyncBatch]);
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         self.log(id).append(vec![record.clone()], mode, move |outcome| {
-            tell.send(outcome).expect("somebody waits");
+            tx.send(outcome).expect("the receiver is alive");
         });
-        let first = answer.recv().expect("an answer")?.first.0;
-        assert!(self.kept.insert((id, first), record).is_none(), "offset {first} twice");
+        let first = rx.recv().expect("the callback is called")?.first.0;
+        assert!(self.acknowledged.insert((id, first), record).is_none(), "offset {first} twice");
         Ok(())
     }
 
     fn finish(&mut self) -> Result<(), AppendError> {
         let step = ProgressStep::Finished { first: Offset(0), end: Offset(self.finished + 1) };
-        let (tell, answer) = mpsc::sync_channel(1);
+        let (tx, rx) = mpsc::sync_channel(1);
         let record = ProgressRecord { subscription: READER, step };
         self.log(BIG).record(vec![record], WalSyncMode::FsyncBatch, move |outcome| {
-            tell.send(outcome).expect("somebody waits");
+            tx.send(outcome).expect("the receiver is alive");
         });
-        answer.recv().expect("an answer")?;
+        rx.recv().expect("the callback is called")?;
         self.finished += 1;
         Ok(())
     }
 
-    fn tend(&self) {
-        // It may well fail for want of room, but nothing may come of that.
+    fn maintain(&self) {
+        // Maintenance may fail for lack of space, which must be harmless.
         let _ = self.store.as_ref().expect("open").run_maintenance();
     }
 
-    /// Appends until there is no room, and a good while longer.
+    /// Appends large messages until 20 of them have been rejected.
     fn fill(&mut self) {
         let mut refused = 0;
         while refused < 20 {
@@ -102,19 +102,19 @@ impl Tight {
                 refused += 1;
             }
             if self.random.chance(10) {
-                self.tend();
+                self.maintain();
             }
         }
     }
 
-    fn go_on_with_what_is_small(&mut self) {
+    fn assert_small_writes_succeed(&mut self) {
         for _ in 0..8 {
-            self.append(SMALL, 100).expect("a small message has room");
-            self.finish().expect("progress has room");
-            // A large one has none, unless a file was given back.
+            self.append(SMALL, 100).expect("a small message fits");
+            self.finish().expect("a progress record fits");
+            // A large message fits only if a file was freed.
             let _ = self.append(BIG, 25 << 10);
             if self.random.chance(30) {
-                self.tend();
+                self.maintain();
             }
         }
     }
@@ -123,18 +123,18 @@ impl Tight {
         for id in [BIG, SMALL] {
             let log = self.log(id);
             let mut seen = BTreeMap::new();
-            while seen.len() < self.kept.range((id, 0)..=(id, u64::MAX)).count() {
+            while seen.len() < self.acknowledged.range((id, 0)..=(id, u64::MAX)).count() {
                 let from = seen.last_key_value().map_or(0, |((_, last), _)| last + 1);
-                let (tell, answer) = mpsc::sync_channel(1);
+                let (tx, rx) = mpsc::sync_channel(1);
                 let limit = ReadLimit { records_max: usize::MAX, bytes_max: usize::MAX };
                 log.read(Offset(from), limit, move |outcome| {
-                    tell.send(outcome).expect("somebody waits");
+                    tx.send(outcome).expect("the receiver is alive");
                 });
-                let batch = answer.recv().expect("an answer").expect("reads");
+                let batch = rx.recv().expect("the callback is called").expect("reads");
                 assert!(!batch.records.is_empty(), "{id:?}: nothing from {from} on");
                 seen.extend(batch.records.into_iter().map(|(at, bytes)| ((id, at.0), bytes)));
             }
-            assert!(self.kept.range((id, 0)..=(id, u64::MAX)).eq(&seen), "{id:?}");
+            assert!(self.acknowledged.range((id, 0)..=(id, u64::MAX)).eq(&seen), "{id:?}");
             assert_eq!(log.damage(), None);
         }
         let progress = self.log(BIG).subscription(READER, Offset(0));
@@ -142,76 +142,77 @@ impl Tight {
     }
 }
 
-fn full(from: u64, room: u64) -> Plan {
-    Plan { faults: vec![(from..u64::MAX, Fault::Full(room))], ..Plan::default() }
+fn full(from: u64, free_bytes: u64) -> Plan {
+    Plan { faults: vec![(from..u64::MAX, Fault::Full(free_bytes))], ..Plan::default() }
 }
 
 #[test]
-fn a_full_disk_refuses_what_is_large_and_takes_what_is_small() {
+fn a_full_disk_rejects_large_writes_and_accepts_small_ones() {
     for seed in 0..60 {
-        let mut tight = Tight::new(seed);
-        tight.append(SMALL, 100).expect("there is room");
-        let room = tight.random.below(600 << 10);
-        // At once, or after the first file is made.
-        let from = tight.random.pick(&[0, 30]);
-        tight.end(Crash::Kill);
-        tight.start(full(from, room));
-        tight.fill();
-        tight.go_on_with_what_is_small();
-        tight.check();
-        if tight.random.chance(50) {
-            // Not even a start needs room, and what is small goes on again.
-            let crash = tight.random.pick(&[Crash::Kill, Crash::Power]);
-            tight.end(crash);
-            tight.kept.clear();
-            tight.start(full(0, 0));
-            tight.finish().expect("progress has room");
+        let mut harness = Harness::new(seed);
+        harness.append(SMALL, 100).expect("the disk has space");
+        let free_bytes = harness.random.below(600 << 10);
+        // The space limit applies either at once or after the first file is created.
+        let from = harness.random.pick(&[0, 30]);
+        harness.end(Crash::Kill);
+        harness.start(full(from, free_bytes));
+        harness.fill();
+        harness.assert_small_writes_succeed();
+        harness.check();
+        if harness.random.chance(50) {
+            // Opening needs no free space, and small writes still succeed afterwards.
+            let crash = harness.random.pick(&[Crash::Kill, Crash::Power]);
+            harness.end(crash);
+            harness.acknowledged.clear();
+            harness.start(full(0, 0));
+            harness.finish().expect("a progress record fits");
         } else {
-            tight.disk.mend();
+            harness.disk.clear_faults();
             for _ in 0..4 {
-                tight.append(BIG, 50 << 10).expect("there is room again, without a restart");
-                tight.tend();
+                harness.append(BIG, 50 << 10).expect("appends resume without a restart");
+                harness.maintain();
             }
-            tight.check();
-            tight.end(Crash::Kill);
-            tight.start(Plan::default());
-            tight.check();
+            harness.check();
+            harness.end(Crash::Kill);
+            harness.start(Plan::default());
+            harness.check();
         }
     }
 }
 
 #[test]
-fn what_is_finished_gives_its_room_back_on_a_full_disk() {
+fn acknowledging_messages_frees_space_on_a_full_disk() {
     for seed in 0..40 {
-        let mut tight = Tight::new(seed);
-        // Several full files, or one that cannot be reserved as a whole.
-        let (file, room) = tight.random.pick(&[(100 << 10, 500 << 10), (8 << 20, 3 << 20)]);
-        tight.end(Crash::Kill);
-        tight.options.file_bytes_max = file;
-        tight.start(full(0, room));
-        let log = tight.log(BIG);
+        let mut harness = Harness::new(seed);
+        // The disk fits either several files, or less than one fully preallocated file.
+        let (file, free_bytes) = harness.random.pick(&[(100 << 10, 500 << 10), (8 << 20, 3 << 20)]);
+        harness.end(Crash::Kill);
+        harness.options.file_bytes_max = file;
+        harness.start(full(0, free_bytes));
+        let log = harness.log(BIG);
         log.set_retention(Retention { drop_finished: true, ..Retention::FOREVER });
         log.set_subscriptions([(READER, Offset(0))]);
-        let other = tight.log(SMALL);
+        let other = harness.log(SMALL);
         other.set_retention(Retention::FOREVER);
         other.set_subscriptions([]);
-        tight.fill();
-        while tight.finished < tight.log(BIG).bounds().next.0 {
-            tight.finish().expect("progress has room");
+        harness.fill();
+        while harness.finished < harness.log(BIG).bounds().next.0 {
+            harness.finish().expect("a progress record fits");
         }
         for _ in 0..4 {
-            tight.tend();
-            // A pass may leave something to the writer.
-            tight.store.as_ref().expect("open").wait_idle();
+            harness.maintain();
+            // A maintenance pass may queue work for the writer thread.
+            harness.store.as_ref().expect("open").wait_idle();
         }
         for _ in 0..4 {
-            let outcome = tight.append(BIG, 50 << 10);
-            outcome.unwrap_or_else(|error| panic!("seed {seed}: nothing was given back: {error}"));
+            let outcome = harness.append(BIG, 50 << 10);
+            outcome.unwrap_or_else(|error| panic!("seed {seed}: no space was freed: {error}"));
         }
     }
 }
 
-/// What goes on in the file in reserve comes behind what a failed sync has left in doubt.
+/// Writes that continue in the reserve file must follow the frames that a failed sync left
+/// unsynced.
 #[test]
 fn a_full_disk_whose_syncs_fail_stops_no_topic() {
     for (seed, from) in (0..12).flat_map(|seed| (14..26).map(move |from| (seed, from))) {
@@ -233,17 +234,17 @@ fn a_full_disk_whose_syncs_fail_stops_no_topic() {
         let append = |len| Request::Append(vec![Bytes::from(vec![b'x'; len])]);
         let mark = Bytes::from_static(b"the mark of this group");
         let finish = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
-        life::alone(None, &work(1, WalSyncMode::OsCacheFlush, append(40)));
+        requests::send_and_wait(None, &work(1, WalSyncMode::OsCacheFlush, append(40)));
         let group = [
             work(1, WalSyncMode::OsCacheFlush, Request::Append(vec![mark.clone()])),
             work(2, WalSyncMode::FsyncBatch, append(5000)),
             work(3, WalSyncMode::FsyncBatch, Request::Record(1, finish)),
         ];
-        life::burst(&disk, None, &mark, &group, || {});
-        life::alone(None, &work(3, WalSyncMode::OsCacheFlush, append(40)));
+        requests::burst(&disk, None, &mark, &group, || {});
+        requests::send_and_wait(None, &work(3, WalSyncMode::OsCacheFlush, append(40)));
         disk.end();
         drop((group, store));
-        disk.settle(Crash::Power);
+        disk.apply_crash(Crash::Power);
         disk.begin(Plan::default());
         let store = open(2).expect("opens");
         for id in 1..=3 {

@@ -1,4 +1,4 @@
-//! The store seen from outside: its promises, held against a disk that breaks.
+//! Integration tests of the store's durability guarantees on a simulated failing disk.
 
 mod corpus;
 mod failed_sync;

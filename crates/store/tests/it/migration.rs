@@ -1,6 +1,6 @@
-//! Migration of a log that the release with format 3 wrote: crashes at every step, failing disks, damage.
+//! Tests the migration of a format 3 log under crashes at every step, disk errors and damage.
 //!
-//! `crates/danube/tests/stored_data` compares the migrated messages with what that release showed.
+//! `crates/danube/tests/stored_data` compares the migrated messages with the old release's output.
 #![cfg(test)]
 
 use crate::sim::disk::SimDisk;
@@ -18,7 +18,7 @@ use std::process::Command;
 use std::sync::{Arc, LazyLock, mpsc};
 
 const DIR: &str = "/log";
-/// Above every topic id of the recorded log.
+/// An upper bound on the topic ids in the recorded log.
 const TOPICS: u32 = 16;
 
 type Files = BTreeMap<PathBuf, Vec<u8>>;
@@ -169,7 +169,7 @@ fn a_crash_at_any_step_loses_nothing() {
             for at in [at, at / 2] {
                 disk.begin(Plan { crash: Some((at, crash)), ..Plan::default() });
                 let _ = run(&disk);
-                disk.settle(crash);
+                disk.apply_crash(crash);
             }
             assert_completes(&disk, &format!("{crash:?} at operation {at}, seed {seed}"));
         }
@@ -186,7 +186,7 @@ fn a_disk_error_at_any_step_loses_nothing() {
             ..Plan::default()
         });
         let _ = run(&disk);
-        disk.settle(Crash::Power);
+        disk.apply_crash(Crash::Power);
         assert_completes(&disk, &format!("an error at operation {at}"));
     }
 }
@@ -203,7 +203,7 @@ fn a_resumed_migration_keeps_the_files_that_it_has_verified() {
         }
     });
     assert!(interrupted.is_err());
-    disk.settle(Crash::Kill);
+    disk.apply_crash(Crash::Kill);
     disk.begin(Plan::default());
     // The segments are not read again, so the result is complete without them.
     for path in OLD_LOG.keys().filter(|path| has_extension(path, "seg")) {
@@ -254,7 +254,8 @@ fn a_damaged_segment_is_refused_until_a_repair_keeps_what_is_readable() {
             let shared: Arc<dyn Disk> = Arc::new(disk.clone());
             let repaired = doctor::repair(&shared, Path::new(DIR)).unwrap();
             assert!(!repaired.before.is_healthy() && repaired.after.is_healthy(), "{repaired:?}");
-            let lost: Vec<_> = repaired.before.problems.iter().flat_map(|it| &it.lost).collect();
+            let lost: Vec<_> =
+                repaired.before.problems.iter().flat_map(|problem| &problem.lost).collect();
             assert_eq!(lost.len(), 1, "{lost:?}");
             assert!(is_missing || lost[0].end == lost[0].first + 1, "{lost:?}");
             for (id, (found, expected)) in (0..).zip(contents(&disk).iter().zip(&*EXPECTED)) {

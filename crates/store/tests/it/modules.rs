@@ -1,5 +1,4 @@
-//! Each module of the log imports only those above it in this list, so that one can be read, and changed,
-//! without those below.
+//! Checks the layering of the crate: each module may import only those before it in `ORDER`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,11 +9,12 @@ const ORDER: [&str; 17] = [
     "compact", "ship", "recover", "started", "migrate", "doctor", "store",
 ];
 
-/// Modules that the code in `path`, a file or a folder, names, without its tests.
-fn named(path: &Path, names: &mut BTreeSet<String>) {
+/// Adds to `names` the top-level modules that the non-test code in the file or directory `path`
+/// refers to.
+fn collect_imports(path: &Path, names: &mut BTreeSet<String>) {
     if path.is_dir() {
         for entry in fs::read_dir(path).expect("lists") {
-            named(&entry.expect("an entry").path(), names);
+            collect_imports(&entry.expect("an entry").path(), names);
         }
     } else if path.extension().is_some_and(|end| end == "rs") && !path.ends_with("tests.rs") {
         let text = fs::read_to_string(path).expect("reads");
@@ -22,8 +22,8 @@ fn named(path: &Path, names: &mut BTreeSet<String>) {
         let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
         for line in lines {
             let found = line.split("crate::").skip(1);
-            let name = |it: &str| {
-                it.split(|c: char| !c.is_alphanumeric() && c != '_').next().map(str::to_owned)
+            let name = |rest: &str| {
+                rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().map(str::to_owned)
             };
             names.extend(found.filter_map(name));
         }
@@ -38,10 +38,13 @@ fn modules_import_only_those_above_them() {
         let mut names = BTreeSet::new();
         for path in [src.join(module), src.join(module).with_extension("rs")] {
             if path.exists() {
-                named(&path, &mut names);
+                collect_imports(&path, &mut names);
             }
         }
-        assert!(!names.is_empty() || at < 4, "{module} imports nothing: is it still there?");
+        assert!(
+            !names.is_empty() || at < 4,
+            "{module} imports nothing: was it removed or renamed?"
+        );
         let below = ORDER[at + 1..].iter().filter(|below| names.contains(**below));
         wrong.extend(below.map(|below| format!("{module} imports {below}")));
     }
@@ -50,6 +53,9 @@ fn modules_import_only_those_above_them() {
     for path in listed {
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         let others = ["lib", "tests", "fuzzing"];
-        assert!(ORDER.contains(&&*name) || others.contains(&&*name), "`{name}` has no place yet");
+        assert!(
+            ORDER.contains(&&*name) || others.contains(&&*name),
+            "`{name}` is missing from `ORDER`"
+        );
     }
 }

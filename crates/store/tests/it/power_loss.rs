@@ -1,17 +1,17 @@
-//! Histories on a failing disk, a fixed number of them; and the proof that they find something.
+//! Runs a fixed number of simulated histories, and checks that the simulator detects planted bugs.
 
 use crate::sim::history::{self, Counts, Outcome};
-use crate::sim::lies::Lie;
+use crate::sim::planted_bugs::PlantedBug;
 
-/// Histories of an ordinary test run.
+/// Number of histories in a normal test run.
 const HISTORIES: u64 = 400;
-/// In how many histories each planted bug must show at least once.
-const LIE_HISTORIES: u64 = 2000;
+/// Each planted bug must be detected within this many histories.
+const PLANTED_BUG_HISTORIES: u64 = 2000;
 
 fn explain(seed: u64, outcome: &Outcome) -> String {
-    let story = history::run(seed, None, true).story;
-    let tail = story.len().saturating_sub(60);
-    format!("seed {seed}: {:?}\n{}", outcome.violation, story[tail..].join("\n"))
+    let event_log = history::run(seed, None, true).event_log;
+    let tail = event_log.len().saturating_sub(60);
+    format!("seed {seed}: {:?}\n{}", outcome.violation, event_log[tail..].join("\n"))
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn nothing_acknowledged_is_lost_in_any_history() {
         counts.direct,
         counts.prepared,
         counts.acknowledged,
-        // And files were sealed, compacted once and more often, and went; also on threads of their own.
+        // Sealing, compaction, recompaction, deletion and background threads were all exercised.
         counts.sealed,
         counts.compacted,
         counts.merged,
@@ -48,21 +48,21 @@ fn a_seed_replays_exactly() {
         let (once, again) = (history::run(seed, None, true), history::run(seed, None, true));
         if once.counts.background == 0 {
             exact += 1;
-            assert_eq!(once.story, again.story, "seed {seed}");
+            assert_eq!(once.event_log, again.event_log, "seed {seed}");
             assert_eq!(once.trace.digest, again.trace.digest, "seed {seed}");
         }
     }
-    assert!(exact > 30, "{exact} without threads that run beside each other");
+    assert!(exact > 30, "only {exact} histories ran without background threads");
 }
 
 #[test]
 fn every_planted_bug_is_found() {
-    for lie in Lie::ALL {
-        let wrong = |seed: &u64| history::run(*seed, Some(lie), false).violation.is_some();
-        let found = (0..LIE_HISTORIES).find(wrong);
+    for bug in PlantedBug::ALL {
+        let fails = |seed: &u64| history::run(*seed, Some(bug), false).violation.is_some();
+        let found = (0..PLANTED_BUG_HISTORIES).find(fails);
         let Some(seed) = found else {
-            panic!("{lie:?} shows in none of {LIE_HISTORIES} histories")
+            panic!("{bug:?} is detected in none of {PLANTED_BUG_HISTORIES} histories")
         };
-        println!("{lie:?} shows first with seed {seed}");
+        println!("{bug:?} is first detected with seed {seed}");
     }
 }

@@ -1,12 +1,11 @@
-//! A disk in memory that does what disks do at their worst, by number and by seed.
+//! An in-memory disk that injects faults and crashes deterministically.
 //!
-//! Every change is an operation with a number: a write, a sync, a cut, a name made, moved or
-//! removed. The [`Plan`] says at which number something fails and at which the process dies; from
-//! there on the disk refuses everything until the next life begins. Names are not durable before
-//! their directory is synced, and pages and lengths not before their file is ([`Inode`]).
+//! Every mutation (write, sync, truncate, create, rename, remove) is a numbered operation. The
+//! [`Plan`] gives the numbers at which operations fail and at which the process crashes. After a
+//! crash, every call fails until the next process starts. Directory entries are durable only after
+//! a directory sync, and pages and file lengths only after a file sync (see [`Inode`]).
 //!
-//! Law: what it does depends on its seed and on the operations it was asked for, and on nothing
-//! else.
+//! Invariant: the disk's behaviour depends only on its seed and the sequence of operations.
 
 use super::faults::{Crash, Fault, Plan};
 use super::inode::{Inode, Survival};
@@ -17,19 +16,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// Operations that an engine needs to bring to safety what a failed sync has left in doubt.
-const CALM: u64 = 16;
+/// Successful operations that the store is allowed for rewriting data after a failed sync.
+const REWRITE_OPERATIONS: u64 = 16;
 const EIO: i32 = 5;
 const EACCES: i32 = 13;
 const ENOSPC: i32 = 28;
 const EROFS: i32 = 30;
 const EOPNOTSUPP: i32 = 95;
-/// Longer than any step takes; reached only when the store hangs.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Upper bound on any wait. It is reached only if the store hangs.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-mod face;
+mod file_system;
 
-/// The disk; clones are the same one.
+/// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct SimDisk(Arc<(Mutex<State>, Condvar)>);
 
@@ -37,18 +36,18 @@ pub struct SimDisk(Arc<(Mutex<State>, Condvar)>);
 struct State {
     random: Random,
     plan: Plan,
-    /// Lives begun; handles of earlier ones are dead.
-    life: u64,
-    /// Operations of this life.
+    /// Number of the current process. File handles of earlier processes are invalid.
+    process: u64,
+    /// Number of operations by the current process.
     number: u64,
-    /// Operations since one that failed.
-    calm: u64,
-    /// A process died before it could bring to safety what a failed sync had dropped.
-    hurt: bool,
-    /// The process is dead.
+    /// Number of operations since the last failed one.
+    since_failure: u64,
+    /// Whether a process was killed before it could rewrite pages that a failed sync had dropped.
+    unavoidable_loss: bool,
+    /// Whether the current process has crashed or exited.
     dead: bool,
     /// Bytes left while a [`Fault::Full`] is in force.
-    room: Option<u64>,
+    free_bytes: Option<u64>,
     inodes: Vec<Inode>,
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
@@ -57,13 +56,13 @@ struct State {
     /// Power losses so far.
     boots: u64,
     locked: bool,
-    /// Files read in this life.
-    opened: BTreeMap<PathBuf, u64>,
+    /// Number of reads of each file by the current process.
+    read_counts: BTreeMap<PathBuf, u64>,
     trace: Trace,
     gate: Gate,
 }
 
-/// A name that is not durable yet.
+/// A directory entry change that is not durable yet.
 #[derive(Debug, Clone)]
 enum NameChange {
     Made(PathBuf, usize),
@@ -72,7 +71,7 @@ enum NameChange {
     Dir(PathBuf),
 }
 
-/// Holds the write that contains a mark until it is let go.
+/// Blocks a write that contains the bytes `mark` until the test releases it.
 #[derive(Debug, Default)]
 struct Gate {
     mark: Option<Vec<u8>>,
@@ -80,16 +79,16 @@ struct Gate {
     missed: bool,
 }
 
-/// A digest of everything that happened, and the last lines of it.
+/// A digest and counters of all disk events, and optionally a log line for each.
 #[derive(Debug, Clone, Default)]
 pub struct Trace {
-    /// Differs when anything did.
+    /// Hash of all events, for checking that two runs were identical.
     pub digest: u64,
-    /// Operations of all lives.
+    /// Number of events, over all processes.
     pub operations: u64,
-    /// Those of them that were writes to the journal past the operating system's cache.
+    /// Number of direct I/O writes to the journal.
     pub direct: u64,
-    /// Those of them that made a journal file to be ready before it is needed.
+    /// Number of spare journal files created.
     pub prepared: u64,
     lines: Option<Vec<String>>,
 }
@@ -112,17 +111,17 @@ fn os<T>(code: i32) -> io::Result<T> {
 }
 
 impl SimDisk {
-    /// An empty disk. With `story`, it keeps a line for everything that happens.
-    pub fn new(seed: u64, story: bool) -> SimDisk {
+    /// Creates an empty disk. If `verbose` is set, it keeps a log line for every event.
+    pub fn new(seed: u64, verbose: bool) -> SimDisk {
         let state = State {
             random: Random::new(seed, 1),
             plan: Plan::default(),
-            life: 0,
+            process: 0,
             number: 0,
-            calm: CALM,
-            hurt: false,
+            since_failure: REWRITE_OPERATIONS,
+            unavoidable_loss: false,
             dead: false,
-            room: None,
+            free_bytes: None,
             inodes: Vec::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -130,8 +129,8 @@ impl SimDisk {
             dirs: BTreeSet::new(),
             boots: 0,
             locked: false,
-            opened: BTreeMap::new(),
-            trace: Trace { lines: story.then(Vec::new), ..Trace::default() },
+            read_counts: BTreeMap::new(),
+            trace: Trace { lines: verbose.then(Vec::new), ..Trace::default() },
             gate: Gate::default(),
         };
         SimDisk(Arc::new((Mutex::new(state), Condvar::new())))
@@ -141,56 +140,58 @@ impl SimDisk {
         self.0.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    /// A process starts, with `plan` ahead of it.
+    /// Starts a new process with the faults and crash in `plan`.
     pub fn begin(&self, plan: Plan) {
         let mut state = self.state();
-        state.life += 1;
-        (state.number, state.dead, state.room) = (0, false, None);
+        state.process += 1;
+        (state.number, state.dead, state.free_bytes) = (0, false, None);
         (state.locked, state.gate) = (false, Gate::default());
-        state.opened.clear();
-        let line = format!("life {}: {plan:?}", state.life);
+        state.read_counts.clear();
+        let line = format!("process {}: {plan:?}", state.process);
         state.trace.note(|| line);
         state.plan = plan;
     }
 
-    /// Nothing goes wrong any more in this life, but for how it ends.
-    pub fn mend(&self) {
+    /// Cancels the faults of the current process. Its planned crash still happens.
+    pub fn clear_faults(&self) {
         let mut state = self.state();
-        state.trace.note(|| "mended".to_owned());
+        state.trace.note(|| "faults cleared".to_owned());
         state.plan = Plan { crash: state.plan.crash, ..Plan::default() };
-        state.room = None;
+        state.free_bytes = None;
     }
 
-    /// The process ends now, if it has not yet; the disk refuses everything until the next one.
+    /// Ends the current process. Every disk call fails until the next one starts.
     pub fn end(&self) {
         self.state().dead = true;
         self.0.1.notify_all();
     }
 
-    /// How this life ended by plan, if it did.
+    /// Returns the kind of the planned crash, if it has happened.
     pub fn crashed(&self) -> Option<Crash> {
         let state = self.state();
         state.plan.crash.filter(|(at, _)| state.number > *at).map(|(_, kind)| kind)
     }
 
-    /// Whether something is lost that no engine could have kept: it may be missed, but not silently.
-    pub fn is_hurt(&self) -> bool {
-        self.state().hurt
+    /// Returns whether data was lost that no store could have saved. The store may then lack it,
+    /// but must report the loss.
+    pub fn has_unavoidable_loss(&self) -> bool {
+        self.state().unavoidable_loss
     }
 
-    /// What the next life finds after a crash of this kind.
-    pub fn settle(&self, crash: Crash) {
+    /// Applies the effects of `crash` to the disk contents that the next process will see.
+    pub fn apply_crash(&self, crash: Crash) {
         let mut state = self.state();
         let state = &mut *state;
         state.dead = true;
         state.trace.note(|| format!("ends: {crash:?}"));
         if crash != Crash::Power {
-            // Nobody can help it when a process dies before it has rewritten what a failed sync
-            // dropped; so then the kernel keeps it a little longer.
-            let in_doubt = state.calm < CALM && state.inodes.iter().any(Inode::has_dropped);
-            state.hurt |= in_doubt && crash == Crash::Kill;
+            // No store can save pages that a failed sync dropped if it dies before rewriting them,
+            // so in that case the simulated kernel keeps them cached.
+            let in_doubt = state.since_failure < REWRITE_OPERATIONS
+                && state.inodes.iter().any(Inode::has_dropped);
+            state.unavoidable_loss |= in_doubt && crash == Crash::Kill;
             for inode in &mut state.inodes {
-                if state.calm < CALM {
+                if state.since_failure < REWRITE_OPERATIONS {
                     inode.keep_evicted();
                 } else {
                     inode.evict(&mut state.random);
@@ -216,7 +217,7 @@ impl SimDisk {
         state.names = state.durable_names.clone();
     }
 
-    /// Flips a bit in one of the files that `which` takes; whether there was one.
+    /// Flips a random bit in a random file that matches `which`, and returns that file's path.
     pub fn flip(&self, which: impl Fn(&Path) -> bool) -> Option<PathBuf> {
         let mut state = self.state();
         let state = &mut *state;
@@ -230,38 +231,38 @@ impl SimDisk {
         Some(path)
     }
 
-    /// Names of all files.
+    /// Returns the paths of all files.
     pub fn names(&self) -> Vec<PathBuf> {
         self.state().names.keys().cloned().collect()
     }
 
-    /// Notes something in the trace that is not the disk's.
+    /// Adds an event from outside the disk to the trace.
     pub fn note(&self, line: impl FnOnce() -> String) {
         self.state().trace.note(line);
     }
 
-    /// What happened so far.
+    /// Returns the trace so far.
     pub fn trace(&self) -> Trace {
         self.state().trace.clone()
     }
 
-    /// The story, if one is kept.
-    pub fn story(&self) -> Vec<String> {
+    /// Returns the event log, which is empty unless the disk was created with `verbose`.
+    pub fn event_log(&self) -> Vec<String> {
         self.state().trace.lines.clone().unwrap_or_default()
     }
 
-    /// Writes with `mark` in them are held from now on.
+    /// Blocks writes that contain `mark` from now on.
     pub fn hold(&self, mark: &[u8]) {
         self.state().gate = Gate { mark: Some(mark.to_vec()), reached: false, missed: false };
     }
 
-    /// What was to reach the gate never will.
+    /// Signals that the marked request has completed, so that no write of it will be blocked.
     pub fn miss(&self) {
         self.state().gate.missed = true;
         self.0.1.notify_all();
     }
 
-    /// Waits until a write is held; false when none will be.
+    /// Waits until the marked write is blocked. Returns false if its request completed without one.
     pub fn wait_for_held(&self) -> bool {
         let mut state = self.state();
         loop {
@@ -271,14 +272,17 @@ impl SimDisk {
             let (next, waited) = self
                 .0
                 .1
-                .wait_timeout(state, PATIENCE)
+                .wait_timeout(state, TIMEOUT)
                 .unwrap_or_else(|poisoned| poisoned.into_inner());
             state = next;
-            assert!(!waited.timed_out(), "neither written nor answered: the store hangs");
+            assert!(
+                !waited.timed_out(),
+                "the store hangs: the request was neither written nor completed"
+            );
         }
     }
 
-    /// Lets held writes go.
+    /// Unblocks the marked writes.
     pub fn release(&self) {
         self.state().gate = Gate::default();
         self.0.1.notify_all();
@@ -299,79 +303,88 @@ impl SimDisk {
     }
 }
 
-/// What becomes of an operation.
-enum Verdict {
-    /// It is done.
+/// The outcome of a simulated operation.
+enum OpOutcome {
+    /// The operation succeeds.
     Done,
-    /// Nothing of it is done.
+    /// The operation fails with this error code and has no effect.
     Refused(i32),
-    /// Something of it may be done, then it fails.
+    /// The operation fails with this error code and may have a partial effect.
     Failed(i32),
 }
 
 impl State {
-    /// Counts an operation and judges it. `bytes` is what it would add.
-    fn judge(&mut self, what: impl FnOnce() -> String, fault: Fault, bytes: u64) -> Verdict {
+    /// Counts and traces an operation, and decides its outcome. `bytes` is the space that it needs.
+    fn start_operation(
+        &mut self,
+        what: impl FnOnce() -> String,
+        fault: Fault,
+        bytes: u64,
+    ) -> OpOutcome {
         if self.dead {
-            return Verdict::Refused(EIO);
+            return OpOutcome::Refused(EIO);
         }
         let number = self.number;
         self.number += 1;
-        let verdict = self.verdict(number, fault, bytes);
-        self.calm = if matches!(verdict, Verdict::Done) || self.dead { self.calm + 1 } else { 0 };
-        let life = self.life;
+        let outcome = self.decide_outcome(number, fault, bytes);
+        self.since_failure = if matches!(outcome, OpOutcome::Done) || self.dead {
+            self.since_failure + 1
+        } else {
+            0
+        };
+        let process = self.process;
         self.trace.note(|| {
-            let ending = match &verdict {
-                Verdict::Done => "done".to_owned(),
-                Verdict::Refused(code) => format!("refused {code}"),
-                Verdict::Failed(code) => format!("failed {code}"),
+            let ending = match &outcome {
+                OpOutcome::Done => "done".to_owned(),
+                OpOutcome::Refused(code) => format!("refused {code}"),
+                OpOutcome::Failed(code) => format!("failed {code}"),
             };
-            format!("{life}.{number}: {} {ending}", what())
+            format!("{process}.{number}: {} {ending}", what())
         });
-        verdict
+        outcome
     }
 
-    fn verdict(&mut self, number: u64, fault: Fault, bytes: u64) -> Verdict {
+    fn decide_outcome(&mut self, number: u64, fault: Fault, bytes: u64) -> OpOutcome {
         if self.plan.crash.is_some_and(|(at, _)| at == number) {
             self.dead = true;
-            return Verdict::Failed(EIO);
+            return OpOutcome::Failed(EIO);
         }
         let faults: Vec<Fault> = self.plan.at(number).collect();
         let names = matches!(fault, Fault::Create | Fault::Remove | Fault::Rename);
-        let mut room = None;
+        let mut free_bytes = None;
         for now in faults {
             match now {
-                Fault::ReadOnly if fault != Fault::Sync => return Verdict::Refused(EROFS),
-                Fault::Denied if names => return Verdict::Refused(EACCES),
-                Fault::Preallocate if fault == now => return Verdict::Refused(EOPNOTSUPP),
+                Fault::ReadOnly if fault != Fault::Sync => return OpOutcome::Refused(EROFS),
+                Fault::Denied if names => return OpOutcome::Refused(EACCES),
+                Fault::Preallocate if fault == now => return OpOutcome::Refused(EOPNOTSUPP),
                 Fault::Write | Fault::Sync | Fault::SyncDir if fault == now => {
-                    return Verdict::Failed(EIO);
+                    return OpOutcome::Failed(EIO);
                 }
                 Fault::SetLen | Fault::Create | Fault::Remove | Fault::Rename if fault == now => {
-                    return Verdict::Refused(EIO);
+                    return OpOutcome::Refused(EIO);
                 }
-                Fault::Full(most) => room = Some(most),
+                Fault::Full(free) => free_bytes = Some(free),
                 _ => {}
             }
         }
-        self.room = room.map(|most| self.room.unwrap_or(most));
-        match &mut self.room {
-            Some(room) if bytes > *room => Verdict::Failed(ENOSPC),
-            Some(room) => {
-                *room -= bytes;
-                Verdict::Done
+        self.free_bytes = free_bytes.map(|free| self.free_bytes.unwrap_or(free));
+        match &mut self.free_bytes {
+            Some(free_bytes) if bytes > *free_bytes => OpOutcome::Failed(ENOSPC),
+            Some(free_bytes) => {
+                *free_bytes -= bytes;
+                OpOutcome::Done
             }
-            None => Verdict::Done,
+            None => OpOutcome::Done,
         }
     }
 
-    fn give_back(&mut self, bytes: u64) {
-        if let Some(room) = &mut self.room {
-            *room += bytes;
+    fn free_space(&mut self, bytes: u64) {
+        if let Some(free_bytes) = &mut self.free_bytes {
+            *free_bytes += bytes;
         }
     }
 
-    /// Whether something that failed is done all the same, as after a crash right behind it.
+    /// Decides whether an operation that was interrupted by a crash took effect anyway.
     fn done_anyway(&mut self) -> bool {
         self.dead && self.random.chance(50)
     }
@@ -421,7 +434,7 @@ impl State {
 }
 
 impl NameChange {
-    /// The directory whose sync makes it durable.
+    /// Returns the directory whose sync makes this change durable.
     fn dir(&self) -> Option<&Path> {
         match self {
             NameChange::Made(path, _) | NameChange::Removed(path) | NameChange::Dir(path) => {

@@ -1,7 +1,7 @@
-//! What goes wrong in one life of a process, decided before it begins.
+//! The faults of one simulated process, chosen before it starts.
 //!
-//! Everything is tied to the number of an operation, never to a moment, so that a history goes
-//! the same way however fast its threads run.
+//! Faults are tied to operation numbers and not to time, so that a history is reproducible
+//! regardless of thread timing.
 
 use super::random::Random;
 use std::ops::Range;
@@ -9,54 +9,54 @@ use std::ops::Range;
 /// How a process ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Crash {
-    /// It closed everything and was told that this worked.
+    /// The process closed the store successfully.
     Close,
-    /// It was killed: what it wrote is in the kernel.
+    /// The process was killed. Its writes survive in the page cache.
     Kill,
-    /// The power failed: what was synced is on the platter, and any part of the rest.
+    /// The power failed. Synced data survives, along with an arbitrary part of the rest.
     Power,
 }
 
-/// What a disk does instead of working.
+/// A kind of disk failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Writing fails half-way with an input/output error.
+    /// Writes fail partway with an I/O error.
     Write,
-    /// Syncing a file fails, and its pages count as clean.
+    /// File syncs fail, and the kernel marks the dirty pages as clean.
     Sync,
     /// Syncing a directory fails.
     SyncDir,
-    /// Nothing can be cut or extended.
+    /// Truncating or extending a file fails.
     SetLen,
-    /// Nothing can be reserved, and nothing is said why.
+    /// Preallocation fails as unsupported.
     Preallocate,
-    /// No file can be made.
+    /// Creating a file fails.
     Create,
-    /// No file can be removed.
+    /// Removing a file fails.
     Remove,
-    /// No file can be renamed.
+    /// Renaming a file fails.
     Rename,
-    /// This many bytes more, then it is full.
+    /// The disk has only this many free bytes.
     Full(u64),
     /// The file system has gone read-only.
     ReadOnly,
-    /// Rights are missing to make, open, move or remove anything.
+    /// Creating, renaming or removing a file fails with a permission error.
     Denied,
 }
 
-/// The plan of one life.
+/// The crash and the faults of one simulated process.
 #[derive(Debug, Clone, Default)]
 pub struct Plan {
-    /// At which operation it ends, if at any, and how.
+    /// The operation number at which the process crashes, and the kind of crash.
     pub crash: Option<(u64, Crash)>,
-    /// What fails, from which operation to which.
+    /// Each fault, with the range of operation numbers in which it is active.
     pub faults: Vec<(Range<u64>, Fault)>,
-    /// Of 1000 first reads of a file, how many fail; and how many of these by being short.
+    /// How many of 1000 first reads of a file fail. About half of the failures are short reads.
     pub reads_fail: u64,
 }
 
 impl Plan {
-    /// A plan whose life has about `ops` operations.
+    /// Generates a random plan for a process that performs about `ops` operations.
     pub fn draw(random: &mut Random, ops: u64, crash: Option<Crash>, faulty: bool) -> Plan {
         let crash = crash.map(|kind| (random.below(ops.max(1)), kind));
         let mut faults = Vec::new();
@@ -71,7 +71,7 @@ impl Plan {
     }
 
     fn fault(random: &mut Random) -> Fault {
-        let room = random.below(6000);
+        let free_bytes = random.below(6000);
         random.pick(&[
             Fault::Write,
             Fault::Write,
@@ -84,18 +84,18 @@ impl Plan {
             Fault::Create,
             Fault::Remove,
             Fault::Rename,
-            Fault::Full(room),
+            Fault::Full(free_bytes),
             Fault::ReadOnly,
             Fault::Denied,
         ])
     }
 
-    /// Whether nothing but a crash goes wrong.
+    /// Returns whether the plan has no faults other than a crash.
     pub fn is_faultless(&self) -> bool {
         self.faults.is_empty() && self.reads_fail == 0
     }
 
-    /// The faults in force at operation `number`.
+    /// Returns the faults that are active at operation `number`.
     pub fn at(&self, number: u64) -> impl Iterator<Item = Fault> + '_ {
         self.faults.iter().filter(move |(at, _)| at.contains(&number)).map(|(_, fault)| *fault)
     }

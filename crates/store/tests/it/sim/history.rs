@@ -1,11 +1,12 @@
-//! A history: processes that start, work, fail and end on one disk, all from one seed.
+//! Runs one history: a sequence of processes that open the store, write and crash on the same
+//! simulated disk, all derived from one seed.
 
 use super::disk::{SimDisk, Trace};
 use super::faults::{Crash, Plan};
-use super::lies::Lie;
-use super::life::{self, Request, Work};
 use super::oracle::{TopicOracle, Violation};
+use super::planted_bugs::PlantedBug;
 use super::random::Random;
+use super::requests::{self, Request, Work};
 use bytes::Bytes;
 use danube_core::delivery::progress::{Progress, ProgressStep};
 use danube_core::{
@@ -17,36 +18,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub(super) const DIR: &str = "/data/journal";
-/// Subscriptions of each topic.
+/// The subscription ids of every topic.
 const SUBSCRIPTIONS: [u32; 2] = [1, 2];
-/// Producers of each topic.
+/// Number of producers per topic.
 const PRODUCERS: u64 = 3;
-/// Offsets from here on only number pairs.
+/// Start of the fake offsets that identify the progress step of each `Pair`.
 const PAIRS_FROM: u64 = 1 << 50;
 
-/// What came of a history.
+/// The result of one history.
 #[derive(Debug, Clone, Default)]
 pub struct Outcome {
-    /// What was wrong, if anything was.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
-    /// Everything that happened, as a digest.
+    /// The digest and counters of all disk events.
     pub trace: Trace,
-    /// Counts, for the report.
+    /// Event counts for the report.
     pub counts: Counts,
-    /// A line for everything that happened, if asked for.
-    pub story: Vec<String>,
+    /// A log line for every event. Empty unless the history ran with `verbose`.
+    pub event_log: Vec<String>,
 }
 
-/// What happened how often.
+/// Event counts of one or more histories.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     /// Processes started.
-    pub lives: u64,
+    pub processes: u64,
     /// Processes killed.
     pub kills: u64,
     /// Power losses.
     pub power_losses: u64,
-    /// Crashes before the store was open.
+    /// Crashes during recovery.
     pub during_recovery: u64,
     /// Requests acknowledged.
     pub acknowledged: u64,
@@ -54,26 +55,26 @@ pub struct Counts {
     pub refused: u64,
     /// Bits flipped.
     pub flips: u64,
-    /// Groups written past the operating system's cache.
+    /// Group commits written with direct I/O.
     pub direct: u64,
-    /// Journal files made to be ready before they are needed.
+    /// Spare journal files created.
     pub prepared: u64,
-    /// Histories with the background work on threads of its own.
+    /// Histories that ran maintenance on background threads.
     pub background: u64,
     /// Journal files that were sealed.
     pub sealed: u64,
-    /// Files that were compacted from those.
+    /// Compacted files written.
     pub compacted: u64,
-    /// Passes after which there was a file that was compacted from compacted ones.
+    /// Maintenance passes after which a file existed that was compacted more than once.
     pub merged: u64,
-    /// Files that went because nobody needed them.
+    /// Files deleted because they were no longer needed.
     pub released: u64,
 }
 
 impl Counts {
-    /// Adds those of another.
+    /// Adds the counts of `other` to these.
     pub fn add(&mut self, other: &Counts) {
-        self.lives += other.lives;
+        self.processes += other.processes;
         self.kills += other.kills;
         self.power_losses += other.power_losses;
         self.during_recovery += other.during_recovery;
@@ -90,61 +91,61 @@ impl Counts {
     }
 }
 
-/// Runs the history of `seed`, with `lie` planted if given.
-pub fn run(seed: u64, lie: Option<Lie>, story: bool) -> Outcome {
-    let mut history = History::new(seed, lie, story);
+/// Runs the history of `seed`, with `bug` planted if given. `verbose` records an event log.
+pub fn run(seed: u64, bug: Option<PlantedBug>, verbose: bool) -> Outcome {
+    let mut history = History::new(seed, bug, verbose);
     let violation = history.run().err();
     history.disk.end();
     history.counts.background = u64::from(history.options.background);
-    let (trace, story) = (history.disk.trace(), history.disk.story());
+    let (trace, event_log) = (history.disk.trace(), history.disk.event_log());
     (history.counts.direct, history.counts.prepared) = (trace.direct, trace.prepared);
-    Outcome { violation, trace, counts: history.counts, story }
+    Outcome { violation, trace, counts: history.counts, event_log }
 }
 
-mod beside;
+mod atomic_frames;
 
-use beside::{Pair, Seen, check_producers};
+use atomic_frames::{Pair, Seen, check_producers};
 
 struct History {
     random: Random,
     disk: SimDisk,
-    lie: Option<Lie>,
+    bug: Option<PlantedBug>,
     options: StoreOptions,
     clock: SimClock,
     topics: Vec<Topic>,
-    /// Deleted in the catalog; the log is told in the middle of the next burst.
-    forgotten: Vec<TopicId>,
+    /// Topics deleted from the catalog. The store deletes them during the next burst.
+    pending_deletions: Vec<TopicId>,
     next_topic: u32,
     next_message: u64,
-    /// Messages that are one with a step of another topic.
+    /// Messages that were appended atomically with a progress step of another topic.
     pairs: Vec<Pair>,
     faulty: bool,
     damage: bool,
-    /// Nothing but a crash goes wrong in this life.
+    /// Whether the current process has no faults other than a crash.
     faultless: bool,
-    /// What went wrong in this life does so no more.
-    mended: bool,
+    /// Whether the faults of the current process have been cancelled.
+    faults_cleared: bool,
     counts: Counts,
 }
 
 struct Topic {
     id: TopicId,
-    /// The mode of all its writes; `None` when each has its own.
+    /// The sync mode of all writes to the topic, or `None` to choose one per write.
     mode: Option<WalSyncMode>,
     retention: Retention,
     oracle: TopicOracle,
-    /// The worst end of a process since it was last looked at.
+    /// The most severe crash since the topic was last verified.
     since: Crash,
-    /// Whether a life with faults has written to it since.
+    /// Whether a process with faults has run since the topic was last verified.
     faulty: bool,
     /// Next sequence number of each producer.
     sequences: [u64; PRODUCERS as usize],
-    /// Epochs of its producers that are open in this life.
+    /// The epoch of each producer that the current process has opened.
     epochs: [Option<u32>; PRODUCERS as usize],
 }
 
 impl History {
-    fn new(seed: u64, lie: Option<Lie>, story: bool) -> History {
+    fn new(seed: u64, bug: Option<PlantedBug>, verbose: bool) -> History {
         let mut random = Random::new(seed, 0);
         let clock = SimClock::default();
         let options = StoreOptions {
@@ -164,28 +165,28 @@ impl History {
             ..StoreOptions::new(DIR, Incarnation(0))
         };
         let (faulty, damage) = (random.chance(40), random.chance(8));
-        // What fails is tied to the number of an operation, which threads would mix up; how a process
-        // ends is right at any moment.
+        // Faults are tied to operation numbers, which background threads would make
+        // nondeterministic. A crash is valid at any point, so it needs no such restriction.
         let background = !faulty && random.chance(30);
         let options = StoreOptions { background, ..options };
         let mut history = History {
-            disk: SimDisk::new(seed, story),
+            disk: SimDisk::new(seed, verbose),
             random,
-            lie,
+            bug,
             options,
             clock,
             topics: Vec::new(),
-            forgotten: Vec::new(),
+            pending_deletions: Vec::new(),
             next_topic: 1,
             next_message: 0,
             pairs: Vec::new(),
             faulty,
             damage,
             faultless: true,
-            mended: false,
+            faults_cleared: false,
             counts: Counts::default(),
         };
-        // The first carries the marks of bursts.
+        // The first topic receives the marker message of each burst.
         history.add_topic(Some(WalSyncMode::OsCacheFlush));
         for _ in 0..history.random.within(1, 6) {
             let mode = history.draw_mode();
@@ -230,30 +231,32 @@ impl History {
     }
 
     fn run(&mut self) -> Result<(), Violation> {
-        let lives = self.random.within(2, 6);
-        for life in 1..=lives {
-            self.live(life == lives)?;
+        let process_count = self.random.within(2, 6);
+        for number in 1..=process_count {
+            self.run_process(number == process_count)?;
         }
         Ok(())
     }
 
-    /// One process, from its start to its end; the last one is spared.
-    fn live(&mut self, last: bool) -> Result<(), Violation> {
+    /// Runs one process from start to end. The `last` process has no faults and does not crash.
+    fn run_process(&mut self, last: bool) -> Result<(), Violation> {
         let plan = self.plan(last);
         let faultless = plan.is_faultless();
-        (self.faultless, self.mended) = (faultless, false);
+        (self.faultless, self.faults_cleared) = (faultless, false);
         self.disk.begin(plan);
-        self.counts.lives += 1;
+        self.counts.processes += 1;
         self.options.incarnation.0 += 1;
         for topic in &mut self.topics {
             topic.faulty |= !faultless;
             topic.epochs = [None; PRODUCERS as usize];
         }
-        let disk = Lie::disk(self.lie, self.disk.clone());
+        let disk = PlantedBug::disk(self.bug, self.disk.clone());
         let store = match Store::open_on(disk, self.options.clone(), &mut |_| {}) {
             Ok(store) => store,
             Err(error) if self.disk.crashed().is_none() && faultless => {
-                return Err(format!("a store that nothing is wrong with does not open: {error}"));
+                return Err(format!(
+                    "the store failed to open although no fault was injected: {error}"
+                ));
             }
             Err(_) => {
                 self.counts.during_recovery += u64::from(self.disk.crashed().is_some());
@@ -262,21 +265,21 @@ impl History {
                 return Ok(());
             }
         };
-        let lives: Vec<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
-        store.register_topics(lives.iter().copied());
-        store.retain(&|id| lives.contains(&id));
-        self.forgotten.clear();
-        let worked = self.look_after(&store).and_then(|()| self.work(&store, last));
-        let ended = worked.and_then(|()| self.end_of_work(&store, last));
+        let live_topics: Vec<TopicId> = self.topics.iter().map(|topic| topic.id).collect();
+        store.register_topics(live_topics.iter().copied());
+        store.retain(&|id| live_topics.contains(&id));
+        self.pending_deletions.clear();
+        let worked = self.verify_after_open(&store).and_then(|()| self.work(&store, last));
+        let ended = worked.and_then(|()| self.end_process(&store, last));
         if ended.is_err() {
-            // So that dropping the store does not wait for a disk that works.
+            // Fail all disk calls, so that dropping the store does not wait for I/O.
             self.disk.end();
         }
         drop(store);
         let end = ended?;
         self.end(end.0);
-        if let Some(worse) = end.1 {
-            self.disk.settle(worse);
+        if let Some(power_loss) = end.1 {
+            self.disk.apply_crash(power_loss);
             self.counts.power_losses += 1;
         }
         Ok(())
@@ -288,7 +291,7 @@ impl History {
         }
         let kind = self.random.pick(&[Crash::Power, Crash::Power, Crash::Kill]);
         let crash = self.random.chance(80).then_some(kind);
-        // Small numbers are crashes while recovering.
+        // Small operation counts produce crashes during recovery.
         let ops = self.random.pick(&[2, 6, 12, 40, 120]);
         let faulty = self.faulty && self.random.chance(60);
         let mut plan = Plan::draw(&mut self.random, ops, crash, faulty);
@@ -298,16 +301,16 @@ impl History {
         plan
     }
 
-    /// Tells everything that a process has ended, and how.
+    /// Applies the end of a process to the disk, the counters and the topics.
     fn end(&mut self, end: Crash) {
-        self.disk.settle(end);
+        self.disk.apply_crash(end);
         match end {
             Crash::Close => {}
             Crash::Kill => self.counts.kills += 1,
             Crash::Power => self.counts.power_losses += 1,
         }
         for topic in &mut self.topics {
-            // What was only promised to `async` may have failed without a word.
+            // Under faults, an acknowledged `async` write may have failed silently.
             let least = if topic.faulty { Crash::Kill } else { Crash::Close };
             topic.since = topic.since.max(end).max(least);
         }
@@ -316,7 +319,7 @@ impl History {
         }
     }
 
-    /// Flips a bit where nothing torn can be: in any file but the newest two journal files.
+    /// Flips a bit where it cannot look like a torn write: outside the two newest journal files.
     fn flip(&mut self) {
         let is_journal = |path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -325,19 +328,19 @@ impl History {
         let mut journal = self.disk.names();
         journal.retain(|path| is_journal(path));
         let newest = journal.split_off(journal.len().saturating_sub(2));
-        let may = |path: &Path| {
+        let is_eligible = |path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            // One copy of the checkpoint may go; the other stands in for it.
+            // One checkpoint copy may be damaged, because the other replaces it.
             let settled = name.ends_with(".log") || name == "checkpoint.1";
             settled && !newest.iter().any(|new| new == path)
         };
-        self.counts.flips += u64::from(self.disk.flip(may).is_some());
+        self.counts.flips += u64::from(self.disk.flip(is_eligible).is_some());
     }
 
-    /// The first look at everything after a start.
-    fn look_after(&mut self, store: &Store) -> Result<(), Violation> {
-        // Then topics may be stopped, and say so; what the others promised holds all the same.
-        let flipped = self.counts.flips > 0 || self.disk.is_hurt();
+    /// Verifies all topics against their oracles after the store has been opened.
+    fn verify_after_open(&mut self, store: &Store) -> Result<(), Violation> {
+        // After real damage a topic may be stopped, but the other topics must still be correct.
+        let flipped = self.counts.flips > 0 || self.disk.has_unavoidable_loss();
         let mut stopped = Vec::new();
         let mut seen = Seen::new();
         for at in 0..self.topics.len() {
@@ -350,16 +353,18 @@ impl History {
                     stopped.push(at);
                     continue;
                 }
-                return Err(context(format!("damage, and no bit was flipped: {damage}")));
+                return Err(context(format!(
+                    "damage reported although no bit was flipped: {damage}"
+                )));
             }
             if self.counts.power_losses > 0 {
-                topic.oracle.may_jump();
+                topic.oracle.allow_jump();
             }
-            let messages = match life::read_all(&log, limit) {
+            let messages = match requests::read_all(&log, limit) {
                 Ok(messages) => messages,
                 Err(_) if self.disk.crashed().is_some() => return Ok(()),
                 Err(_) if topic.faulty => {
-                    topic.oracle.is_unseen();
+                    topic.oracle.mark_unverified();
                     continue;
                 }
                 Err(_) if flipped && log.damage().is_some() => {
@@ -371,21 +376,24 @@ impl History {
             let (since, bounds) = (topic.since, log.bounds());
             let context = |what| format!("topic {} after {since:?}: {what}", topic.id.0);
             let (start, next) = (start_of(&log, &messages), bounds.next.0);
-            topic.oracle.sees_after(since, start, next, &messages).map_err(|what| {
+            topic.oracle.check_after_crash(since, start, next, &messages).map_err(|what| {
                 let offsets: Vec<u64> = messages.iter().map(|(offset, _)| *offset).collect();
                 context(format!("{what}; it has {start} to {next}: {offsets:?}"))
             })?;
             for subscription in topic.oracle.subscriptions() {
                 let now = progress(&log, subscription);
                 if flipped && store.lost_progress().is_some() {
-                    // It was told that some may be lost.
-                    topic.oracle.trusts_progress(since, subscription, &now);
+                    // The store has reported that progress may be lost.
+                    topic.oracle.accept_progress(since, subscription, &now);
                     continue;
                 }
-                topic.oracle.sees_progress_after(since, subscription, &now).map_err(context)?;
+                topic
+                    .oracle
+                    .check_progress_after_crash(since, subscription, &now)
+                    .map_err(context)?;
             }
-            // An `async` append whose write failed after its answer is lost, and its number used up: a
-            // checkpoint says so, too.
+            // An `async` append whose write fails after the acknowledgement is lost, but its
+            // sequence number stays used, also in checkpoints.
             let ahead = topic.mode.is_none_or(|mode| mode == WalSyncMode::Async) && self.faulty;
             check_producers(&log, &messages, ahead).map_err(context)?;
             topic.since = Crash::Close;
@@ -405,10 +413,10 @@ impl History {
         Ok(())
     }
 
-    /// Deletes a topic and makes another in its place.
+    /// Deletes a topic and creates a new one in its place.
     fn replace(&mut self, at: usize) {
         let mode = self.topics[at].mode;
-        self.forgotten.push(self.topics[at].id);
+        self.pending_deletions.push(self.topics[at].id);
         self.add_topic(mode);
         self.topics.swap_remove(at);
     }
@@ -419,17 +427,17 @@ impl History {
             if self.disk.crashed().is_some() {
                 return Ok(());
             }
-            if !self.faultless && !self.mended && self.random.chance(15) {
-                self.mended = true;
-                self.disk.mend();
+            if !self.faultless && !self.faults_cleared && self.random.chance(15) {
+                self.faults_cleared = true;
+                self.disk.clear_faults();
             }
             match self.random.below(100) {
                 0..4 if self.topics.len() > 2 => {
                     let at = self.random.within(1, self.topics.len() as u64 - 1) as usize;
                     self.replace(at);
                 }
-                4..20 => self.look(store)?,
-                20..42 => self.tend(store)?,
+                4..20 => self.verify_live(store)?,
+                20..42 => self.maintain(store)?,
                 42..50 => self.one_by_one(store)?,
                 _ => self.burst(store)?,
             }
@@ -437,33 +445,33 @@ impl History {
         Ok(())
     }
 
-    /// Background work, at a moment that the history chooses.
-    fn tend(&mut self, store: &Store) -> Result<(), Violation> {
+    /// Advances the clock and runs one maintenance pass.
+    fn maintain(&mut self, store: &Store) -> Result<(), Violation> {
         self.clock.advance(self.random.below(2000));
         let before = store.stats();
-        let tended = store.run_maintenance();
+        let result = store.run_maintenance();
         let after = store.stats();
         self.counts.sealed += after.files_sealed - before.files_sealed;
         self.counts.compacted += after.files_compacted - before.files_compacted;
         self.counts.released += after.files_removed - before.files_removed;
-        // The name has a number that begins with how often its messages were compacted.
+        // The top byte of the file number counts how often the messages were compacted.
         let merged = |path: &PathBuf| {
             let number = path.file_stem()?.to_str()?.strip_prefix("compacted-")?;
             number.parse::<u64>().ok().filter(|number| *number >= 2 << 56)
         };
         self.counts.merged +=
             u64::from(self.disk.names().iter().filter_map(merged).next().is_some());
-        self.disk.note(|| format!("tended: {tended:?}"));
-        match tended {
+        self.disk.note(|| format!("maintenance: {result:?}"));
+        match result {
             Err(error) if self.faultless && self.disk.crashed().is_none() => {
-                Err(format!("background work fails, and nothing is wrong: {error}"))
+                Err(format!("maintenance failed although no fault was injected: {error}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Looks at everything while it runs.
-    fn look(&mut self, store: &Store) -> Result<(), Violation> {
+    /// Verifies all topics against their oracles while the store is running.
+    fn verify_live(&mut self, store: &Store) -> Result<(), Violation> {
         for at in 0..self.topics.len() {
             let limit = self.draw_limit();
             let topic = &self.topics[at];
@@ -472,20 +480,20 @@ impl History {
                 continue;
             }
             let context = |what| format!("topic {}, live: {what}", topic.id.0);
-            let messages = match life::read_all(&log, limit) {
+            let messages = match requests::read_all(&log, limit) {
                 Ok(messages) => messages,
                 Err(_) if self.disk.crashed().is_some() || topic.faulty => continue,
-                Err(_) if self.counts.flips > 0 || self.disk.is_hurt() => continue,
+                Err(_) if self.counts.flips > 0 || self.disk.has_unavoidable_loss() => continue,
                 Err(error) => return Err(context(error)),
             };
             let bounds = log.bounds();
             let (start, next) = (start_of(&log, &messages), bounds.next.0);
-            topic.oracle.sees_live(start, next, &messages).map_err(context)?;
+            topic.oracle.check_live(start, next, &messages).map_err(context)?;
             let ahead = topic.mode.is_none_or(|mode| mode == WalSyncMode::Async) && self.faulty;
             check_producers(&log, &messages, ahead).map_err(context)?;
             for subscription in topic.oracle.subscriptions() {
                 let now = progress(&log, subscription);
-                topic.oracle.sees_progress_live(subscription, &now).map_err(context)?;
+                topic.oracle.check_progress_live(subscription, &now).map_err(context)?;
             }
         }
         Ok(())
@@ -504,34 +512,35 @@ impl History {
             let topic = self.random.below(self.topics.len() as u64) as usize;
             work.push(self.draw_work(store, topic));
         }
-        let forgotten = std::mem::take(&mut self.forgotten);
-        let held = || forgotten.iter().for_each(|id| store.delete_topic(*id));
-        let answers = life::burst(&self.disk, self.lie, &mark, &work, held);
+        let pending_deletions = std::mem::take(&mut self.pending_deletions);
+        let held = || pending_deletions.iter().for_each(|id| store.delete_topic(*id));
+        let responses = requests::burst(&self.disk, self.bug, &mark, &work, held);
         store.wait_idle();
-        for (work, answer) in work.into_iter().zip(answers) {
-            self.hear(work, answer)?;
+        for (work, response) in work.into_iter().zip(responses) {
+            self.record_response(work, response)?;
         }
         Ok(())
     }
 
-    /// Writes that come one at a time and wait for a sync, so that who brings them may do it.
+    /// Sends synced writes one at a time, so that the calling thread may write them itself.
     fn one_by_one(&mut self, store: &Store) -> Result<(), Violation> {
-        let syncs = |topic: &Topic| topic.mode.is_none_or(|it| it == WalSyncMode::FsyncBatch);
-        let synced: Vec<_> = (0..self.topics.len()).filter(|it| syncs(&self.topics[*it])).collect();
+        let syncs = |topic: &Topic| topic.mode.is_none_or(|mode| mode == WalSyncMode::FsyncBatch);
+        let synced: Vec<_> =
+            (0..self.topics.len()).filter(|index| syncs(&self.topics[*index])).collect();
         if synced.is_empty() {
             return Ok(());
         }
-        let most = self.random.pick(&[12, 12, 12, 40]);
-        for _ in 0..self.random.within(5, most) {
+        let count_max = self.random.pick(&[12, 12, 12, 40]);
+        for _ in 0..self.random.within(5, count_max) {
             let topic = self.random.pick(&synced);
             let work = Work { mode: WalSyncMode::FsyncBatch, ..self.draw_work(store, topic) };
             store.wait_idle();
-            let answer = life::alone(self.lie, &work);
+            let response = requests::send_and_wait(self.bug, &work);
             store.wait_idle();
-            self.hear(work, answer)?;
+            self.record_response(work, response)?;
         }
-        // After many of them there is time to have files ready.
-        if most > 12 { self.tend(store) } else { Ok(()) }
+        // After a long series, run maintenance so that it creates spare files.
+        if count_max > 12 { self.maintain(store) } else { Ok(()) }
     }
 
     fn draw_work(&mut self, store: &Store, topic: usize) -> Work {
@@ -553,36 +562,49 @@ impl History {
         Work { topic, log, mode, request }
     }
 
-    /// Tells the oracle of an answer.
-    fn hear(&mut self, work: Work, answer: Option<life::Answer>) -> Result<(), Violation> {
-        let Some(answer) = answer else {
-            return Err(format!("{:?} of topic {} is never answered", work.request, work.topic));
+    /// Passes the response to a request on to the topic's oracle.
+    fn record_response(
+        &mut self,
+        work: Work,
+        response: Option<requests::Response>,
+    ) -> Result<(), Violation> {
+        let Some(response) = response else {
+            return Err(format!("{:?} of topic {} never completed", work.request, work.topic));
         };
         let topic = &mut self.topics[work.topic];
         let id = topic.id.0;
-        self.disk.note(|| format!("topic {id}: {:?} {}", work.mode, tell(&work.request, &answer)));
-        match (&work.request, answer) {
+        self.disk
+            .note(|| format!("topic {id}: {:?} {}", work.mode, describe(&work.request, &response)));
+        match (&work.request, response) {
             (
-                Request::Append(records) | Request::From(records, _) | Request::Both(records, ..),
+                Request::Append(records)
+                | Request::ProducerAppend(records, _)
+                | Request::AtomicAppend(records, ..),
                 Ok(first),
             ) => {
                 self.counts.acknowledged += 1;
-                let heard = topic.oracle.appended(first, records, work.mode);
-                heard.map_err(|what| format!("topic {id}: {what}"))
+                let checked = topic.oracle.appended(first, records, work.mode);
+                checked.map_err(|what| format!("topic {id}: {what}"))
             }
-            (_, Err(error)) if self.mended && !sick(&error) && self.disk.crashed().is_none() => {
-                Err(format!("topic {id}: refused, and nothing is wrong any more: {error}"))
+            (_, Err(error))
+                if self.faults_cleared
+                    && !is_topic_error(&error)
+                    && self.disk.crashed().is_none() =>
+            {
+                Err(format!("topic {id}: rejected after the faults were cleared: {error}"))
             }
             (
-                Request::Append(records) | Request::From(records, _) | Request::Both(records, ..),
+                Request::Append(records)
+                | Request::ProducerAppend(records, _)
+                | Request::AtomicAppend(records, ..),
                 Err(_),
             ) => {
                 self.counts.refused += 1;
                 topic.oracle.refused(records);
                 Ok(())
             }
-            (Request::Record(subscription, step), answer) => {
-                let mode = answer.is_ok().then_some(work.mode);
+            (Request::Record(subscription, step), response) => {
+                let mode = response.is_ok().then_some(work.mode);
                 self.counts.acknowledged += u64::from(mode.is_some());
                 self.counts.refused += u64::from(mode.is_none());
                 topic.oracle.recorded(*subscription, step, mode);
@@ -601,7 +623,7 @@ impl History {
                 _ => random.within(16 << 10, 18 << 10),
             };
             let mut bytes = format!("message {message} of {topic}|").into_bytes();
-            // Some look like the journal's own bytes, or like nothing.
+            // Some payloads imitate frame headers or zeroed space.
             let fill = random.pick(&[0, 0xff, b'D', b'x']);
             bytes.resize(bytes.len() + len as usize, fill);
             if random.chance(10) {
@@ -647,8 +669,9 @@ impl History {
         ])
     }
 
-    /// How this process ends, and what comes after that.
-    fn end_of_work(
+    /// Ends the process. Returns how it ended, and the power loss that follows a clean close, if
+    /// any.
+    fn end_process(
         &mut self,
         store: &Store,
         last: bool,
@@ -660,7 +683,7 @@ impl History {
             self.disk.end();
             return Ok((self.random.pick(&[Crash::Kill, Crash::Power]), None));
         }
-        self.look(store)?;
+        self.verify_live(store)?;
         let closed = store.close();
         if let Some(kind) = self.disk.crashed() {
             return Ok((kind, None));
@@ -668,12 +691,12 @@ impl History {
         if closed.is_err() {
             return Ok((Crash::Kill, None));
         }
-        // What a clean end leaves, no power loss takes.
+        // A power loss after a clean close must lose nothing.
         Ok((Crash::Close, self.random.chance(60).then_some(Crash::Power)))
     }
 }
 
-/// A clock that moves when it is told to.
+/// A clock that only advances when the simulation tells it to.
 #[derive(Debug, Clone, Default)]
 struct SimClock(Arc<AtomicU64>);
 
@@ -693,14 +716,15 @@ impl Clock for SimClock {
     }
 }
 
-/// Where a topic begins that `messages` were just read from: some of them may be gone by now.
+/// Returns the topic's start offset at the time `messages` were read. Retention may have advanced
+/// it since.
 fn start_of(log: &TopicLog, messages: &[(u64, Bytes)]) -> u64 {
     let first = messages.first().map_or(u64::MAX, |(offset, _)| *offset);
     log.bounds().start.0.min(first)
 }
 
-/// Whether it is the topic that refuses, and not the disk.
-fn sick(error: &AppendError) -> bool {
+/// Returns whether the error is caused by the topic's state and not by the disk.
+fn is_topic_error(error: &AppendError) -> bool {
     matches!(error, AppendError::Damaged(_) | AppendError::TopicDeleted(_))
 }
 
@@ -708,16 +732,18 @@ fn progress(log: &TopicLog, subscription: u32) -> Progress {
     log.subscriptions().remove(&SubscriptionId(subscription)).unwrap_or_default()
 }
 
-fn tell(request: &Request, answer: &life::Answer) -> String {
+fn describe(request: &Request, response: &requests::Response) -> String {
     let what = match request {
         Request::Append(records) => format!("append of {}", records.len()),
-        Request::From(records, origin) => format!("append of {} by {origin:?}", records.len()),
-        Request::Both(records, other, step) => {
+        Request::ProducerAppend(records, origin) => {
+            format!("append of {} by {origin:?}", records.len())
+        }
+        Request::AtomicAppend(records, other, step) => {
             format!("append of {} with {step:?} of topic {}", records.len(), other.id().0)
         }
         Request::Record(subscription, step) => format!("{step:?} of {subscription}"),
     };
-    match answer {
+    match response {
         Ok(first) => format!("{what} acknowledged {first}"),
         Err(error) => format!("{what} refused: {error}"),
     }

@@ -1,19 +1,18 @@
-//! One file as the kernel shows it and as the platter has it.
+//! Models one file as two copies: the page cache and the durable contents on the device.
 //!
-//! Unsynced changes are kept page by page, every version of a page since it was last clean, so
-//! that a power loss can leave any mixture: an old page beside a new one, a page of an earlier
-//! write beside its later self, a page torn between two of its versions at a sector. The length
-//! is one more thing that reaches the platter on its own.
+//! Every version of a dirty page is kept, so that a power loss can leave any mixture: old pages
+//! next to new ones, an intermediate version of a page, or a page torn between two versions at a
+//! sector boundary. The file length becomes durable independently of the pages.
 //!
-//! Law: after a sync that succeeded, the platter has what the kernel showed in every page that
-//! was dirty; after one that failed, nobody can tell, and nothing is dirty any more.
+//! Invariant: a successful sync makes every dirty page durable. After a failed sync, an arbitrary
+//! subset is durable and no page is dirty any more.
 
 use super::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the kernel caches and writes back as one.
+/// The unit of caching and write-back, in bytes.
 pub const PAGE: usize = 4096;
-/// What a device writes whole or not at all.
+/// The unit that the device writes atomically, in bytes.
 const SECTOR: usize = 512;
 /// Versions of one page kept between two syncs; the oldest are forgotten.
 const VERSIONS_MAX: usize = 6;
@@ -23,33 +22,33 @@ type Page = Vec<u8>;
 /// A file's content.
 #[derive(Debug, Default, Clone)]
 pub struct Inode {
-    /// As programs see it.
+    /// The contents that reads return.
     pub data: Vec<u8>,
-    /// As it is after a power loss, but for what is dirty.
+    /// The contents on the device, without the dirty pages.
     durable: Vec<u8>,
     /// Versions of each page since it was last clean.
     dirty: BTreeMap<usize, Vec<Page>>,
-    /// Pages that are clean to the kernel and were never written: a sync failed.
+    /// Pages that a failed sync marked as clean without writing them.
     dropped: BTreeSet<usize>,
-    /// What the kernel showed of them before it read them again from the platter.
+    /// The last cached contents of dropped pages that were since evicted from the page cache.
     evicted: BTreeMap<usize, Page>,
-    /// Lengths since the last sync.
+    /// Every length that the file has had since the last sync.
     lens: Vec<usize>,
 }
 
-/// How much of what was not synced a power loss leaves.
+/// The probabilities with which unsynced changes survive a power loss.
 #[derive(Debug, Clone, Copy)]
 pub struct Survival {
-    /// Of 100 pages, how many are as the kernel last showed them.
+    /// Percentage of dirty pages that survive in their newest version.
     pub pages: u64,
-    /// Of 100 of the rest, how many are torn.
+    /// Percentage of the other dirty pages that are torn.
     pub torn: u64,
-    /// Of 100 names made, moved or removed, how many are.
+    /// Percentage of unsynced directory entry changes that survive.
     pub names: u64,
 }
 
 impl Inode {
-    /// Writes `bytes` at `at`, in the kernel's memory.
+    /// Writes `bytes` at position `at` in the page cache.
     pub fn write(&mut self, at: usize, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
@@ -68,7 +67,7 @@ impl Inode {
         self.touch(at, end);
     }
 
-    /// Cuts or extends to `len`.
+    /// Truncates or extends the file to `len`.
     pub fn set_len(&mut self, len: usize) {
         let before = self.data.len();
         if len == before {
@@ -79,7 +78,7 @@ impl Inode {
         for (page, content) in self.evicted.range_mut(len / PAGE..) {
             content[len.saturating_sub(page * PAGE).min(PAGE)..].fill(0);
         }
-        // What is beyond the cut is zeros, should the file ever be that long again.
+        // The truncated range must read as zeros if the file grows again.
         self.touch(len.min(before), before.max(len).min(before));
     }
 
@@ -95,7 +94,7 @@ impl Inode {
         }
     }
 
-    /// Brings everything dirty to the platter.
+    /// Makes all dirty pages and the length durable.
     pub fn sync(&mut self) {
         self.durable.resize(self.data.len(), 0);
         for page in std::mem::take(&mut self.dirty).into_keys() {
@@ -104,7 +103,7 @@ impl Inode {
         self.lens.clear();
     }
 
-    /// A sync that fails: some of it is written, and all of it counts as clean from now on.
+    /// Simulates a failed sync: writes some dirty pages and marks all of them as clean.
     pub fn fail_sync(&mut self, random: &mut Random) {
         if random.chance(50) {
             self.durable.resize(self.data.len(), 0);
@@ -122,7 +121,7 @@ impl Inode {
         }
     }
 
-    /// Memory is needed elsewhere: pages that count as clean are read again from the platter.
+    /// Simulates memory pressure: reverts some dropped pages to their contents on the device.
     pub fn evict(&mut self, random: &mut Random) {
         for page in std::mem::take(&mut self.dropped) {
             if random.chance(50) {
@@ -135,12 +134,12 @@ impl Inode {
         }
     }
 
-    /// Whether a sync that failed has left pages that are on no platter.
+    /// Returns whether a failed sync has left pages that are not on the device.
     pub fn has_dropped(&self) -> bool {
         !(self.dropped.is_empty() && self.evicted.is_empty())
     }
 
-    /// Memory was not so scarce after all.
+    /// Undoes all evictions, so that the dropped pages are cached again.
     pub fn keep_evicted(&mut self) {
         for (page, content) in std::mem::take(&mut self.evicted) {
             put_page(&mut self.data, page, &content);
@@ -148,7 +147,7 @@ impl Inode {
         }
     }
 
-    /// The power fails: what is left is what the platter has.
+    /// Simulates a power loss: only the durable contents and a random part of the rest survive.
     pub fn lose_power(&mut self, random: &mut Random, survival: Survival) {
         let mut lens = std::mem::take(&mut self.lens);
         if !lens.is_empty() {
@@ -180,7 +179,7 @@ impl Inode {
         self.data = self.durable.clone();
     }
 
-    /// Flips one bit, on the platter and in memory.
+    /// Flips one bit, both on the device and in the page cache.
     pub fn flip(&mut self, at: usize, bit: u8) {
         for bytes in [&mut self.data, &mut self.durable] {
             if let Some(byte) = bytes.get_mut(at) {
@@ -203,7 +202,7 @@ fn tear(random: &mut Random, mut older: Page, newer: &Page) -> Page {
     older
 }
 
-/// A page, with zeros where `bytes` has none.
+/// Returns page number `page` of `bytes`, padded with zeros.
 fn page_of(bytes: &[u8], page: usize) -> Page {
     let mut content = vec![0; PAGE];
     if let Some(rest) = bytes.get(page * PAGE..) {
@@ -213,7 +212,7 @@ fn page_of(bytes: &[u8], page: usize) -> Page {
     content
 }
 
-/// Puts as much of a page as `bytes` has room for.
+/// Overwrites page number `page` of `bytes`, without extending `bytes`.
 fn put_page(bytes: &mut [u8], page: usize, content: &[u8]) {
     if let Some(rest) = bytes.get_mut(page * PAGE..) {
         let len = rest.len().min(PAGE);

@@ -1,21 +1,21 @@
-//! Histories of a store on a disk that fails: the power-loss model.
+//! A deterministic simulation of the store on a disk that fails and loses power.
 //!
-//! A [`history`] is everything between an empty disk and the last look at it: processes that
-//! start, append, record, die and start again. All of it follows from one number.
+//! A [`history`] starts with an empty disk and runs several processes that open the store, append
+//! messages, record progress and crash. It is derived entirely from one seed.
 //!
-//! | question | look in |
+//! | module | responsibility |
 //! |---|---|
-//! | what a power loss leaves of a file | `inode` |
-//! | what can fail, and when | `faults`, `disk`, `disk/face` |
-//! | what a process does in its life | `history`, `history/beside`, `life` |
-//! | what must be true | `oracle` |
-//! | how we know that this finds anything | `lies` |
+//! | `inode` | what survives of a file after a power loss |
+//! | `faults`, `disk` | which operations fail, and when |
+//! | `history`, `requests` | the workload of each process |
+//! | `oracle` | the invariants |
+//! | `planted_bugs` | bugs that show that the checks detect failures |
 
 pub mod disk;
 pub mod faults;
 pub mod history;
 mod inode;
-pub mod lies;
-pub mod life;
 mod oracle;
+pub mod planted_bugs;
 pub mod random;
+pub mod requests;

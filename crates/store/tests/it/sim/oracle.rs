@@ -1,13 +1,12 @@
-//! What must be true of one topic, whatever happened to the disk.
+//! Checks the durability guarantees of one topic.
 //!
-//! The oracle hears every answer that the store gave while the process lived, and looks at what
-//! the store shows: at once, and after each crash. An answer binds the store as far as the
-//! durability table says; an append or a recording that was answered with an error, or not at
-//! all, may turn up after a crash only as long as nothing of its topic was acknowledged behind it.
+//! The oracle records every response of the store, and compares them with the store's contents,
+//! both while it runs and after each crash. An acknowledged write must survive the crashes that its
+//! sync mode covers. A write that failed or never completed may appear after a crash, but only if
+//! no later write to its topic was acknowledged.
 //!
-//! Law: it never accepts an offset that means two acknowledged messages, a hole it cannot
-//! explain, an order that is not that of the acknowledgements, or a finished message that was
-//! finished less than it was promised.
+//! The oracle rejects an offset that was assigned twice, an unexplained gap, reordered messages and
+//! the loss of acknowledged subscription progress.
 
 use super::faults::Crash;
 use bytes::Bytes;
@@ -15,17 +14,17 @@ use danube_core::delivery::progress::{Progress, ProgressStep};
 use danube_core::{Offset, WalSyncMode};
 use std::collections::BTreeMap;
 
-/// Offsets left out after a power loss, where some may have been given and lost.
+/// Number of offsets that the store skips after a power loss, in case they were already assigned.
 const JUMP: u64 = 1 << 20;
-/// Jumps in a row of which nothing was left.
+/// Maximum number of consecutive offset jumps that may themselves have been lost.
 const JUMPS_MAX: u64 = 8;
-/// Most states of one subscription that are kept apart.
+/// Maximum number of possible states that are tracked for one subscription.
 const STATES_MAX: usize = 256;
 
-/// Why a history is wrong.
+/// A description of a violated invariant.
 pub type Violation = String;
 
-/// The worst end of a process that an answer in this mode survives.
+/// Returns the most severe crash that a write acknowledged in `mode` must survive.
 pub fn survives(mode: WalSyncMode) -> Crash {
     match mode {
         WalSyncMode::Async => Crash::Close,
@@ -34,82 +33,87 @@ pub fn survives(mode: WalSyncMode) -> Crash {
     }
 }
 
-/// The worst end of the next process that what was seen after `crash` survives.
+/// Returns the most severe crash that data must survive once it has been read back after `crash`.
 fn seen_after(crash: Crash) -> Crash {
-    // A close that worked has synced everything; after a power loss only the platter is left.
+    // After a clean close or a power loss, all remaining data is on the device.
     if crash == Crash::Kill { Crash::Kill } else { Crash::Power }
 }
 
 /// A message that was acknowledged, or seen after a crash.
 #[derive(Debug, Clone)]
-struct Kept {
+struct ExpectedMessage {
     bytes: Bytes,
     survives: Crash,
 }
 
-/// Progress of one subscription: what it was for certain, and what was recorded since.
+/// The progress of one subscription: a state that is certain, and the steps recorded since.
 #[derive(Debug, Default)]
-struct Tracked {
+struct TrackedProgress {
     base: Progress,
-    records: Vec<Recorded>,
-    /// There were too many possibilities; it is looked at again after the next certain end.
-    blind: bool,
+    records: Vec<RecordedStep>,
+    /// Set when the possible states are unknown. Checking resumes after the next clean close or
+    /// power loss.
+    untracked: bool,
 }
 
 #[derive(Debug, Clone)]
-struct Recorded {
+struct RecordedStep {
     step: ProgressStep,
-    /// `None` when it was answered with an error.
+    /// The most severe crash that the step must survive, or `None` if its write failed.
     survives: Option<Crash>,
 }
 
-/// One topic.
+/// The expected state of one topic.
 #[derive(Debug, Default)]
 pub struct TopicOracle {
-    kept: BTreeMap<u64, Kept>,
+    kept: BTreeMap<u64, ExpectedMessage>,
     /// One past the last offset that was acknowledged or seen.
     pub next: u64,
-    /// Whether what every subscription has finished may go.
+    /// Whether retention may drop messages that every subscription has finished.
     drops: bool,
-    /// The most that each subscription may ever have finished.
-    most: BTreeMap<u32, Progress>,
-    /// Offsets that nothing will ever have, from the first to one past the last: promised to
-    /// `async` and lost, finished and lost, or left out after a power loss.
+    /// An upper bound on the progress of each subscription.
+    progress_max: BTreeMap<u32, Progress>,
+    /// Offset ranges (start to exclusive end) that will never hold a message: lost `async` appends,
+    /// lost finished messages, and offsets skipped after a power loss.
     gaps: BTreeMap<u64, u64>,
-    /// One past the highest offset that was ever given or seen.
+    /// One past the highest offset that was ever assigned or seen.
     highest: u64,
-    /// One past the offsets that refused messages may have had before a crash: what is left of
-    /// them may be seen and not used again.
+    /// One past the highest offset that a failed append may have used before a crash. The store may
+    /// skip those offsets.
     spent: u64,
-    /// Whether the next offset may jump: after a power loss nobody knows what was given.
+    /// Whether the next offset may jump, because a power loss may have lost assigned offsets.
     jumps: bool,
-    /// Whether every append was to survive a power loss, so that no jump is needed.
+    /// Whether every append to the topic is synced, which rules out offset jumps.
     always_synced: bool,
     /// Highest offset that any subscription may have finished.
     finished: u64,
-    /// Messages that were not acknowledged and may turn up, in the order of sending.
-    doubtful: Vec<Bytes>,
-    /// Those from before a crash after which nobody could look: they may be there already, below
-    /// what was written since.
-    unseen: Vec<Bytes>,
-    subscriptions: BTreeMap<u32, Tracked>,
+    /// Unacknowledged messages that may still appear, in the order in which they were sent.
+    unacknowledged: Vec<Bytes>,
+    /// Unacknowledged messages from before a crash after which the topic could not be read. They
+    /// may already be in the log, before later messages.
+    unverified: Vec<Bytes>,
+    subscriptions: BTreeMap<u32, TrackedProgress>,
 }
 
 impl TopicOracle {
-    /// A new topic with these subscriptions; `always_synced` if all its appends are to be
-    /// `fsync_batch`, `drops` if what all subscriptions have finished may go.
+    /// Creates the oracle of a new topic. `always_synced` means that all appends use `fsync_batch`,
+    /// and `drops` that retention may drop messages that all subscriptions have finished.
     pub fn new(always_synced: bool, drops: bool, subscriptions: &[u32]) -> TopicOracle {
-        let most = subscriptions.iter().map(|id| (*id, Progress::default())).collect();
-        TopicOracle { always_synced, drops, most, ..TopicOracle::default() }
+        let progress_max = subscriptions.iter().map(|id| (*id, Progress::default())).collect();
+        TopicOracle { always_synced, drops, progress_max, ..TopicOracle::default() }
     }
 
-    /// The first offset from `offset` on that retention must keep.
+    /// Returns the first offset at or after `offset` that retention must keep.
     fn must_be_kept(&self, offset: u64) -> u64 {
-        let unfinished = self.most.values().map(|it| it.first_unfinished(Offset(offset)).0).min();
+        let unfinished = self
+            .progress_max
+            .values()
+            .map(|progress| progress.first_unfinished(Offset(offset)).0)
+            .min();
         if self.drops { unfinished.unwrap_or(offset) } else { offset }
     }
 
-    /// `records` were acknowledged as `first` and following.
+    /// Records that `records` were acknowledged with offsets starting at `first`.
     pub fn appended(
         &mut self,
         first: u64,
@@ -117,36 +121,41 @@ impl TopicOracle {
         mode: WalSyncMode,
     ) -> Result<(), Violation> {
         if first < self.next {
-            return Err(format!("offset {first} was given twice: {} came before", self.next));
+            return Err(format!(
+                "offset {first} was assigned twice: expected at least {}",
+                self.next
+            ));
         }
         if first > self.next {
-            // An `async` append is answered before those in front of it have failed.
-            let in_front = if mode == WalSyncMode::Async { self.doubtful.len() as u64 } else { 0 };
-            let most = self.finished.max(self.next + in_front).max(self.spent);
-            if first > most.max(self.jump_max()) {
+            // An `async` append can be acknowledged before earlier appends are known to fail.
+            let in_front =
+                if mode == WalSyncMode::Async { self.unacknowledged.len() as u64 } else { 0 };
+            let first_max = self.finished.max(self.next + in_front).max(self.spent);
+            if first > first_max.max(self.jump_max()) {
                 return Err(format!(
-                    "offsets {} to {first} are skipped, and nothing explains it",
+                    "offsets {} to {first} were skipped without a reason",
                     self.next
                 ));
             }
-            self.jumps &= first <= most;
+            self.jumps &= first <= first_max;
             self.gaps.insert(self.next, first);
         }
         for (offset, bytes) in (first..).zip(records) {
-            self.kept.insert(offset, Kept { bytes: bytes.clone(), survives: survives(mode) });
+            self.kept
+                .insert(offset, ExpectedMessage { bytes: bytes.clone(), survives: survives(mode) });
         }
         self.next = first + records.len() as u64;
         self.highest = self.highest.max(self.next);
-        self.settle(mode);
+        self.forget_failed_writes(mode);
         Ok(())
     }
 
-    /// `records` were refused, or never answered.
+    /// Records that the append of `records` failed or never completed.
     pub fn refused(&mut self, records: &[Bytes]) {
-        self.doubtful.extend_from_slice(records);
+        self.unacknowledged.extend_from_slice(records);
     }
 
-    /// A step of `subscription` was acknowledged in `mode`, or refused.
+    /// Records that a step of `subscription` was acknowledged in `mode`, or failed if it is `None`.
     pub fn recorded(&mut self, subscription: u32, step: &ProgressStep, mode: Option<WalSyncMode>) {
         if let ProgressStep::Finished { end: Offset(end), .. }
         | ProgressStep::Moved { cursor: Offset(end) } = step
@@ -154,26 +163,26 @@ impl TopicOracle {
             self.finished = self.finished.max(*end);
             let first =
                 if let ProgressStep::Finished { first, .. } = step { *first } else { Offset(0) };
-            let most = self.most.entry(subscription).or_default();
-            most.apply(&ProgressStep::Finished { first, end: Offset(*end) });
+            let progress_max = self.progress_max.entry(subscription).or_default();
+            progress_max.apply(&ProgressStep::Finished { first, end: Offset(*end) });
         }
         if let Some(mode) = mode {
-            self.settle(mode);
+            self.forget_failed_writes(mode);
         }
         let tracked = self.subscriptions.entry(subscription).or_default();
-        tracked.records.push(Recorded { step: step.clone(), survives: mode.map(survives) });
+        tracked.records.push(RecordedStep { step: step.clone(), survives: mode.map(survives) });
     }
 
-    /// Something was written behind what was refused, so that cannot turn up any more.
-    fn settle(&mut self, mode: WalSyncMode) {
+    /// Forgets the failed writes, which must not appear once a later write has reached the file.
+    fn forget_failed_writes(&mut self, mode: WalSyncMode) {
         if mode != WalSyncMode::Async {
-            self.doubtful.clear();
-            self.subscriptions.values_mut().for_each(Tracked::forget_failed);
+            self.unacknowledged.clear();
+            self.subscriptions.values_mut().for_each(TrackedProgress::forget_failed);
         }
     }
 
-    /// What a running store shows: `start .. next`, and these messages.
-    pub fn sees_live(
+    /// Checks the offset range `start..next` and the messages that a running store returns.
+    pub fn check_live(
         &self,
         start: u64,
         next: u64,
@@ -191,26 +200,26 @@ impl TopicOracle {
         self.check_nothing_missing(&seen, start, next, |kept| kept.survives > Crash::Close)
     }
 
-    /// The power has failed: offsets may have been given of which nothing is left.
-    pub fn may_jump(&mut self) {
+    /// Allows an offset jump, because a power loss may have lost assigned offsets.
+    pub fn allow_jump(&mut self) {
         self.jumps = !self.always_synced;
     }
 
-    /// It cannot be looked at after a crash.
-    pub fn is_unseen(&mut self) {
-        self.spent = self.spent.max(self.next + self.doubtful.len() as u64);
-        self.unseen.append(&mut self.doubtful);
+    /// Records that the topic could not be read after a crash.
+    pub fn mark_unverified(&mut self) {
+        self.spent = self.spent.max(self.next + self.unacknowledged.len() as u64);
+        self.unverified.append(&mut self.unacknowledged);
     }
 
-    /// The highest offset that may come next, should there be a jump.
+    /// Returns the highest offset that a jump may reach, or 0 if no jump is allowed.
     fn jump_max(&self) -> u64 {
-        // What was lost or refused counts as well; a jump that was lost itself comes again.
-        let jump = JUMPS_MAX * JUMP + (self.doubtful.len() + self.unseen.len()) as u64;
+        // Failed appends may have used offsets too, and a jump that was lost is repeated.
+        let jump = JUMPS_MAX * JUMP + (self.unacknowledged.len() + self.unverified.len()) as u64;
         if self.jumps { self.highest.max(self.finished) + jump } else { 0 }
     }
 
-    /// What a store shows that was opened after `crash`. What it shows counts from now on.
-    pub fn sees_after(
+    /// Checks the topic's contents after `crash`, and adopts them as the new expected state.
+    pub fn check_after_crash(
         &mut self,
         crash: Crash,
         start: u64,
@@ -219,36 +228,38 @@ impl TopicOracle {
     ) -> Result<(), Violation> {
         let seen: BTreeMap<u64, &Bytes> = messages.iter().map(|(at, bytes)| (*at, bytes)).collect();
         self.check_nothing_missing(&seen, start, next, |kept| kept.survives >= crash)?;
-        self.spent = self.spent.max(self.next + self.doubtful.len() as u64);
-        // What was not to survive, and did not, explains no hole.
+        self.spent = self.spent.max(self.next + self.unacknowledged.len() as u64);
+        // A message that was legitimately lost does not justify a gap before later messages.
         self.kept.retain(|offset, kept| kept.survives == Crash::Close || seen.contains_key(offset));
         self.check_order(start, next, messages)?;
-        let mut doubtful = self.unseen.iter().chain(&self.doubtful);
+        let mut candidates = self.unverified.iter().chain(&self.unacknowledged);
         let mut kept = BTreeMap::new();
         for (offset, bytes) in messages {
             let survives = match self.kept.get(offset) {
-                Some(known) if known.bytes == *bytes => known.survives.max(seen_after(crash)),
+                Some(entry) if entry.bytes == *bytes => entry.survives.max(seen_after(crash)),
                 Some(_) => return Err(format!("offset {offset} has another message")),
-                None if doubtful.any(|sent| sent == bytes) => seen_after(crash),
+                None if candidates.any(|sent| sent == bytes) => seen_after(crash),
                 None => {
-                    return Err(format!("offset {offset} has a message that may not be there"));
+                    return Err(format!("offset {offset} has an unexpected message"));
                 }
             };
-            kept.insert(*offset, Kept { bytes: bytes.clone(), survives });
+            kept.insert(*offset, ExpectedMessage { bytes: bytes.clone(), survives });
         }
-        // What is left out below a message that is there stays so.
+        // Gaps between surviving messages are permanent.
         let ends = messages.iter().map(|(offset, _)| offset + 1);
-        for (end, (next, _)) in ends.zip(messages.iter().skip(1)).filter(|(end, it)| *end < it.0) {
+        for (end, (next, _)) in
+            ends.zip(messages.iter().skip(1)).filter(|(end, following)| *end < following.0)
+        {
             self.gaps.insert(end, *next);
         }
         self.kept = kept;
         self.next = next;
         self.highest = self.highest.max(next);
         self.gaps.split_off(&next);
-        // Known again once the subscriptions have been looked at.
+        // `check_progress_after_crash` recomputes this from the recovered subscriptions.
         self.finished = 0;
-        self.doubtful.clear();
-        self.unseen.clear();
+        self.unacknowledged.clear();
+        self.unverified.clear();
         Ok(())
     }
 
@@ -272,14 +283,14 @@ impl TopicOracle {
         self.check_gap(at, next)
     }
 
-    /// Whether there is a reason for nothing to be at `at .. end`.
+    /// Checks that the absence of messages in `at..end` is justified.
     fn check_gap(&self, mut at: u64, end: u64) -> Result<(), Violation> {
         while at < end {
             let gap = self.gaps.range(..=at).next_back().filter(|(_, end)| **end > at);
             let next_kept = self.kept.range(at..).next();
-            let known = next_kept.map_or(u64::MAX, |(offset, _)| *offset);
-            // What is above everything known may be a jump, or finished and lost.
-            let beyond = self.finished.max(self.jump_max()).max(self.spent).min(known);
+            let next_kept_offset = next_kept.map_or(u64::MAX, |(offset, _)| *offset);
+            // Offsets above all known messages may have been skipped, or finished and then lost.
+            let beyond = self.finished.max(self.jump_max()).max(self.spent).min(next_kept_offset);
             at = match (gap, next_kept) {
                 (Some((_, end)), _) => *end,
                 _ if self.must_be_kept(at) > at => self.must_be_kept(at),
@@ -298,7 +309,7 @@ impl TopicOracle {
         seen: &BTreeMap<u64, &Bytes>,
         start: u64,
         next: u64,
-        must: impl Fn(&Kept) -> bool,
+        must: impl Fn(&ExpectedMessage) -> bool,
     ) -> Result<(), Violation> {
         for (offset, kept) in &self.kept {
             let dropped = self.must_be_kept(*offset) > *offset;
@@ -312,15 +323,15 @@ impl TopicOracle {
         Ok(())
     }
 
-    /// What a running store says about a subscription.
-    pub fn sees_progress_live(&self, subscription: u32, now: &Progress) -> Result<(), Violation> {
-        let empty = Tracked::default();
+    /// Checks the progress that a running store reports for a subscription.
+    pub fn check_progress_live(&self, subscription: u32, now: &Progress) -> Result<(), Violation> {
+        let empty = TrackedProgress::default();
         let tracked = self.subscriptions.get(&subscription).unwrap_or(&empty);
         let mut expected = tracked.base.clone();
         for record in tracked.records.iter().filter(|record| record.survives.is_some()) {
             expected.apply(&record.step);
         }
-        // What was promised to `async` may have failed since.
+        // An acknowledged `async` step may have failed since.
         let asynchronous =
             tracked.records.iter().any(|record| record.survives == Some(Crash::Close));
         if expected != *now && !asynchronous {
@@ -329,8 +340,8 @@ impl TopicOracle {
         Ok(())
     }
 
-    /// What a store that was opened after `crash` says about a subscription.
-    pub fn sees_progress_after(
+    /// Checks the progress that the store reports for a subscription after `crash`.
+    pub fn check_progress_after_crash(
         &mut self,
         crash: Crash,
         subscription: u32,
@@ -338,7 +349,7 @@ impl TopicOracle {
     ) -> Result<(), Violation> {
         let reached = now.finished_above_cursor().map(|(_, end)| end).last();
         self.finished = self.finished.max(reached.unwrap_or(now.cursor()).0);
-        self.subscriptions.entry(subscription).or_default().sees_after(crash, now).map_err(
+        self.subscriptions.entry(subscription).or_default().check_after_crash(crash, now).map_err(
             |states| {
                 format!(
                     "subscription {subscription} is at {now:?} after {crash:?}; possible are \
@@ -348,79 +359,80 @@ impl TopicOracle {
         )
     }
 
-    /// Takes what a store says about a subscription after damage that may have hit its progress.
-    pub fn trusts_progress(&mut self, crash: Crash, subscription: u32, now: &Progress) {
+    /// Accepts a subscription's progress without checking it, after damage that may have lost some.
+    pub fn accept_progress(&mut self, crash: Crash, subscription: u32, now: &Progress) {
         let reached = now.finished_above_cursor().map(|(_, end)| end).last();
         self.finished = self.finished.max(reached.unwrap_or(now.cursor()).0);
         let (base, records) = (now.clone(), Vec::new());
-        let tracked = Tracked { base, records, blind: crash == Crash::Kill };
+        let tracked = TrackedProgress { base, records, untracked: crash == Crash::Kill };
         self.subscriptions.insert(subscription, tracked);
     }
 
-    /// Subscriptions that recorded anything.
+    /// Returns the ids of the subscriptions that have recorded progress.
     pub fn subscriptions(&self) -> Vec<u32> {
         self.subscriptions.keys().copied().collect()
     }
 }
 
-/// What a subscription may be, and the records that lead there.
-type State = (Progress, Vec<Recorded>);
+/// A possible progress of a subscription, and the steps that lead to it.
+type State = (Progress, Vec<RecordedStep>);
 
-impl Tracked {
-    /// What was refused cannot turn up any more.
+impl TrackedProgress {
+    /// Removes the failed steps, which must no longer appear.
     fn forget_failed(&mut self) {
         self.records.retain(|record| record.survives.is_some());
     }
 
-    fn sees_after(&mut self, crash: Crash, now: &Progress) -> Result<(), Vec<Progress>> {
-        let states = if self.blind { None } else { self.states(crash) };
+    fn check_after_crash(&mut self, crash: Crash, now: &Progress) -> Result<(), Vec<Progress>> {
+        let states = if self.untracked { None } else { self.states(crash) };
         let Some(states) = states else {
-            // Too many possibilities to keep apart: look again from what is certainly kept.
+            // There are too many possible states, so restart tracking from the observed one.
             let records = Vec::new();
-            *self = Tracked { base: now.clone(), records, blind: crash == Crash::Kill };
+            *self = TrackedProgress { base: now.clone(), records, untracked: crash == Crash::Kill };
             return Ok(());
         };
-        // Of several ways to the same state the longest is taken: it allows the others.
-        let ways = states.iter().filter(|(state, _)| state == now);
-        let Some((_, way)) = ways.max_by_key(|(_, way)| way.len()) else {
+        // If several paths lead to this state, take the longest, which subsumes the others.
+        let paths = states.iter().filter(|(state, _)| state == now);
+        let Some((_, path)) = paths.max_by_key(|(_, path)| path.len()) else {
             return Err(states.into_iter().map(|(state, _)| state).collect());
         };
         if crash == Crash::Kill {
-            let seen = |record: &Recorded| Recorded {
+            let seen = |record: &RecordedStep| RecordedStep {
                 step: record.step.clone(),
                 survives: record.survives.max(Some(Crash::Kill)),
             };
-            self.records = way.iter().map(seen).collect();
+            self.records = path.iter().map(seen).collect();
         } else {
-            *self = Tracked { base: now.clone(), ..Tracked::default() };
+            *self = TrackedProgress { base: now.clone(), ..TrackedProgress::default() };
         }
         Ok(())
     }
 
-    /// What it may be after `crash`; `None` if that is too much to tell.
+    /// Returns all states that are possible after `crash`, or `None` if there are too many.
     fn states(&self, crash: Crash) -> Option<Vec<State>> {
         let bound = self.records.iter().rposition(|r| r.survives.is_some_and(|s| s >= crash));
         let certain = bound.map_or(0, |at| at + 1);
-        let (mut going, mut ended) = (vec![(self.base.clone(), Vec::new())], Vec::new());
+        let (mut open_paths, mut closed_paths) =
+            (vec![(self.base.clone(), Vec::new())], Vec::new());
         for (at, record) in self.records.iter().enumerate() {
-            let mut with = going.clone();
-            for (state, way) in &mut with {
+            let mut extended = open_paths.clone();
+            for (state, path) in &mut extended {
                 state.apply(&record.step);
-                way.push(record.clone());
+                path.push(record.clone());
             }
             match record.survives {
-                Some(Crash::Kill | Crash::Power) if at < certain => going.clear(),
-                // It may have failed since, or it may be there without being promised.
+                Some(Crash::Kill | Crash::Power) if at < certain => open_paths.clear(),
+                // The step may be missing or present, independently of later steps.
                 None | Some(Crash::Close) => {}
-                // Lost from here on, or here still.
-                Some(_) => ended.append(&mut going),
+                // Either this step and all later ones are lost, or this step survived.
+                Some(_) => closed_paths.append(&mut open_paths),
             }
-            going.append(&mut with);
-            if going.len() + ended.len() > STATES_MAX {
+            open_paths.append(&mut extended);
+            if open_paths.len() + closed_paths.len() > STATES_MAX {
                 return None;
             }
         }
-        ended.append(&mut going);
-        Some(ended)
+        closed_paths.append(&mut open_paths);
+        Some(closed_paths)
     }
 }

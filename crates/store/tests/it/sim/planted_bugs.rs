@@ -1,7 +1,7 @@
 //! Bugs planted on purpose, to show that the simulator finds them.
 //!
-//! Each stands for a mistake that a log can really make. They sit between the store and the disk,
-//! or between the caller and the store, so the store itself has no switch for them.
+//! Each bug imitates a realistic mistake. They are injected between the store and the disk, or
+//! between the caller and the store, so the store needs no test switches.
 
 use super::disk::SimDisk;
 use danube_core::WalSyncMode;
@@ -12,72 +12,72 @@ use std::sync::Arc;
 
 /// A planted bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
-    /// What waits for a sync is acknowledged without it: a journal file is never synced.
+pub enum PlantedBug {
+    /// Journal files are never synced, so writes are acknowledged before they are durable.
     AckBeforeSync,
     /// Progress in `fsync_batch` is acknowledged after the write, before the sync.
     ProgressBeforeSync,
-    /// The directory is never synced, so a new file's name may vanish with the power.
+    /// The directory is never synced, so a new file may vanish in a power loss.
     NoDirSync,
-    /// A failed sync is tried again on the same handle, where the kernel says that all is well.
+    /// A failed sync is retried on the same handle, where the kernel falsely reports success.
     RetriedSync,
-    /// A file is cut a little too short: a repair that takes what was acknowledged.
-    DeepCut,
+    /// Truncation removes a few bytes too many, and so destroys acknowledged data.
+    ExcessTruncation,
     /// A failed write is reported as done.
     IgnoredWriteError,
-    /// Files are released though the checkpoint that does without them may be lost: it is never synced.
+    /// Checkpoints are never synced, so files are deleted before their removal is durable.
     EarlyRelease,
-    /// What was compacted is believed to be durable: it is never synced.
+    /// Compacted files are never synced.
     UnsyncedCompaction,
-    /// What seals a journal file is written over its last frames.
+    /// The footer that seals a journal file is written over its last frames.
     SealedTooEarly,
 }
 
-impl Lie {
-    /// All of them.
-    pub const ALL: [Lie; 9] = [
-        Lie::AckBeforeSync,
-        Lie::ProgressBeforeSync,
-        Lie::NoDirSync,
-        Lie::RetriedSync,
-        Lie::DeepCut,
-        Lie::IgnoredWriteError,
-        Lie::EarlyRelease,
-        Lie::UnsyncedCompaction,
-        Lie::SealedTooEarly,
+impl PlantedBug {
+    /// Every planted bug.
+    pub const ALL: [PlantedBug; 9] = [
+        PlantedBug::AckBeforeSync,
+        PlantedBug::ProgressBeforeSync,
+        PlantedBug::NoDirSync,
+        PlantedBug::RetriedSync,
+        PlantedBug::ExcessTruncation,
+        PlantedBug::IgnoredWriteError,
+        PlantedBug::EarlyRelease,
+        PlantedBug::UnsyncedCompaction,
+        PlantedBug::SealedTooEarly,
     ];
 
-    /// The mode that the store is asked for in place of `mode`.
-    pub fn mode(lie: Option<Lie>, mode: WalSyncMode, progress: bool) -> WalSyncMode {
-        match (lie, mode) {
-            (Some(Lie::ProgressBeforeSync), WalSyncMode::FsyncBatch) if progress => {
+    /// Returns the sync mode to request instead of `mode` when `bug` is planted.
+    pub fn mode(bug: Option<PlantedBug>, mode: WalSyncMode, progress: bool) -> WalSyncMode {
+        match (bug, mode) {
+            (Some(PlantedBug::ProgressBeforeSync), WalSyncMode::FsyncBatch) if progress => {
                 WalSyncMode::OsCacheFlush
             }
             _ => mode,
         }
     }
 
-    /// The disk that the store gets in place of `disk`.
-    pub fn disk(lie: Option<Lie>, disk: SimDisk) -> Arc<dyn Disk> {
-        match lie {
-            Some(lie) => Arc::new(LyingDisk { disk, lie }),
+    /// Wraps `disk` so that it exhibits `bug`, if one is given.
+    pub fn disk(bug: Option<PlantedBug>, disk: SimDisk) -> Arc<dyn Disk> {
+        match bug {
+            Some(bug) => Arc::new(BuggyDisk { disk, bug }),
             None => Arc::new(disk),
         }
     }
 }
 
-struct LyingDisk {
+struct BuggyDisk {
     disk: SimDisk,
-    lie: Lie,
+    bug: PlantedBug,
 }
 
-struct LyingFile {
+struct BuggyFile {
     file: Arc<dyn DiskFile>,
-    lie: Lie,
+    bug: PlantedBug,
     kind: Kind,
 }
 
-/// What a file is, by its name.
+/// The type of a file, derived from its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Journal,
@@ -85,7 +85,7 @@ enum Kind {
     Checkpoint,
 }
 
-impl LyingDisk {
+impl BuggyDisk {
     fn wrap(&self, path: &Path, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let kind = match &*name {
@@ -93,11 +93,11 @@ impl LyingDisk {
             name if name.starts_with("checkpoint") => Kind::Checkpoint,
             _ => Kind::Journal,
         };
-        Arc::new(LyingFile { file, lie: self.lie, kind })
+        Arc::new(BuggyFile { file, bug: self.bug, kind })
     }
 }
 
-impl Disk for LyingDisk {
+impl Disk for BuggyDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(self.wrap(path, self.disk.create(path)?))
     }
@@ -119,7 +119,7 @@ impl Disk for LyingDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        if self.lie == Lie::NoDirSync { Ok(()) } else { self.disk.sync_dir(dir) }
+        if self.bug == PlantedBug::NoDirSync { Ok(()) } else { self.disk.sync_dir(dir) }
     }
 
     fn boot_id(&self) -> Option<[u8; 16]> {
@@ -135,40 +135,42 @@ impl Disk for LyingDisk {
     }
 }
 
-impl DiskFile for LyingFile {
+impl DiskFile for BuggyFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.file.read_at(at, buffer)
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        let is_seal = || slices.iter().any(|slice| slice.windows(8).any(|it| it == b"DANUBEFT"));
-        let too_early = self.lie == Lie::SealedTooEarly && self.kind == Kind::Journal && is_seal();
+        let is_seal =
+            || slices.iter().any(|slice| slice.windows(8).any(|window| window == b"DANUBEFT"));
+        let too_early =
+            self.bug == PlantedBug::SealedTooEarly && self.kind == Kind::Journal && is_seal();
         let at = if too_early { at / 2 } else { at };
         match self.file.write_at(at, slices) {
-            Err(_) if self.lie == Lie::IgnoredWriteError => Ok(()),
+            Err(_) if self.bug == PlantedBug::IgnoredWriteError => Ok(()),
             outcome => outcome,
         }
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let unsynced = match self.lie {
-            Lie::AckBeforeSync => Some(Kind::Journal),
-            Lie::EarlyRelease => Some(Kind::Checkpoint),
-            Lie::UnsyncedCompaction => Some(Kind::Compacted),
+        let unsynced = match self.bug {
+            PlantedBug::AckBeforeSync => Some(Kind::Journal),
+            PlantedBug::EarlyRelease => Some(Kind::Checkpoint),
+            PlantedBug::UnsyncedCompaction => Some(Kind::Compacted),
             _ => None,
         };
         if unsynced == Some(self.kind) {
             return Ok(());
         }
         match self.file.sync_data() {
-            Err(_) if self.lie == Lie::RetriedSync => self.file.sync_data(),
+            Err(_) if self.bug == PlantedBug::RetriedSync => self.file.sync_data(),
             outcome => outcome,
         }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        match self.lie {
-            Lie::DeepCut => self.file.set_len(len.saturating_sub(8)),
+        match self.bug {
+            PlantedBug::ExcessTruncation => self.file.set_len(len.saturating_sub(8)),
             _ => self.file.set_len(len),
         }
     }

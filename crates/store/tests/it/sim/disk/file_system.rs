@@ -1,8 +1,8 @@
-//! The disk as the store sees it.
+//! Implements `Disk` and `DiskFile` for the simulated disk.
 //!
-//! Law: each operation is judged once, before anything of it is done.
+//! The outcome of each operation is decided once, before any of its effects are applied.
 
-use super::{EIO, NameChange, SimDisk, State, Verdict, os};
+use super::{EIO, NameChange, OpOutcome, SimDisk, State, os};
 use crate::sim::faults::Fault;
 use crate::sim::history::DIR;
 use crate::sim::inode::Inode;
@@ -12,41 +12,43 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard};
 
-/// One open file of one life.
+/// An open file. It is valid only in the process that read_counts it.
 struct SimFile {
     disk: SimDisk,
     inode: usize,
-    life: u64,
+    process: u64,
     name: PathBuf,
 }
 
-fn short(path: &Path) -> String {
+fn base_name(path: &Path) -> String {
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
 impl Disk for SimDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state();
-        let verdict = state.judge(|| format!("make {}", short(path)), Fault::Create, 0);
-        if let Verdict::Refused(code) = verdict {
+        let outcome =
+            state.start_operation(|| format!("create {}", base_name(path)), Fault::Create, 0);
+        if let OpOutcome::Refused(code) = outcome {
             return os(code);
         }
         if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        state.trace.prepared += u64::from(path.extension().is_some_and(|it| it == "spare"));
-        let done = matches!(verdict, Verdict::Done) || state.done_anyway();
+        state.trace.prepared +=
+            u64::from(path.extension().is_some_and(|extension| extension == "spare"));
+        let done = matches!(outcome, OpOutcome::Done) || state.done_anyway();
         let inode = state.inodes.len();
         if done {
             state.inodes.push(Inode::default());
             state.change_name(NameChange::Made(path.to_path_buf(), inode));
         }
-        match verdict {
-            Verdict::Failed(code) | Verdict::Refused(code) => os(code),
-            Verdict::Done => Ok(Arc::new(SimFile {
+        match outcome {
+            OpOutcome::Failed(code) | OpOutcome::Refused(code) => os(code),
+            OpOutcome::Done => Ok(Arc::new(SimFile {
                 disk: self.clone(),
                 inode,
-                life: state.life,
+                process: state.process,
                 name: path.to_path_buf(),
             })),
         }
@@ -56,25 +58,26 @@ impl Disk for SimDisk {
         let state = self.state();
         state.alive()?;
         let inode = state.find(path)?;
-        let (life, name) = (state.life, path.to_path_buf());
-        Ok(Arc::new(SimFile { disk: self.clone(), inode, life, name }))
+        let (process, name) = (state.process, path.to_path_buf());
+        Ok(Arc::new(SimFile { disk: self.clone(), inode, process, name }))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let verdict = state.judge(|| format!("remove {}", short(path)), Fault::Remove, 0);
-        if let Verdict::Refused(code) = verdict {
+        let outcome =
+            state.start_operation(|| format!("remove {}", base_name(path)), Fault::Remove, 0);
+        if let OpOutcome::Refused(code) = outcome {
             return os(code);
         }
         let inode = state.find(path)?;
-        if matches!(verdict, Verdict::Done) || state.done_anyway() {
+        if matches!(outcome, OpOutcome::Done) || state.done_anyway() {
             let bytes = state.inodes[inode].data.len() as u64;
-            state.give_back(bytes);
+            state.free_space(bytes);
             state.change_name(NameChange::Removed(path.to_path_buf()));
         }
-        match verdict {
-            Verdict::Done => Ok(()),
-            Verdict::Failed(code) | Verdict::Refused(code) => os(code),
+        match outcome {
+            OpOutcome::Done => Ok(()),
+            OpOutcome::Failed(code) | OpOutcome::Refused(code) => os(code),
         }
     }
 
@@ -87,32 +90,36 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let what = || format!("move {} to {}", short(from), short(to));
-        let verdict = state.judge(what, Fault::Rename, 0);
-        if let Verdict::Refused(code) = verdict {
+        let what = || format!("rename {} to {}", base_name(from), base_name(to));
+        let outcome = state.start_operation(what, Fault::Rename, 0);
+        if let OpOutcome::Refused(code) = outcome {
             return os(code);
         }
         let inode = state.find(from)?;
-        if matches!(verdict, Verdict::Done) || state.done_anyway() {
+        if matches!(outcome, OpOutcome::Done) || state.done_anyway() {
             if let Ok(replaced) = state.find(to) {
                 let bytes = state.inodes[replaced].data.len() as u64;
-                state.give_back(bytes);
+                state.free_space(bytes);
             }
             let change = NameChange::Moved(from.to_path_buf(), to.to_path_buf(), inode);
             state.change_name(change);
         }
-        match verdict {
-            Verdict::Done => Ok(()),
-            Verdict::Failed(code) | Verdict::Refused(code) => os(code),
+        match outcome {
+            OpOutcome::Done => Ok(()),
+            OpOutcome::Failed(code) | OpOutcome::Refused(code) => os(code),
         }
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.state();
-        let verdict = state.judge(|| format!("sync directory {}", short(dir)), Fault::SyncDir, 0);
-        match verdict {
-            Verdict::Refused(code) => return os(code),
-            Verdict::Failed(code) if !state.done_anyway() => return os(code),
+        let outcome = state.start_operation(
+            || format!("sync directory {}", base_name(dir)),
+            Fault::SyncDir,
+            0,
+        );
+        match outcome {
+            OpOutcome::Refused(code) => return os(code),
+            OpOutcome::Failed(code) if !state.done_anyway() => return os(code),
             _ => {}
         }
         let (now, later) =
@@ -120,7 +127,7 @@ impl Disk for SimDisk {
         let now: Vec<NameChange> = now;
         state.pending = later;
         now.into_iter().for_each(|change| state.keep_name(change));
-        if let Verdict::Failed(code) = verdict { os(code) } else { Ok(()) }
+        if let OpOutcome::Failed(code) = outcome { os(code) } else { Ok(()) }
     }
 
     fn boot_id(&self) -> Option<[u8; 16]> {
@@ -144,17 +151,17 @@ impl Disk for SimDisk {
         if std::mem::replace(&mut state.locked, true) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        Ok(Box::new(Unlock(self.clone(), state.life)))
+        Ok(Box::new(Unlock(self.clone(), state.process)))
     }
 }
 
-/// Gives the lock back.
+/// Releases the directory lock when dropped.
 struct Unlock(SimDisk, u64);
 
 impl Drop for Unlock {
     fn drop(&mut self) {
         let mut state = self.0.state();
-        if state.life == self.1 {
+        if state.process == self.1 {
             state.locked = false;
         }
     }
@@ -163,7 +170,7 @@ impl Drop for Unlock {
 impl SimFile {
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
-        if state.life == self.life { Ok(state) } else { os(EIO) }
+        if state.process == self.process { Ok(state) } else { os(EIO) }
     }
 }
 
@@ -171,12 +178,12 @@ impl DiskFile for SimFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.state()?;
         state.alive()?;
-        let reads = state.opened.entry(self.name.clone()).or_default();
+        let reads = state.read_counts.entry(self.name.clone()).or_default();
         *reads += 1;
-        // By name and count, as files may be read side by side.
+        // Seed by file name and process, because concurrent reads have no deterministic order.
         if *reads == 1 && state.plan.reads_fail > 0 {
             let name = self.name.to_string_lossy().bytes().map(u64::from).sum::<u64>();
-            let mut random = Random::new(name, state.life);
+            let mut random = Random::new(name, state.process);
             if random.below(1000) < state.plan.reads_fail {
                 if random.chance(50) {
                     return os(EIO);
@@ -193,26 +200,27 @@ impl DiskFile for SimFile {
         let mut state = self.state()?;
         let mut bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.iter().copied()).collect();
         let crc = crc32c::crc32c(&bytes);
-        let what =
-            || format!("write {} bytes ({crc:08x}) at {at} of {}", bytes.len(), short(&self.name));
+        let what = || {
+            format!("write {} bytes ({crc:08x}) at {at} of {}", bytes.len(), base_name(&self.name))
+        };
         let grows =
             (at + bytes.len() as u64).saturating_sub(state.inodes[self.inode].data.len() as u64);
-        let verdict = state.judge(what, Fault::Write, grows);
-        match verdict {
-            Verdict::Refused(code) => return os(code),
-            Verdict::Failed(_) => {
+        let outcome = state.start_operation(what, Fault::Write, grows);
+        match outcome {
+            OpOutcome::Refused(code) => return os(code),
+            OpOutcome::Failed(_) => {
                 let some = state.random.below(bytes.len() as u64 + 1) as usize;
                 bytes.truncate(some);
             }
-            Verdict::Done => {}
+            OpOutcome::Done => {}
         }
         state.inodes[self.inode].write(at as usize, &bytes);
-        if let Verdict::Failed(code) = verdict { os(code) } else { Ok(()) }
+        if let OpOutcome::Failed(code) = outcome { os(code) } else { Ok(()) }
     }
 
     fn write_direct_at(&self, at: u64, bytes: IoSlice<'_>) -> io::Result<()> {
         let aligned = [at as usize, bytes.as_ptr().addr(), bytes.len()];
-        assert!(aligned.iter().all(|it| it % DIRECT_ALIGN == 0), "{aligned:?}");
+        assert!(aligned.iter().all(|value| value % DIRECT_ALIGN == 0), "{aligned:?}");
         let in_journal = self.name.parent() == Some(Path::new(DIR));
         self.state()?.trace.direct += u64::from(in_journal);
         self.write_at(at, &mut [bytes])
@@ -220,18 +228,19 @@ impl DiskFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut state = self.state()?;
-        let verdict = state.judge(|| format!("sync {}", short(&self.name)), Fault::Sync, 0);
+        let outcome =
+            state.start_operation(|| format!("sync {}", base_name(&self.name)), Fault::Sync, 0);
         let state = &mut *state;
         let inode = &mut state.inodes[self.inode];
-        match verdict {
-            Verdict::Refused(code) => os(code),
-            // A crash in the middle of a sync leaves what a crash before it may leave.
-            Verdict::Failed(code) if state.dead => os(code),
-            Verdict::Failed(code) => {
+        match outcome {
+            OpOutcome::Refused(code) => os(code),
+            // A crash during a sync has the same effect as a crash just before it.
+            OpOutcome::Failed(code) if state.dead => os(code),
+            OpOutcome::Failed(code) => {
                 inode.fail_sync(&mut state.random);
                 os(code)
             }
-            Verdict::Done => {
+            OpOutcome::Done => {
                 inode.sync();
                 Ok(())
             }
@@ -240,33 +249,33 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.state()?;
-        let what = || format!("cut {} to {len}", short(&self.name));
-        let verdict = state.judge(what, Fault::SetLen, 0);
-        if let Verdict::Refused(code) = verdict {
+        let what = || format!("truncate {} to {len}", base_name(&self.name));
+        let outcome = state.start_operation(what, Fault::SetLen, 0);
+        if let OpOutcome::Refused(code) = outcome {
             return os(code);
         }
-        if matches!(verdict, Verdict::Done) || state.done_anyway() {
+        if matches!(outcome, OpOutcome::Done) || state.done_anyway() {
             let before = state.inodes[self.inode].data.len() as u64;
-            state.give_back(before.saturating_sub(len));
+            state.free_space(before.saturating_sub(len));
             state.inodes[self.inode].set_len(len as usize);
         }
-        match verdict {
-            Verdict::Done => Ok(()),
-            Verdict::Failed(code) | Verdict::Refused(code) => os(code),
+        match outcome {
+            OpOutcome::Done => Ok(()),
+            OpOutcome::Failed(code) | OpOutcome::Refused(code) => os(code),
         }
     }
 
     fn preallocate(&self, len: u64) -> io::Result<()> {
         let mut state = self.state()?;
         let before = state.inodes[self.inode].data.len() as u64;
-        let what = || format!("reserve {len} of {}", short(&self.name));
-        let verdict = state.judge(what, Fault::Preallocate, len.saturating_sub(before));
-        match verdict {
-            Verdict::Done => {
+        let what = || format!("preallocate {len} of {}", base_name(&self.name));
+        let outcome = state.start_operation(what, Fault::Preallocate, len.saturating_sub(before));
+        match outcome {
+            OpOutcome::Done => {
                 state.inodes[self.inode].set_len(len.max(before) as usize);
                 Ok(())
             }
-            Verdict::Failed(code) | Verdict::Refused(code) => os(code),
+            OpOutcome::Failed(code) | OpOutcome::Refused(code) => os(code),
         }
     }
 

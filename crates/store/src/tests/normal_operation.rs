@@ -1,4 +1,4 @@
-//! The store in good health.
+//! Tests normal operation of the store on a healthy disk.
 
 use super::failing_disk::FailingDisk;
 use super::*;
@@ -8,10 +8,10 @@ use danube_core::{Fault, FaultKind};
 use std::sync::Arc;
 
 #[test]
-fn what_was_appended_is_read_in_order_from_memory_and_after_reopening_from_disk() {
+fn appends_are_read_in_order_from_the_cache_and_from_disk_after_reopening() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    assert_eq!(journal_files(dir.path()).len(), 0, "no file before there is something to keep");
+    assert_eq!(journal_files(dir.path()).len(), 0, "no file before the first write");
     let (one, two) = (topic(&store, 1), topic(&store, 2));
     for sync in [WalSyncMode::Async, WalSyncMode::OsCacheFlush, WalSyncMode::FsyncBatch] {
         for at in 0..5 {
@@ -31,7 +31,7 @@ fn what_was_appended_is_read_in_order_from_memory_and_after_reopening_from_disk(
     assert_eq!(texts(&one), expected);
     assert!(store.stats().reads_disk > 0);
     assert_eq!(put(&one, "more"), Offset(15));
-    assert_eq!(texts(&one).len(), 16, "from disk into memory without a seam");
+    assert_eq!(texts(&one).len(), 16, "reads continue from disk into the cache");
 }
 
 #[test]
@@ -43,9 +43,11 @@ fn large_and_empty_records_survive_and_limits_hold() {
     let records = vec![Bytes::new(), large.clone(), Bytes::from_static(b"x")];
     let appended = wait(&start_append(&log, records.clone(), WalSyncMode::FsyncBatch));
     assert_eq!(appended, Ok(Appended { first: Offset(0), count: 3 }));
-    let (tell, answers) = mpsc::sync_channel(1);
-    log.append(vec![], WalSyncMode::Async, move |outcome| tell.send(outcome).expect("waits"));
-    assert_eq!(wait(&answers), Err(AppendError::Empty));
+    let (tx, rx) = mpsc::sync_channel(1);
+    log.append(vec![], WalSyncMode::Async, move |outcome| {
+        tx.send(outcome).expect("the receiver is alive")
+    });
+    assert_eq!(wait(&rx), Err(AppendError::Empty));
     let huge = Bytes::from(vec![0; crate::FRAME_PAYLOAD_MAX]);
     let refused = wait(&start_append(&log, vec![huge], WalSyncMode::Async));
     assert!(matches!(refused, Err(AppendError::TooLarge { .. })), "{refused:?}");
@@ -56,7 +58,11 @@ fn large_and_empty_records_survive_and_limits_hold() {
     let all = read(&log, 0, ALL).expect("reads");
     assert_eq!(all.records.iter().map(|(_, r)| r.clone()).collect::<Vec<_>>(), records);
     let one = read(&log, 1, ReadLimit { records_max: 5, bytes_max: 10 }).expect("reads");
-    assert_eq!((one.records.len(), one.next), (1, Offset(2)), "the first comes whatever its size");
+    assert_eq!(
+        (one.records.len(), one.next),
+        (1, Offset(2)),
+        "the first record ignores the size limit"
+    );
     let beyond = read(&log, 99, ALL).expect("reads");
     assert_eq!((beyond.records.len(), beyond.next), (0, Offset(99)));
 }
@@ -88,7 +94,7 @@ fn progress_is_kept_per_subscription() {
     let log = topic(&store, 1);
     assert_eq!(log.subscriptions(), before);
     let one = log.subscription(SubscriptionId(1), Offset(0));
-    assert_eq!(one.cursor(), Offset(6), "a cursor that was moved does not care where it began");
+    assert_eq!(one.cursor(), Offset(6), "a moved cursor ignores the start offset");
     assert_eq!(one.attempts(Offset(7)).map(|a| (a.count, a.blocked)), Some((2, true)));
     let two = log.subscription(SubscriptionId(2), Offset(3));
     assert_eq!(two.cursor(), Offset(3));
@@ -96,7 +102,7 @@ fn progress_is_kept_per_subscription() {
 }
 
 #[test]
-fn a_second_open_is_refused_by_name_and_works_after_the_first_is_gone() {
+fn a_second_open_fails_until_the_first_store_is_dropped() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     let second = Store::open(options(dir.path()), &mut |_| {}).map(|_| ());
@@ -123,10 +129,10 @@ fn a_thousand_topics_share_syncs() {
     let others: Vec<_> = (1..1000).map(send).collect();
     disk.set(|condition| condition.stall_sync = false);
     wait(&first).expect("appends");
-    for answer in &others {
-        assert_eq!(wait(answer).expect("appends").first, Offset(0));
+    for rx in &others {
+        assert_eq!(wait(rx).expect("appends").first, Offset(0));
     }
-    // One for the new file, one for the first, and a few for what gathered meanwhile.
+    // One sync for the new file, one for the first append, and a few for the queued appends.
     assert!(disk.syncs() < 20, "{} syncs for 1000 appends", disk.syncs());
     assert_eq!(texts(&topic(&store, 999)), ["message of 999"]);
 }
@@ -147,13 +153,13 @@ fn a_full_queue_refuses_at_once() {
     assert_eq!(Fault::from(AppendError::Full).kind, FaultKind::Exhausted);
     disk.set(|condition| condition.stall_sync = false);
     let offsets: Vec<_> =
-        [&first, &second, &third].map(|answer| wait(answer).expect("appends").first.0).into();
+        [&first, &second, &third].map(|rx| wait(rx).expect("appends").first.0).into();
     assert_eq!(offsets, [0, 1, 2]);
     assert_eq!(store.stats().refused, 1);
 }
 
 #[test]
-fn readers_see_nothing_before_it_is_acknowledged() {
+fn readers_do_not_see_unconfirmed_appends() {
     let dir = tempfile::tempdir().expect("directory");
     let disk = FailingDisk::default();
     let opened = Store::open_on(Arc::new(disk.clone()), options(dir.path()), &mut |_| {});
@@ -171,7 +177,7 @@ fn readers_see_nothing_before_it_is_acknowledged() {
 }
 
 #[test]
-fn files_roll_and_go_when_what_is_in_them_is_settled() {
+fn journal_files_rotate_and_are_deleted_once_unneeded() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     let (short, long) = (topic(&store, 1), topic(&store, 2));
@@ -186,22 +192,22 @@ fn files_roll_and_go_when_what_is_in_them_is_settled() {
     assert_eq!(append(&short, "x", WalSyncMode::Async), Err(AppendError::TopicDeleted(TopicId(1))));
     assert_eq!(read(&short, 0, ALL), Err(ReadError::TopicDeleted(TopicId(1))));
     put(&long, "after");
-    // The first pass makes the newest full file durable, so that the second can do without it.
-    store.run_maintenance().expect("tends");
-    store.run_maintenance().expect("tends");
-    assert_eq!(store.stats().segments, 1, "of the one that lives");
+    // The first pass syncs the newest full file, so that the second can release it.
+    store.run_maintenance().expect("runs maintenance");
+    store.run_maintenance().expect("runs maintenance");
+    assert_eq!(store.stats().segments, 1, "only the remaining topic has a segment");
     store.close().expect("closes");
     let left = journal_files(dir.path());
-    assert_eq!(left.len(), 1, "nobody needs those before the active one: {left:?}");
+    assert_eq!(left.len(), 1, "only the active file remains: {left:?}");
 
     let store = open(dir.path());
     assert_eq!(texts(&topic(&store, 2)), ["keeps the first file", "after"]);
     assert_eq!(topic(&store, 1).bounds().next, Offset(0));
     store.retain(&|_| false);
-    store.run_maintenance().expect("tends");
+    store.run_maintenance().expect("runs maintenance");
     assert_eq!(store.stats().segments, 0);
     store.close().expect("closes");
-    assert_eq!(super::files(dir.path(), "").len(), 0, "nobody needs any");
+    assert_eq!(super::files(dir.path(), "").len(), 0, "all log files are deleted");
 }
 
 #[test]

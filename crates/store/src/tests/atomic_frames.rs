@@ -1,5 +1,5 @@
-//! What is written in one frame with messages: progress of other topics, and who sent them. Both
-//! are there or neither is, whatever is left of the file.
+//! Tests that data which shares a frame with messages (progress of other topics, producer
+//! sequence numbers) is atomic with those messages, however the file is truncated or damaged.
 
 use super::failing_disk::{Condition, FailingDisk};
 use super::*;
@@ -16,19 +16,19 @@ fn append_with(
     also: &[&TopicLog],
     sync: WalSyncMode,
 ) -> Result<Appended, AppendError> {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let step = ProgressStep::Finished { first: Offset(0), end: Offset(1) };
     let step = ProgressRecord { subscription: SubscriptionId(1), step };
     let also = also.iter().map(|log| ((*log).clone(), vec![step.clone()])).collect();
     let records = vec![Bytes::copy_from_slice(text.as_bytes())];
     log.append_with(records, also, sync, move |outcome| {
-        tell.send(outcome).expect("somebody waits");
+        tx.send(outcome).expect("the receiver is alive");
     });
-    wait(&answers)
+    wait(&rx)
 }
 
 fn append_numbered(log: &TopicLog, texts: &[&str], first_sequence: u64) -> Appended {
-    let (tell, answers) = mpsc::sync_channel(1);
+    let (tx, rx) = mpsc::sync_channel(1);
     let origin = BatchOrigin { producer: PRODUCER, epoch: 1, after: 0, first_sequence };
     let mut batch = RecordBatchBuilder::with_origin(origin, 0, 0);
     texts.iter().for_each(|text| batch.push(|out| out.extend_from_slice(text.as_bytes())));
@@ -38,10 +38,10 @@ fn append_numbered(log: &TopicLog, texts: &[&str], first_sequence: u64) -> Appen
         WalSyncMode::OsCacheFlush,
         &mut PendingAppends::default(),
         move |outcome| {
-            tell.send(outcome).expect("somebody waits");
+            tx.send(outcome).expect("the receiver is alive");
         },
     );
-    wait(&answers).expect("appends")
+    wait(&rx).expect("appends")
 }
 
 fn has_finished(log: &TopicLog) -> bool {
@@ -49,14 +49,17 @@ fn has_finished(log: &TopicLog) -> bool {
 }
 
 #[test]
-fn messages_and_progress_of_other_topics_outlive_the_process_together() {
+fn messages_and_progress_of_other_topics_survive_a_restart_together() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (letters, one, two) = (topic(&store, 1), topic(&store, 2), topic(&store, 3));
+    let (target, one, two) = (topic(&store, 1), topic(&store, 2), topic(&store, 3));
     put(&one, "one");
-    let done = append_with(&letters, "letter", &[&one, &two], WalSyncMode::FsyncBatch);
+    let done = append_with(&target, "letter", &[&one, &two], WalSyncMode::FsyncBatch);
     assert_eq!(done.expect("appends"), Appended { first: Offset(0), count: 1 });
-    assert_eq!(append_with(&letters, "alone", &[], WalSyncMode::Async).expect("").first, Offset(1));
+    assert_eq!(
+        append_with(&target, "alone", &[], WalSyncMode::Async).expect("appends").first,
+        Offset(1)
+    );
     let check = |store: &Store| {
         assert_eq!(texts(&topic(store, 1)), ["letter", "alone"]);
         assert!(has_finished(&topic(store, 2)) && has_finished(&topic(store, 3)));
@@ -68,33 +71,33 @@ fn messages_and_progress_of_other_topics_outlive_the_process_together() {
 }
 
 #[test]
-fn whatever_refuses_one_of_them_refuses_all() {
+fn an_atomic_append_fails_entirely_if_any_topic_rejects_it() {
     let dir = tempfile::tempdir().expect("directory");
     let elsewhere = tempfile::tempdir().expect("directory");
     let (store, other) = (open(dir.path()), open(elsewhere.path()));
-    let letters = topic(&store, 1);
-    let gone = topic(&store, 2);
+    let target = topic(&store, 1);
+    let deleted = topic(&store, 2);
     let fenced = topic(&store, 3);
-    let whole = topic(&store, 4);
+    let healthy = topic(&store, 4);
     store.delete_topic(TopicId(2));
     store.topic(TopicId(3), Epoch(2));
     let foreign = topic(&other, 5);
-    for bad in [&gone, &fenced, &foreign] {
-        let error = append_with(&letters, "x", &[&whole, bad], WalSyncMode::OsCacheFlush);
+    for bad in [&deleted, &fenced, &foreign] {
+        let error = append_with(&target, "x", &[&healthy, bad], WalSyncMode::OsCacheFlush);
         error.expect_err("is refused");
-        assert_eq!(letters.bounds().next, Offset(0));
-        assert!(!has_finished(&whole));
+        assert_eq!(target.bounds().next, Offset(0));
+        assert!(!has_finished(&healthy));
     }
 }
 
 #[test]
-fn of_a_torn_frame_neither_is_left() {
+fn a_torn_frame_loses_both_message_and_progress() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
     put(&topic(&store, 2), "one");
     let begin = 64 + store.stats().bytes as usize;
-    let (letters, other) = (topic(&store, 1), topic(&store, 2));
-    append_with(&letters, "letter", &[&other], WalSyncMode::FsyncBatch).expect("appends");
+    let (target, other) = (topic(&store, 1), topic(&store, 2));
+    append_with(&target, "letter", &[&other], WalSyncMode::FsyncBatch).expect("appends");
     let end = 64 + store.stats().bytes as usize;
     let file = journal_files(dir.path()).remove(0);
     let bytes = fs::read(&file).expect("reads");
@@ -102,19 +105,23 @@ fn of_a_torn_frame_neither_is_left() {
         let dir = tempfile::tempdir().expect("directory");
         fs::write(dir.path().join(file.file_name().expect("name")), &bytes[..len]).expect("writes");
         let store = open(dir.path());
-        let there = texts(&topic(&store, 1)) == ["letter"];
-        assert_eq!((there, has_finished(&topic(&store, 2))), (len == end, len == end), "{len}");
+        let has_message = texts(&topic(&store, 1)) == ["letter"];
+        assert_eq!(
+            (has_message, has_finished(&topic(&store, 2))),
+            (len == end, len == end),
+            "{len}"
+        );
         assert_eq!(store.stats().topics_damaged, 0, "{len}");
     }
 }
 
 #[test]
-fn progress_in_another_topics_damaged_frame_is_told_as_lost() {
+fn progress_in_a_damaged_frame_of_another_topic_is_reported_as_lost() {
     let dir = tempfile::tempdir().expect("directory");
     let store = open(dir.path());
-    let (letters, other) = (topic(&store, 1), topic(&store, 2));
+    let (target, other) = (topic(&store, 1), topic(&store, 2));
     let begin = 64 + store.stats().bytes as usize;
-    append_with(&letters, "letter", &[&other], WalSyncMode::OsCacheFlush).expect("appends");
+    append_with(&target, "letter", &[&other], WalSyncMode::OsCacheFlush).expect("appends");
     put(&other, "behind");
     store.close().expect("closes");
     let file = journal_files(dir.path()).remove(0);
@@ -127,13 +134,13 @@ fn progress_in_another_topics_damaged_frame_is_told_as_lost() {
         let store = open(dir.path());
         assert!(topic(&store, 1).damage().is_some(), "byte {at}");
         assert_eq!(texts(&topic(&store, 2)), ["behind"]);
-        let place = store.lost_progress().expect("topic 2 has lost an ack");
-        assert!(place.contains(&format!("byte {begin} of")), "{place}");
+        let location = store.lost_progress().expect("topic 2 has lost an ack");
+        assert!(location.contains(&format!("byte {begin} of")), "{location}");
     }
 }
 
 #[test]
-fn how_far_a_producer_has_come_outlives_journal_files_and_failed_syncs() {
+fn producer_sequences_survive_compaction_and_failed_syncs() {
     let dir = tempfile::tempdir().expect("directory");
     let disk = FailingDisk::default();
     let store =
@@ -141,9 +148,9 @@ fn how_far_a_producer_has_come_outlives_journal_files_and_failed_syncs() {
     let log = topic(&store, 1);
     open_producer(&log, PRODUCER);
     append_numbered(&log, &["a", "b"], 10);
-    // Written again elsewhere.
+    // The failed sync makes the writer copy the unsynced frames to a new journal file.
     disk.set(|condition| condition.fail_sync = true);
-    append(&log, "refused", WalSyncMode::FsyncBatch).expect_err("the disk refuses");
+    append(&log, "refused", WalSyncMode::FsyncBatch).expect_err("the disk fails");
     disk.set(|condition| *condition = Condition::default());
     assert_eq!(log.sequences().last(PRODUCER), Some((11, Offset(1))));
     append_numbered(&log, &["c"], 12);

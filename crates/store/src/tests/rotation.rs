@@ -1,5 +1,4 @@
-//! From one journal file to the next while much is written: the device is behind, and the next file is
-//! made early.
+//! Tests journal file rotation under load: slow syncs, and creating the next file in advance.
 
 use super::failing_disk::FailingDisk;
 use super::history::copy_dir;
@@ -7,18 +6,18 @@ use super::*;
 use crate::format::header::journal_new_path;
 use std::sync::Arc;
 
-/// Bytes of one message. Two of them leave no room for a third in a journal file.
+/// Message size at which exactly two messages fit in a journal file.
 const LARGE: usize = 30 << 10;
 
-/// A store with its threads, on a disk that knows that the machine keeps running.
+/// Opens a store with background threads, on a disk that reports a boot id.
 fn open_busy(dir: &Path) -> (FailingDisk, Store) {
     let disk = FailingDisk::default();
-    disk.set(|condition| condition.knows_boots = true);
+    disk.set(|condition| condition.has_boot_id = true);
     let options = StoreOptions { background: true, ..options(dir) };
     (disk.clone(), Store::open_on(Arc::new(disk), options, &mut |_| {}).expect("opens"))
 }
 
-/// So many large messages, told apart by their first byte.
+/// Appends one large message per number, filled with that number.
 fn put_large(log: &TopicLog, numbers: std::ops::Range<u8>) {
     for number in numbers {
         let message = Bytes::from(vec![number; LARGE]);
@@ -38,7 +37,7 @@ fn numbers(log: &TopicLog) -> Vec<u8> {
     numbers
 }
 
-/// What a killed process leaves of `dir`.
+/// Returns a copy of `dir` as a killed process would leave it.
 fn killed(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().expect("directory");
     copy_dir(dir, copy.path());
@@ -46,52 +45,52 @@ fn killed(dir: &Path) -> tempfile::TempDir {
 }
 
 #[test]
-fn a_device_that_is_behind_makes_the_file_longer_and_nobody_wait() {
+fn a_slow_sync_extends_the_active_file_instead_of_blocking_appends() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_busy(dir.path());
     let log = topic(&store, 1);
     put_large(&log, 0..2);
     disk.set(|condition| condition.stall_sync = true);
-    // The second file has four of them instead of two, as the first one does not become durable.
+    // The second file takes four messages instead of two, because the first is not yet synced.
     put_large(&log, 2..6);
-    let unnamed = journal_new_path(dir.path());
-    assert!(fs::metadata(&unnamed).expect("is there").len() > 4 * LARGE as u64);
+    let temporary = journal_new_path(dir.path());
+    assert!(fs::metadata(&temporary).expect("exists").len() > 4 * LARGE as u64);
     let copy = killed(dir.path());
     let (_disk, after) = open_busy(copy.path());
-    assert_eq!(numbers(&topic(&after, 1)), [0, 1, 2, 3, 4, 5], "of a killed process");
+    assert_eq!(numbers(&topic(&after, 1)), [0, 1, 2, 3, 4, 5], "after a kill");
     assert_eq!(numbers(&log), [0, 1, 2, 3, 4, 5]);
     disk.set(|condition| condition.stall_sync = false);
     put_large(&log, 6..12);
     store.close().expect("closes");
-    assert!(!unnamed.exists(), "all of them have their names");
+    assert!(!temporary.exists(), "every file has its final name");
     let (_disk, store) = open_busy(dir.path());
     assert_eq!(numbers(&topic(&store, 1)), (0..12).collect::<Vec<u8>>());
 }
 
 #[test]
-fn the_next_file_is_made_early_and_is_none_before_it_is_begun() {
+fn the_next_file_is_created_in_advance_and_removed_if_unused() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_busy(dir.path());
     let log = topic(&store, 1);
     put_large(&log, 0..2);
     let early = journal_new_path(dir.path());
-    // The first one had this name, too.
+    // Wait for the second creation: the first journal file had the same temporary name.
     disk.wait_for_creates(&early, 2);
     assert!(early.exists());
     let copy = killed(dir.path());
     let (_disk, after) = open_busy(copy.path());
-    assert!(!journal_new_path(copy.path()).exists(), "it was never begun");
+    assert!(!journal_new_path(copy.path()).exists(), "recovery removes the unused file");
     assert_eq!(numbers(&topic(&after, 1)), [0, 1]);
     put_large(&log, 2..3);
     put_large(&log, 3..4);
     store.close().expect("closes");
-    assert!(!early.exists(), "one that is not needed goes");
+    assert!(!early.exists(), "closing removes the unused file");
     let (_disk, store) = open_busy(dir.path());
     assert_eq!(numbers(&topic(&store, 1)), [0, 1, 2, 3]);
 }
 
 #[test]
-fn a_next_file_that_cannot_be_made_early_is_made_when_it_is_due() {
+fn the_next_file_is_created_on_rotation_if_creating_it_in_advance_fails() {
     let dir = tempfile::tempdir().expect("directory");
     let (disk, store) = open_busy(dir.path());
     let log = topic(&store, 1);
