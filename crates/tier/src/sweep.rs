@@ -4,7 +4,7 @@
 //! Invariant: complete objects and files modified within the grace period are never removed.
 
 use crate::location::{RemoteBackend, StorageLocation};
-use crate::objects::{CHECKPOINTS, DATA, LOGS};
+use crate::objects::{CHECKPOINTS, DATA, LOGS, PACKS};
 use crate::remote_checkpoint::GC_GRACE_PERIOD;
 use std::convert::Infallible;
 use std::fs;
@@ -15,13 +15,17 @@ use std::path::{Path, PathBuf};
 pub async fn sweep_partial_uploads(location: &StorageLocation) -> Infallible {
     while location.backend() == RemoteBackend::Filesystem {
         let root = PathBuf::from(location.root());
-        let _ = tokio::task::spawn_blocking(move || {
-            [DATA, LOGS, CHECKPOINTS].map(|dir| sweep(&root.join(dir)))
-        })
-        .await;
+        let _ = tokio::task::spawn_blocking(move || sweep_log(&root)).await;
         tokio::time::sleep(GC_GRACE_PERIOD / 6).await;
     }
     std::future::pending().await
+}
+
+/// Sweeps each directory of the remote log at `root`.
+fn sweep_log(root: &Path) {
+    for dir in [DATA, LOGS, CHECKPOINTS, PACKS] {
+        sweep(&root.join(dir));
+    }
 }
 
 /// Recursively removes old partial uploads below `dir`. Errors are ignored; the next sweep retries.
@@ -43,15 +47,18 @@ mod tests {
 
     #[test]
     fn only_old_partial_uploads_are_removed() {
-        let dir = tempfile::tempdir().expect("a directory");
-        fs::create_dir(dir.path().join("7")).expect("created");
-        let paths = [("7/1", 2), ("7/2#1", 2), ("7/3#1", 0)].map(|(name, grace_periods)| {
-            let file = fs::File::create(dir.path().join(name)).expect("created");
-            file.set_modified(std::time::SystemTime::now() - grace_periods * GC_GRACE_PERIOD)
-                .expect("aged");
-            dir.path().join(name)
-        });
-        sweep(dir.path());
-        assert_eq!(paths.map(|path| path.exists()), [true, false, true]);
+        let root = tempfile::tempdir().expect("a directory");
+        for kind in [DATA, LOGS, CHECKPOINTS, PACKS] {
+            let dir = root.path().join(kind).join("7");
+            fs::create_dir_all(&dir).expect("created");
+            let paths = [("1", 2), ("2#1", 2), ("3#1", 0)].map(|(name, grace_periods)| {
+                let file = fs::File::create(dir.join(name)).expect("created");
+                file.set_modified(std::time::SystemTime::now() - grace_periods * GC_GRACE_PERIOD)
+                    .expect("aged");
+                dir.join(name)
+            });
+            sweep_log(root.path());
+            assert_eq!(paths.map(|path| path.exists()), [true, false, true], "{kind}");
+        }
     }
 }
