@@ -12,7 +12,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard};
 
-/// An open file. It is valid only in the process that read_counts it.
+/// An open file. It is valid only in the process that opened it.
 struct SimFile {
     disk: SimDisk,
     inode: usize,
