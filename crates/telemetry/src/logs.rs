@@ -97,7 +97,7 @@ pub fn parse_level(name: &str) -> Result<Level, Fault> {
     let parsed = levels.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(name));
     parsed.ok_or_else(|| {
         Fault::invalid(format!(
-            "`{}` is no level of the log; say error, warn, info, debug or trace",
+            "unknown log level `{}`; expected error, warn, info, debug or trace",
             name.escape_debug()
         ))
     })
@@ -170,7 +170,7 @@ mod tests {
     fn unknown_level_error_lists_valid_levels() {
         assert_eq!(parse_level("WARN").ok(), Some(Level::WARN));
         assert_eq!(parse_level("").ok(), Some(Level::TRACE));
-        let fault = parse_level("loud").expect_err("no level");
+        let fault = parse_level("loud").expect_err("the level is unknown");
         assert!(fault.message.contains("`loud`") && fault.message.contains("warn"), "{fault}");
     }
 }

@@ -4,10 +4,10 @@
 //! period in which a series did not exist is a gap in its history.
 
 use super::Selector;
-use super::figures::SampleValue;
+use super::block_registry::ScrapeRow;
+use super::broker_stats::SampleValue;
 use super::list::{HISTORY_METRICS, METRICS, Metric, Source};
 use super::scrape::Scrape;
-use super::shelf::ScrapeRow;
 use danube_core::WallMs;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -69,14 +69,14 @@ impl MetricHistory {
         let (first, number) = (self.first, self.first + self.times.len() as u32);
         self.times.push_back(at.0);
         let mut sample: BTreeMap<SeriesKey, SeriesValue> =
-            sample.into_iter().map(|found| (found.series.clone(), found)).collect();
+            sample.into_iter().map(|current| (current.series.clone(), current)).collect();
         self.series.retain(|series, changes| {
-            let found = sample.remove(series);
-            match (found, changes.back()) {
+            let current = sample.remove(series);
+            match (current, changes.back()) {
                 (None, Some((_, last))) if !last.is_nan() => changes.push_back((number, f64::NAN)),
-                (Some(found), Some((_, last))) if last.is_nan() => found.begin(changes, number),
-                (Some(found), Some((_, last))) if *last != found.value => {
-                    changes.push_back((number, found.value));
+                (Some(current), Some((_, last))) if last.is_nan() => current.begin(changes, number),
+                (Some(current), Some((_, last))) if *last != current.value => {
+                    changes.push_back((number, current.value));
                 }
                 _ => {}
             }
@@ -85,9 +85,9 @@ impl MetricHistory {
             }
             changes.len() > 1 || changes.front().is_some_and(|(_, last)| !last.is_nan())
         });
-        for (series, found) in sample {
+        for (series, current) in sample {
             let mut changes = Changes::new();
-            found.begin(&mut changes, number);
+            current.begin(&mut changes, number);
             if !changes.is_empty() {
                 self.series.insert(series, changes);
             }
@@ -106,12 +106,12 @@ impl MetricHistory {
             let last = changes.iter().rev().find(|(_, value)| !value.is_nan());
             (series.clone(), last.map_or(0.0, |(_, value)| *value))
         });
-        let now = now.into_iter().map(|found| (found.series, found.value));
+        let now = now.into_iter().map(|current| (current.series, current.value));
         let all: BTreeMap<SeriesKey, f64> = recorded.chain(now).collect();
-        let wanted = all.into_iter().filter(|(series, _)| {
+        let selected = all.into_iter().filter(|(series, _)| {
             selectors.is_empty() || selectors.iter().any(|selector| selector.matches(series))
         });
-        let results = wanted.map(|(series, value)| SeriesHistory {
+        let results = selected.map(|(series, value)| SeriesHistory {
             kind: history_metrics()
                 .find(|metric| metric.name == series.name)
                 .map_or("", Metric::kind),
@@ -125,16 +125,16 @@ impl MetricHistory {
     /// Returns the time and value of each sample since `since` at which the series existed.
     fn samples_since(&self, series: &SeriesKey, since: WallMs) -> Vec<(u64, f64)> {
         let mut changes = self.series.get(series).into_iter().flatten().copied().peekable();
-        let (mut value, mut past) = (f64::NAN, Vec::new());
+        let (mut value, mut samples) = (f64::NAN, Vec::new());
         for (number, at) in (self.first..).zip(&self.times) {
             while let Some((_, changed)) = changes.next_if(|(since, _)| *since <= number) {
                 value = changed;
             }
             if *at >= since.0 && !value.is_nan() {
-                past.push((*at, value));
+                samples.push((*at, value));
             }
         }
-        past
+        samples
     }
 }
 
@@ -142,8 +142,9 @@ impl SeriesValue {
     /// Records the first value of a new or resumed series. Per-topic series are skipped while they
     /// are 0.
     fn begin(&self, changes: &mut Changes, number: u32) {
-        let is_quiet = self.value == 0.0 && self.series.labels.iter().any(|(of, _)| *of == "topic");
-        if is_quiet {
+        let is_idle =
+            self.value == 0.0 && self.series.labels.iter().any(|(label, _)| *label == "topic");
+        if is_idle {
             return;
         }
         // Give a new series a preceding zero, so that its first counts appear in a rate.
@@ -162,9 +163,9 @@ fn history_metrics() -> impl Iterator<Item = &'static Metric> {
 
 /// Extracts from a scrape the current values of the metrics for which history is kept.
 pub(super) fn sample(scrape: &Scrape) -> Vec<SeriesValue> {
-    let of_rows =
+    let row_values =
         |metric: &'static Metric, rows: &[ScrapeRow], value: &dyn Fn(&ScrapeRow) -> f64| {
-            let found = rows.iter().map(|row| SeriesValue {
+            let values = rows.iter().map(|row| SeriesValue {
                 series: SeriesKey {
                     name: metric.name,
                     labels: metric.labels.iter().copied().zip(row.names.iter().cloned()).collect(),
@@ -172,22 +173,22 @@ pub(super) fn sample(scrape: &Scrape) -> Vec<SeriesValue> {
                 value: value(row),
                 is_resumed: row.is_resumed,
             });
-            found.collect::<Vec<_>>()
+            values.collect::<Vec<_>>()
         };
-    let of = |metric: &'static Metric| match &metric.source {
-        Source::TopicCounters([(_, counter)]) => {
-            of_rows(metric, &scrape.topics, &|row| row.counted.counters[*counter as usize] as f64)
-        }
+    let metric_values = |metric: &'static Metric| match &metric.source {
+        Source::TopicCounters([(_, counter)]) => row_values(metric, &scrape.topics, &|row| {
+            row.counted.counters[*counter as usize] as f64
+        }),
         Source::SubscriptionCounters([(_, counter)]) => {
-            of_rows(metric, &scrape.subscriptions, &|row| {
+            row_values(metric, &scrape.subscriptions, &|row| {
                 row.counted.counters[*counter as usize] as f64
             })
         }
         Source::SubscriptionGauge(gauge) => {
-            of_rows(metric, &scrape.subscriptions, &|row| row.gauges[*gauge as usize])
+            row_values(metric, &scrape.subscriptions, &|row| row.gauges[*gauge as usize])
         }
         source => {
-            let found = scrape.broker_samples(source).into_iter().map(|sample| SeriesValue {
+            let values = scrape.broker_samples(source).into_iter().map(|sample| SeriesValue {
                 series: SeriesKey { name: metric.name, labels: sample.labels },
                 value: match sample.value {
                     SampleValue::Integer(value) => value as f64,
@@ -196,10 +197,10 @@ pub(super) fn sample(scrape: &Scrape) -> Vec<SeriesValue> {
                 },
                 is_resumed: false,
             });
-            found.collect()
+            values.collect()
         }
     };
-    history_metrics().flat_map(of).collect()
+    history_metrics().flat_map(metric_values).collect()
 }
 
 #[cfg(test)]
@@ -237,8 +238,8 @@ mod tests {
         assert_eq!(values(&history, "/n/a"), all);
         assert_eq!(history.samples_since(&series("/n/a"), WallMs(30)), all[2..]);
         // A resumed series gets no preceding zero, because its counts are not recent.
-        let back = SeriesValue { is_resumed: true, ..found("/n/b", 900.0) };
-        history.record(WallMs(70), vec![back]);
+        let resumed = SeriesValue { is_resumed: true, ..found("/n/b", 900.0) };
+        history.record(WallMs(70), vec![resumed]);
         assert_eq!(values(&history, "/n/b"), [(70, 900.0)]);
     }
 
@@ -285,7 +286,7 @@ mod tests {
     fn history_metrics_are_listed_and_scalar() {
         assert_eq!(history_metrics().count(), HISTORY_METRICS.len());
         for metric in history_metrics() {
-            let is_one = match metric.source {
+            let is_scalar = match metric.source {
                 Source::Calls | Source::TopicHistogram(_) | Source::SubscriptionHistogram(_) => {
                     false
                 }
@@ -293,7 +294,7 @@ mod tests {
                 Source::SubscriptionCounters(parts) => parts.len() == 1,
                 _ => true,
             };
-            assert!(is_one, "{}", metric.name);
+            assert!(is_scalar, "{}", metric.name);
         }
     }
 }

@@ -5,8 +5,8 @@
 //! Every listed metric has a value from the first scrape on, except series for errors that have not
 //! occurred and certificate expiry without TLS.
 
-use super::figures::{BrokerWideStats, Sample};
-use super::numbers::HistogramBuckets;
+use super::block::HistogramBuckets;
+use super::broker_stats::{BrokerWideStats, Sample};
 use danube_core::FaultKind;
 
 /// The Prometheus type of a metric.
@@ -70,19 +70,19 @@ pub(super) enum Source {
 }
 
 /// Defines an enum whose variants index the values of a metric block, and its variant count `LEN`.
-macro_rules! places {
-    ($(#[$doc:meta])* $name:ident { $($place:ident,)+ }) => {
+macro_rules! index_enum {
+    ($(#[$doc:meta])* $name:ident { $($variant:ident,)+ }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(super) enum $name { $($place,)+ }
+        pub(super) enum $name { $($variant,)+ }
 
         impl $name {
-            pub(super) const LEN: usize = [$($name::$place,)+].len();
+            pub(super) const LEN: usize = [$($name::$variant,)+].len();
         }
     };
 }
 
-places! {
+index_enum! {
     /// Indices of the per-topic counters.
     TopicCounter {
         RefusedRetry,
@@ -113,15 +113,15 @@ places! {
         AppendBytes,
     }
 }
-places! {
+index_enum! {
     /// Indices of the per-topic gauges.
     TopicGauge { Producers, Consumers, Subscriptions, DeadLetters, }
 }
-places! {
+index_enum! {
     /// Indices of the per-topic histograms.
     TopicHistogram { SendLatency, MessageSize, }
 }
-places! {
+index_enum! {
     /// Indices of the per-subscription counters.
     SubscriptionCounter {
         MessagesOut,
@@ -140,11 +140,11 @@ places! {
         Extensions,
     }
 }
-places! {
+index_enum! {
     /// Indices of the per-subscription gauges.
     SubscriptionGauge { ActiveConsumers, Lag, InFlight, PendingRedelivery, TerminalBlocked, OldestAt, }
 }
-places! {
+index_enum! {
     /// Indices of the per-subscription histograms.
     SubscriptionHistogram { PublishToDeliver, }
 }
@@ -207,7 +207,7 @@ macro_rules! metric {
 }
 
 /// Builds the series of the publish counter: one for success and one per gRPC error code.
-macro_rules! refused {
+macro_rules! send_results {
     ($($code:literal $counter:ident,)+) => {
         &[
             (&[("result", "ok"), ("error_code", "")], TopicCounter::Sent),
@@ -221,31 +221,31 @@ use Source::{Broker, Calls, Sum};
 /// All metrics, in export order.
 pub(super) static METRICS: &[Metric] = &[
     // The broker.
-    metric!(Gauge "danube_build_info" ["version"] "1; the version is a label" Broker(BrokerWideStats::build)),
-    metric!(Counter "danube_broker_rpc_total" ["service", "method", "result"] "Calls answered; streams count when they open" Calls),
-    metric!(Gauge "danube_broker_topics_owned" [] "Topics and topic partitions that this broker is there for, loaded or not" Broker(BrokerWideStats::topics_owned)),
-    metric!(Gauge "danube_broker_topics_loaded" [] "Those in use, and those in which messages wait" Broker(BrokerWideStats::topics_loaded)),
-    metric!(Counter "danube_broker_assignments_total" ["broker_id", "action"] "Topics taken into service (assign) and out of it (unassign) by this broker" Broker(BrokerWideStats::assignments)),
-    metric!(Counter "danube_broker_messages_in_total" [] "Messages of all topics, stored or handed on" Sum(TopicCounter::MessagesIn)),
-    metric!(Counter "danube_broker_messages_out_total" [] "Messages of all topics, handed to connections" Source::SubscriptionSum(SubscriptionCounter::MessagesOut)),
-    metric!(Counter "danube_broker_acks_total" [] "Messages of all topics, acknowledged" Source::SubscriptionSum(SubscriptionCounter::Acks)),
-    metric!(Gauge "danube_broker_backlog_messages" [] "Messages not finished, of all subscriptions; one that two have to finish counts twice" Source::SubscriptionTotal(SubscriptionGauge::Lag)),
-    metric!(Gauge "danube_connections" ["address"] "Connections at each address: broker (clients), admin, http" Broker(BrokerWideStats::connections)),
-    metric!(Counter "danube_connections_refused_total" ["address"] "Connections closed at once because the limit of open files allows no more" Broker(BrokerWideStats::connections_refused)),
-    metric!(Counter "danube_tls_handshakes_failed_total" ["reason"] "Connections that ended before it was known what they speak: too_many at a time, timeout, closed by the client, refused by it because of our certificate, no protocol in common" Broker(BrokerWideStats::handshakes_failed)),
-    metric!(Gauge "danube_tls_certificate_days_left" [] "Days until clients refuse the certificate that is shown; only with TLS" Broker(BrokerWideStats::certificate_days)),
-    metric!(Counter "danube_tls_certificates_refused_total" [] "Changed certificates or keys that could not be read, so that the old are still shown" Broker(BrokerWideStats::certificates_refused)),
-    metric!(Counter "danube_dispatcher_heartbeat_polls_total" [] "Turns of topics that a timer caused" Sum(TopicCounter::HeartbeatPolls)),
-    metric!(Counter "danube_dispatcher_notifier_polls_total" [] "Turns of topics that a request or a completion caused" Sum(TopicCounter::NotifierPolls)),
+    metric!(Gauge "danube_build_info" ["version"] "Always 1; the version label holds the broker version" Broker(BrokerWideStats::build)),
+    metric!(Counter "danube_broker_rpc_total" ["service", "method", "result"] "RPCs completed; a streaming RPC is counted when it opens" Calls),
+    metric!(Gauge "danube_broker_topics_owned" [] "Topics and topic partitions that this broker owns, loaded or not" Broker(BrokerWideStats::topics_owned)),
+    metric!(Gauge "danube_broker_topics_loaded" [] "Topics and topic partitions loaded in memory because they are in use or have pending messages" Broker(BrokerWideStats::topics_loaded)),
+    metric!(Counter "danube_broker_assignments_total" ["broker_id", "action"] "Topics loaded (assign) and unloaded (unassign) by this broker" Broker(BrokerWideStats::assignments)),
+    metric!(Counter "danube_broker_messages_in_total" [] "Messages accepted by all topics, whether stored or passed directly to consumers" Sum(TopicCounter::MessagesIn)),
+    metric!(Counter "danube_broker_messages_out_total" [] "Messages of all topics sent to consumer connections" Source::SubscriptionSum(SubscriptionCounter::MessagesOut)),
+    metric!(Counter "danube_broker_acks_total" [] "Messages of all topics acknowledged by consumers" Source::SubscriptionSum(SubscriptionCounter::Acks)),
+    metric!(Gauge "danube_broker_backlog_messages" [] "Unacknowledged messages, summed over all subscriptions; a message counts once per subscription" Source::SubscriptionTotal(SubscriptionGauge::Lag)),
+    metric!(Gauge "danube_connections" ["address"] "Open connections per listener: broker (clients), admin, http" Broker(BrokerWideStats::connections)),
+    metric!(Counter "danube_connections_refused_total" ["address"] "Connections refused because the listener reached its connection limit, which derives from the open-file limit" Broker(BrokerWideStats::connections_refused)),
+    metric!(Counter "danube_tls_handshakes_failed_total" ["reason"] "Failed TLS handshakes by reason: too_many (too many pending), timeout, closed (by the client), refused (the client rejected the broker's certificate), protocol (invalid or unsupported TLS)" Broker(BrokerWideStats::handshakes_failed)),
+    metric!(Gauge "danube_tls_certificate_days_left" [] "Days until the broker's TLS certificate expires; absent without TLS" Broker(BrokerWideStats::certificate_days)),
+    metric!(Counter "danube_tls_certificates_refused_total" [] "Failed reloads of a changed TLS certificate or key; the previous certificate stays in use" Broker(BrokerWideStats::certificates_refused)),
+    metric!(Counter "danube_dispatcher_heartbeat_polls_total" [] "Iterations of topic event loops triggered by a timer" Sum(TopicCounter::HeartbeatPolls)),
+    metric!(Counter "danube_dispatcher_notifier_polls_total" [] "Iterations of topic event loops triggered by a request or a completed operation" Sum(TopicCounter::NotifierPolls)),
     // Topics.
-    metric!(Counter "danube_topic_messages_in_total" ["topic"] "Messages stored, dead-letter copies among them" Source::TopicCounters(&[(PLAIN, TopicCounter::MessagesIn)])),
-    metric!(Counter "danube_topic_bytes_in_total" ["topic"] "Bytes of these messages as they are stored" Source::TopicCounters(&[(PLAIN, TopicCounter::BytesIn)])),
-    metric!(Histogram "danube_topic_message_size_bytes" ["topic"] "Size of these messages; those of one batch count with its mean size" Source::TopicHistogram(TopicHistogram::MessageSize)),
-    metric!(Gauge "danube_topic_active_producers" ["topic"] "Producers attached" Source::TopicGauge(TopicGauge::Producers)),
-    metric!(Gauge "danube_topic_active_consumers" ["topic"] "Consumers with an open stream" Source::TopicGauge(TopicGauge::Consumers)),
-    metric!(Gauge "danube_topic_active_subscriptions" ["topic"] "Subscriptions" Source::TopicGauge(TopicGauge::Subscriptions)),
-    metric!(Gauge "danube_topic_dead_letters" ["topic"] "Messages of a dead-letter topic that are kept and were not replayed; 0 for other topics" Source::TopicGauge(TopicGauge::DeadLetters)),
-    metric!(Counter "danube_producer_send_total" ["topic", "result", "error_code"] "Messages that producers were answered for; error_code is the gRPC status" Source::TopicCounters(refused! {
+    metric!(Counter "danube_topic_messages_in_total" ["topic"] "Messages accepted by the topic, including dead letters" Source::TopicCounters(&[(PLAIN, TopicCounter::MessagesIn)])),
+    metric!(Counter "danube_topic_bytes_in_total" ["topic"] "Bytes of messages accepted by the topic, in their stored encoding" Source::TopicCounters(&[(PLAIN, TopicCounter::BytesIn)])),
+    metric!(Histogram "danube_topic_message_size_bytes" ["topic"] "Size of accepted messages in bytes; each message of a batch is recorded with the batch's mean size" Source::TopicHistogram(TopicHistogram::MessageSize)),
+    metric!(Gauge "danube_topic_active_producers" ["topic"] "Producers attached to the topic" Source::TopicGauge(TopicGauge::Producers)),
+    metric!(Gauge "danube_topic_active_consumers" ["topic"] "Consumers of the topic with an open stream" Source::TopicGauge(TopicGauge::Consumers)),
+    metric!(Gauge "danube_topic_active_subscriptions" ["topic"] "Subscriptions of the topic" Source::TopicGauge(TopicGauge::Subscriptions)),
+    metric!(Gauge "danube_topic_dead_letters" ["topic"] "Retained messages of a dead-letter topic that have not been replayed; 0 for other topics" Source::TopicGauge(TopicGauge::DeadLetters)),
+    metric!(Counter "danube_producer_send_total" ["topic", "result", "error_code"] "Published messages by result; error_code is the gRPC status of a rejected publish" Source::TopicCounters(send_results! {
         "UNAVAILABLE" RefusedRetry,
         "RESOURCE_EXHAUSTED" RefusedExhausted,
         "INVALID_ARGUMENT" RefusedInvalid,
@@ -257,12 +257,12 @@ pub(super) static METRICS: &[Metric] = &[
         "UNIMPLEMENTED" RefusedUnsupported,
         "INTERNAL" RefusedInternal,
     })),
-    metric!(Histogram "danube_producer_send_latency_ms" ["topic"] "From the arrival of a publish or batch to its answer, in milliseconds" Source::TopicHistogram(TopicHistogram::SendLatency)),
-    metric!(Counter "danube_schema_validation_total" ["topic", "policy"] "Messages held against their topic's schema" Source::TopicCounters(&[
+    metric!(Histogram "danube_producer_send_latency_ms" ["topic"] "Time from receiving a publish or batch to its response, in milliseconds" Source::TopicHistogram(TopicHistogram::SendLatency)),
+    metric!(Counter "danube_schema_validation_total" ["topic", "policy"] "Messages validated against their topic's schema" Source::TopicCounters(&[
         (&[("policy", "warn")], TopicCounter::CheckedWarn),
         (&[("policy", "enforce")], TopicCounter::CheckedEnforce),
     ])),
-    metric!(Counter "danube_schema_validation_failures_total" ["topic", "reason"] "Messages that do not fit their topic's schema" Source::TopicCounters(&[
+    metric!(Counter "danube_schema_validation_failures_total" ["topic", "reason"] "Messages that failed schema validation" Source::TopicCounters(&[
         (&[("reason", "missing_schema_id")], TopicCounter::MissingSchemaId),
         (&[("reason", "subject_mismatch")], TopicCounter::SubjectMismatch),
         (&[("reason", "unknown_version")], TopicCounter::UnknownVersion),
@@ -271,60 +271,60 @@ pub(super) static METRICS: &[Metric] = &[
         (&[("reason", "schema_unusable")], TopicCounter::SchemaUnusable),
     ])),
     // Subscriptions.
-    metric!(Counter "danube_consumer_messages_out_total" ["topic", "subscription"] "Messages handed to connections" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::MessagesOut)])),
-    metric!(Counter "danube_consumer_bytes_out_total" ["topic", "subscription"] "Bytes handed to connections" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::BytesOut)])),
-    metric!(Histogram "danube_subscription_publish_to_deliver_seconds" ["topic", "subscription"] "From the producer's publish time to the first delivery, in seconds; clocks of other machines count" Source::SubscriptionHistogram(SubscriptionHistogram::PublishToDeliver)),
-    metric!(Gauge "danube_subscription_active_consumers" ["topic", "subscription"] "Consumers with an open stream" Source::SubscriptionGauge(SubscriptionGauge::ActiveConsumers)),
-    metric!(Gauge "danube_subscription_lag_messages" ["topic", "subscription"] "Messages not finished" Source::SubscriptionGauge(SubscriptionGauge::Lag)),
-    metric!(Gauge "danube_subscription_in_flight_messages" ["topic", "subscription"] "Messages handed out and not settled" Source::SubscriptionGauge(SubscriptionGauge::InFlight)),
-    metric!(Gauge "danube_subscription_oldest_unacked_age_seconds" ["topic", "subscription"] "Age of the first unfinished message since its publish time, in seconds; 0 when there is none" Source::SubscriptionGauge(SubscriptionGauge::OldestAt)),
-    metric!(Gauge "danube_subscription_pending_redelivery" ["topic", "subscription"] "Messages waiting for a retry" Source::SubscriptionGauge(SubscriptionGauge::PendingRedelivery)),
-    metric!(Gauge "danube_subscription_terminal_blocked" ["topic", "subscription"] "Messages that failed for good and hold up what is behind them" Source::SubscriptionGauge(SubscriptionGauge::TerminalBlocked)),
+    metric!(Counter "danube_consumer_messages_out_total" ["topic", "subscription"] "Messages sent to consumer connections" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::MessagesOut)])),
+    metric!(Counter "danube_consumer_bytes_out_total" ["topic", "subscription"] "Bytes of messages sent to consumer connections" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::BytesOut)])),
+    metric!(Histogram "danube_subscription_publish_to_deliver_seconds" ["topic", "subscription"] "Time from the producer's publish timestamp to the first delivery, in seconds; includes clock skew between producer and broker" Source::SubscriptionHistogram(SubscriptionHistogram::PublishToDeliver)),
+    metric!(Gauge "danube_subscription_active_consumers" ["topic", "subscription"] "Consumers of the subscription with an open stream" Source::SubscriptionGauge(SubscriptionGauge::ActiveConsumers)),
+    metric!(Gauge "danube_subscription_lag_messages" ["topic", "subscription"] "Backlog: messages not yet acknowledged, dead-lettered or dropped" Source::SubscriptionGauge(SubscriptionGauge::Lag)),
+    metric!(Gauge "danube_subscription_in_flight_messages" ["topic", "subscription"] "Messages dispatched to consumers and awaiting an ack or nack" Source::SubscriptionGauge(SubscriptionGauge::InFlight)),
+    metric!(Gauge "danube_subscription_oldest_unacked_age_seconds" ["topic", "subscription"] "Time since the first unacknowledged message was published, in seconds; 0 if there is none" Source::SubscriptionGauge(SubscriptionGauge::OldestAt)),
+    metric!(Gauge "danube_subscription_pending_redelivery" ["topic", "subscription"] "Messages waiting for redelivery" Source::SubscriptionGauge(SubscriptionGauge::PendingRedelivery)),
+    metric!(Gauge "danube_subscription_terminal_blocked" ["topic", "subscription"] "Messages that exhausted their retries and block later messages" Source::SubscriptionGauge(SubscriptionGauge::TerminalBlocked)),
     metric!(Counter "danube_subscription_ack_total" ["topic", "subscription"] "Messages acknowledged" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Acks)])),
     metric!(Counter "danube_subscription_nack_total" ["topic", "subscription"] "Negative acknowledgements" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Nacks)])),
-    metric!(Counter "danube_subscription_redelivery_total" ["topic", "subscription"] "Deliveries after the first" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Redeliveries)])),
-    metric!(Counter "danube_subscription_ack_timeout_total" ["topic", "subscription"] "Deliveries that were not settled in time" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::AckTimeouts)])),
-    metric!(Counter "danube_subscription_lease_extension_total" ["topic", "subscription"] "Deliveries that a consumer asked more time for, and got it" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Extensions)])),
-    metric!(Counter "danube_subscription_retry_exhausted_total" ["topic", "subscription"] "Messages that failed for good" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Exhausted)])),
+    metric!(Counter "danube_subscription_redelivery_total" ["topic", "subscription"] "Redeliveries: delivery attempts after the first" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Redeliveries)])),
+    metric!(Counter "danube_subscription_ack_timeout_total" ["topic", "subscription"] "Deliveries that got no ack or nack within the ack timeout" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::AckTimeouts)])),
+    metric!(Counter "danube_subscription_lease_extension_total" ["topic", "subscription"] "Lease extensions granted to consumers" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Extensions)])),
+    metric!(Counter "danube_subscription_retry_exhausted_total" ["topic", "subscription"] "Messages that exhausted their retries" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Exhausted)])),
     metric!(Counter "danube_subscription_dlq_total" ["topic", "subscription", "poison_policy"] "Messages moved to the dead-letter topic" Source::SubscriptionCounters(&[(&[("poison_policy", "dead_letter")], SubscriptionCounter::DeadLetters)])),
-    metric!(Counter "danube_subscription_dropped_total" ["topic", "subscription"] "Messages dropped: a full queue, nobody there, a rate, or the policy drop" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Dropped)])),
-    metric!(Counter "danube_subscription_unmatched_total" ["topic", "subscription"] "Messages skipped because nobody's key filter takes them" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Unmatched)])),
-    metric!(Counter "danube_subscription_stall_total" ["topic", "subscription"] "Times that it was found standing still though it could move: a defect; the log says where" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Stalls)])),
-    metric!(Counter "danube_subscription_gap_total" ["topic", "subscription"] "Places where the log has no messages that were not finished: damage, retention or a power loss took them" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Gaps)])),
-    metric!(Counter "danube_subscription_gap_messages_total" ["topic", "subscription"] "Messages missing at these places" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::GapMessages)])),
+    metric!(Counter "danube_subscription_dropped_total" ["topic", "subscription"] "Messages dropped because of a full queue, no connected consumer, a rate limit, or the poison policy drop" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Dropped)])),
+    metric!(Counter "danube_subscription_unmatched_total" ["topic", "subscription"] "Messages skipped because no consumer's key filter matched" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Unmatched)])),
+    metric!(Counter "danube_subscription_stall_total" ["topic", "subscription"] "Times the subscription was found stalled although it could make progress; this indicates a broker bug, and the broker log has details" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Stalls)])),
+    metric!(Counter "danube_subscription_gap_total" ["topic", "subscription"] "Ranges of unacknowledged messages missing from the log because of corruption, retention or a power loss" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::Gaps)])),
+    metric!(Counter "danube_subscription_gap_messages_total" ["topic", "subscription"] "Unacknowledged messages missing from the log because of corruption, retention or a power loss" Source::SubscriptionCounters(&[(PLAIN, SubscriptionCounter::GapMessages)])),
     // The log.
     metric!(Counter "danube_wal_append_total" ["topic"] "Messages written to the log" Source::TopicCounters(&[(PLAIN, TopicCounter::Appends)])),
     metric!(Counter "danube_wal_append_bytes_total" ["topic"] "Bytes of messages written to the log" Source::TopicCounters(&[(PLAIN, TopicCounter::AppendBytes)])),
-    metric!(Counter "danube_wal_flush_total" [] "Group commits: one for all topics that wrote at the time" Broker(BrokerWideStats::flushes)),
-    metric!(Histogram "danube_wal_flush_latency_ms" [] "Time of a group commit, its sync included if one was asked for, in milliseconds" Broker(BrokerWideStats::flush_latency)),
-    metric!(Counter "danube_wal_sync_total" [] "Data syncs that a publish or an ack waited for" Broker(BrokerWideStats::syncs)),
-    metric!(Counter "danube_wal_written_bytes_total" [] "Bytes written to the journal: messages, progress and their frames" Broker(BrokerWideStats::written_bytes)),
+    metric!(Counter "danube_wal_flush_total" [] "Group commits; each covers all topics with pending writes" Broker(BrokerWideStats::flushes)),
+    metric!(Histogram "danube_wal_flush_latency_ms" [] "Duration of a group commit, including its fsync if one was requested, in milliseconds" Broker(BrokerWideStats::flush_latency)),
+    metric!(Counter "danube_wal_sync_total" [] "Fsyncs that a publish or an ack waited for" Broker(BrokerWideStats::syncs)),
+    metric!(Counter "danube_wal_written_bytes_total" [] "Bytes written to the journal: messages, subscription progress and framing" Broker(BrokerWideStats::written_bytes)),
     metric!(Counter "danube_wal_frames_total" [] "Frames written to the journal" Broker(BrokerWideStats::frames)),
     metric!(Counter "danube_wal_failures_total" [] "Group commits that failed" Broker(BrokerWideStats::failures)),
-    metric!(Gauge "danube_wal_failing" [] "1 while nothing can be written to the log, 0 otherwise" Broker(BrokerWideStats::log_failing)),
-    metric!(Counter "danube_wal_refused_total" [] "Appends refused because too many were waiting" Broker(BrokerWideStats::refused)),
-    metric!(Gauge "danube_wal_queued_bytes" [] "Bytes that wait to be written" Broker(BrokerWideStats::queued_bytes)),
-    metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal files begun because the one before was full" Broker(BrokerWideStats::rotations)),
-    metric!(Counter "danube_wal_delete_total" ["reason"] "Files of the log removed because nobody needs their messages any more" Broker(BrokerWideStats::deletions)),
-    metric!(Counter "danube_wal_reads_total" ["mode"] "Reads of messages, answered from memory (cache) or from files (disk)" Broker(BrokerWideStats::reads)),
-    metric!(Gauge "danube_wal_files" [] "Journal files" Broker(BrokerWideStats::files)),
-    metric!(Gauge "danube_wal_segments" [] "Segments: files of the log that are full and stay" Broker(BrokerWideStats::segments)),
-    metric!(Gauge "danube_wal_segment_bytes" [] "Bytes of messages that topics have in full files" Broker(BrokerWideStats::segment_bytes)),
-    metric!(Gauge "danube_wal_cache_bytes" [] "Bytes of recent messages in memory" Broker(BrokerWideStats::cache_bytes)),
-    metric!(Counter "danube_wal_background_failures_total" [] "Passes of background work (segments, checkpoints, retention) that failed" Broker(BrokerWideStats::tend_failures)),
-    metric!(Gauge "danube_wal_damaged_topics" [] "Topics out of service because the log is damaged" Broker(BrokerWideStats::damaged_topics)),
+    metric!(Gauge "danube_wal_failing" [] "1 while writes to the log are failing, 0 otherwise" Broker(BrokerWideStats::log_failing)),
+    metric!(Counter "danube_wal_refused_total" [] "Appends rejected because the write queue was full" Broker(BrokerWideStats::refused)),
+    metric!(Gauge "danube_wal_queued_bytes" [] "Bytes queued for writing to the log" Broker(BrokerWideStats::queued_bytes)),
+    metric!(Counter "danube_wal_file_rotate_total" ["reason"] "Journal file rotations because the previous file was full" Broker(BrokerWideStats::rotations)),
+    metric!(Counter "danube_wal_delete_total" ["reason"] "Log files deleted because their messages are no longer retained" Broker(BrokerWideStats::deletions)),
+    metric!(Counter "danube_wal_reads_total" ["mode"] "Log reads served from memory (cache) or from files (disk)" Broker(BrokerWideStats::reads)),
+    metric!(Gauge "danube_wal_files" [] "Number of journal files" Broker(BrokerWideStats::files)),
+    metric!(Gauge "danube_wal_segments" [] "Number of segments: full log files that are retained" Broker(BrokerWideStats::segments)),
+    metric!(Gauge "danube_wal_segment_bytes" [] "Bytes of topic messages in full log files" Broker(BrokerWideStats::segment_bytes)),
+    metric!(Gauge "danube_wal_cache_bytes" [] "Bytes of recent messages cached in memory" Broker(BrokerWideStats::cache_bytes)),
+    metric!(Counter "danube_wal_background_failures_total" [] "Failed runs of background maintenance (segments, checkpoints, retention)" Broker(BrokerWideStats::maintenance_failures)),
+    metric!(Gauge "danube_wal_damaged_topics" [] "Topics that are unavailable because their log is damaged" Broker(BrokerWideStats::damaged_topics)),
     // The catalog.
-    metric!(Gauge "danube_leader_election_state" [] "1 when this broker leads the catalog, 0 otherwise" Broker(BrokerWideStats::leads)),
-    metric!(Gauge "danube_raft_term" [] "Term of the catalog's consensus" Broker(BrokerWideStats::term)),
-    metric!(Counter "danube_raft_elections_total" [] "Elections since this broker started; 1 is its own" Broker(BrokerWideStats::elections)),
-    metric!(Gauge "danube_raft_commit_index" [] "Entries of the catalog's log that this broker has" Broker(BrokerWideStats::last_log_index)),
-    metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's log that this broker has and has not applied" Broker(BrokerWideStats::apply_lag)),
-    metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot; 0 while there is none" Broker(BrokerWideStats::snapshot_bytes)),
+    metric!(Gauge "danube_leader_election_state" [] "1 if this broker is the catalog's Raft leader, 0 otherwise" Broker(BrokerWideStats::is_leader_sample)),
+    metric!(Gauge "danube_raft_term" [] "Current Raft term of the catalog" Broker(BrokerWideStats::term)),
+    metric!(Counter "danube_raft_elections_total" [] "Raft elections since this broker started, including the one at startup" Broker(BrokerWideStats::elections)),
+    metric!(Gauge "danube_raft_commit_index" [] "Index of the last entry in this broker's copy of the catalog's Raft log" Broker(BrokerWideStats::last_log_index)),
+    metric!(Gauge "danube_raft_apply_lag_entries" [] "Entries of the catalog's Raft log that this broker has stored but not yet applied" Broker(BrokerWideStats::apply_lag)),
+    metric!(Gauge "danube_raft_snapshot_bytes" [] "Size of the catalog's latest snapshot in bytes; 0 if there is none" Broker(BrokerWideStats::snapshot_bytes)),
     // The process.
-    metric!(Counter "process_cpu_seconds_total" [] "Processor time of the broker, in seconds" Broker(BrokerWideStats::cpu_seconds)),
-    metric!(Gauge "process_resident_memory_bytes" [] "Memory of the broker" Broker(BrokerWideStats::resident_bytes)),
-    metric!(Gauge "process_open_fds" [] "Open files and connections" Broker(BrokerWideStats::open_files)),
-    metric!(Gauge "process_start_time_seconds" [] "When the broker started, in seconds since 1970" Broker(BrokerWideStats::start_time)),
+    metric!(Counter "process_cpu_seconds_total" [] "User and system CPU time of the broker process, in seconds" Broker(BrokerWideStats::cpu_seconds)),
+    metric!(Gauge "process_resident_memory_bytes" [] "Resident memory of the broker process, in bytes" Broker(BrokerWideStats::resident_bytes)),
+    metric!(Gauge "process_open_fds" [] "Open file descriptors, including sockets" Broker(BrokerWideStats::open_files)),
+    metric!(Gauge "process_start_time_seconds" [] "Start time of the broker process, in seconds since the Unix epoch" Broker(BrokerWideStats::start_time)),
 ];
 
 /// Metrics for which the broker keeps an hour of history. Each must be a gauge or a single counter,

@@ -9,22 +9,24 @@
 //! lock and never waits for a scrape. Only a bounded number of topics and subscriptions get their
 //! own series. There is no global registry, so brokers in one process have separate metrics.
 
-mod chosen;
-mod figures;
+mod block;
+mod block_registry;
+mod broker_stats;
 mod history;
 mod list;
-mod numbers;
+mod ranking;
 mod reference;
 mod scrape;
 mod selector;
-mod shelf;
 #[cfg(test)]
 mod tests;
 
-pub use figures::{BrokerWideStats, HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS, ProcessUsage};
-pub use history::{SAMPLE_INTERVAL as HISTORY_PAUSE, SeriesHistory};
+pub use broker_stats::{BrokerWideStats, HANDSHAKE_FAILURE_LABELS, LISTENER_LABELS, ProcessUsage};
+pub use history::{SAMPLE_INTERVAL, SeriesHistory};
 pub use selector::Selector;
 
+use block::{MetricBlock, MetricBlockLayout, MetricCell};
+use block_registry::{GaugeExportRules, MetricBlockRegistry, Ranking, RowLabelValues};
 use danube_core::delivery::{DeliveryNotice, DeliveryStats};
 use danube_core::prefetch::CacheLines;
 use danube_core::{FaultKind, SubscriptionName, TopicName, ValidationPolicy, WallMs};
@@ -33,13 +35,11 @@ use list::{
     SUBSCRIPTION_BUCKETS, SubscriptionCounter, SubscriptionGauge, SubscriptionHistogram,
     TOPIC_BUCKETS, TopicCounter, TopicGauge, TopicHistogram,
 };
-use numbers::{MetricBlock, MetricBlockLayout, MetricCell};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use scrape::Scrape;
-use shelf::{GaugeExportRules, MetricBlockRegistry, Ranking, RowLabelValues};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ static SUBSCRIPTION: MetricBlockLayout = MetricBlockLayout {
 
 /// Converts a stored subscription gauge to its exported value. The publish time of the oldest
 /// unacknowledged message becomes an age in seconds.
-fn show_subscription_gauge(index: usize, stored: u64, wall_ms: u64) -> f64 {
+fn export_subscription_gauge(index: usize, stored: u64, wall_ms: u64) -> f64 {
     if index == SubscriptionGauge::OldestAt as usize && stored > 0 {
         return wall_ms.saturating_sub(stored) as f64 / 1_000.0;
     }
@@ -100,7 +100,7 @@ impl Metrics {
             1,
             &TOPIC,
             Ranking { traffic: TopicCounter::MessagesIn as usize, attention_gauge: None },
-            GaugeExportRules { show: plain, is_max: |_| false },
+            GaugeExportRules { export: plain, is_max: |_| false },
         );
         let subscriptions = MetricBlockRegistry::new(
             options.subscriptions_max as usize,
@@ -111,7 +111,7 @@ impl Metrics {
                 attention_gauge: Some(SubscriptionGauge::TerminalBlocked as usize),
             },
             GaugeExportRules {
-                show: show_subscription_gauge,
+                export: export_subscription_gauge,
                 is_max: |index| index == SubscriptionGauge::OldestAt as usize,
             },
         );
@@ -157,13 +157,13 @@ impl Metrics {
     }
 
     /// Takes a snapshot of all metrics. `now` is the elapsed time on the broker's monotonic clock.
-    fn scrape(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) -> Scrape {
+    fn scrape(&self, stats: BrokerWideStats, now: Duration, wall: WallMs) -> Scrape {
         Scrape {
             calls: self.calls.clone(),
-            figures: BrokerWideStats {
+            stats: BrokerWideStats {
                 loads: self.loads.get(),
                 unloads: self.unloads.get(),
-                ..figures
+                ..stats
             },
             topics: self.topics.rows(now, wall.0),
             subscriptions: self.subscriptions.rows(now, wall.0),
@@ -173,13 +173,13 @@ impl Metrics {
     }
 
     /// Renders all metrics as OpenMetrics text.
-    pub fn render(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) -> String {
-        self.scrape(figures, now, wall).text()
+    pub fn render(&self, stats: BrokerWideStats, now: Duration, wall: WallMs) -> String {
+        self.scrape(stats, now, wall).text()
     }
 
     /// Adds a sample to the one-hour metric history.
-    pub fn record_history(&self, figures: BrokerWideStats, now: Duration, wall: WallMs) {
-        let sample = history::sample(&self.scrape(figures, now, wall));
+    pub fn record_history(&self, stats: BrokerWideStats, now: Duration, wall: WallMs) {
+        let sample = history::sample(&self.scrape(stats, now, wall));
         self.history.lock().record(wall, sample);
     }
 
@@ -187,11 +187,11 @@ impl Metrics {
     /// `selectors`. An empty list selects all metrics for which history is kept.
     pub fn query_history(
         &self,
-        (figures, now, wall): (BrokerWideStats, Duration, WallMs),
+        (stats, now, wall): (BrokerWideStats, Duration, WallMs),
         selectors: &[Selector],
         since: WallMs,
     ) -> Vec<SeriesHistory> {
-        let sample = history::sample(&self.scrape(figures, now, wall));
+        let sample = history::sample(&self.scrape(stats, now, wall));
         self.history.lock().query(sample, selectors, since)
     }
 }
@@ -273,8 +273,8 @@ impl TopicMetrics {
     }
 
     /// Counts a message that failed schema validation.
-    pub fn schema_violation(&self, misfit: SchemaViolationKind) {
-        let counter = match misfit {
+    pub fn schema_violation(&self, kind: SchemaViolationKind) {
+        let counter = match kind {
             SchemaViolationKind::MissingSchemaId => TopicCounter::MissingSchemaId,
             SchemaViolationKind::SubjectMismatch => TopicCounter::SubjectMismatch,
             SchemaViolationKind::UnknownVersion => TopicCounter::UnknownVersion,
@@ -374,8 +374,8 @@ impl SubscriptionMetrics {
         self.count(SubscriptionCounter::Dropped, count);
     }
 
-    pub fn note(&self, note: DeliveryNotice) {
-        let counter = match note {
+    pub fn note(&self, notice: DeliveryNotice) {
+        let counter = match notice {
             DeliveryNotice::Nack(_) => SubscriptionCounter::Nacks,
             DeliveryNotice::AckTimeout(_) => SubscriptionCounter::AckTimeouts,
             DeliveryNotice::Redelivery(_) => SubscriptionCounter::Redeliveries,

@@ -13,46 +13,54 @@ pub(super) fn contract() -> String {
 
 const HEAD: &str = "# Metrics
 
-Generated from the list in `crates/telemetry/src/metrics/list.rs`; do not edit. `GET /metrics` on the
-HTTP address answers OpenMetrics text. How to scrape, look and be woken: [running](../running.md).
+Generated from `crates/telemetry/src/metrics/list.rs`; do not edit. `GET /metrics` on the HTTP
+address returns OpenMetrics text. For scraping and alerting, see [running](../running.md).
 
-A topic or subscription that nobody has used since the broker started, and that has nothing waiting,
-has no series.
+A topic or subscription has no series if it has not been used since the broker started and has no
+pending messages.
 
-## Topics and subscriptions by the thousand
+## Cardinality limits
 
 At most `metrics.topics_max` topics (100) and `metrics.subscriptions_max` subscriptions (200) have
-series of their own: the busiest, where older traffic counts less, and, up to a quarter of the
-places, subscriptions with a message that blocks. All others are summed in one series whose `topic`
-and `subscription` are `_rest`; of ages it shows the largest. Each count is in exactly one series and
-no series ever goes back, so rates over `sum(...)` are right however topics come and go. With these
-bounds a scrape has at most 13,000 series, at 20,000 topics as at 200.
+their own series. The busiest are selected, with recent traffic weighted more. Up to a quarter of
+the subscription slots go first to subscriptions with a blocking message. All others are summed in
+one series whose `topic` and `subscription` labels are `_rest`; for ages it reports the maximum.
+
+Each increment appears in exactly one series and no counter decreases, so rates over `sum(...)` stay
+correct when topics enter or leave the selection. With the default limits a scrape has at most
+13,000 series, whether the broker has 200 topics or 20,000.
 
 ";
 
-const HOUR: &str = "
-## The last hour
+const HISTORY_SECTION: &str = "
+## Built-in history
 
-Of these the broker itself keeps a sample every ten seconds for an hour, for `danube ctl brokers figures`
-and whoever has no Prometheus. A series is there from its first change on.
+The broker samples these metrics every ten seconds and keeps one hour of history, for
+`danube ctl brokers figures` and for deployments without Prometheus. A series appears when its value
+first changes.
 
 ";
 
 const TAIL: &str = "
-## Names of the existing product that are not here
+## Differences from upstream Danube
 
-These are not counted: `danube_client_redirects_total`, `danube_rebalancing_*`,
-`danube_cluster_imbalance_cv` (`danube ctl brokers balance` and `moves` tell that), `danube_authz_*`,
-`danube_cloud_*`, `danube_handoff_*`, `danube_durable_history_*` (`danube ctl cluster storage status` does).
-`danube_wal_flush_total` and `danube_wal_flush_latency_ms` have no label `topic`, since one group
-commit serves all topics; `danube_wal_reads_total` takes the place of `danube_wal_reader_create_total`,
-since readers are not made but asked.
+These upstream metrics are not exported:
+
+- `danube_client_redirects_total` and `danube_authz_*`.
+- `danube_rebalancing_*` and `danube_cluster_imbalance_cv`. Use `danube ctl brokers balance` and
+  `danube ctl brokers moves`.
+- `danube_cloud_*`, `danube_handoff_*` and `danube_durable_history_*`. Use
+  `danube ctl cluster storage status`.
+
+`danube_wal_flush_total` and `danube_wal_flush_latency_ms` have no `topic` label, because one group
+commit covers all topics. `danube_wal_reads_total` replaces `danube_wal_reader_create_total`,
+because the log serves individual reads and has no reader objects.
 ";
 
 /// Generates the page `docs/reference/metrics.md`.
 pub(super) fn page() -> String {
     let mut page = HEAD.to_owned();
-    page.push_str("## All of them\n\n| name | type | labels | meaning |\n|---|---|---|---|\n");
+    page.push_str("## All metrics\n\n| name | type | labels | meaning |\n|---|---|---|---|\n");
     for metric in METRICS {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
         let (name, kind, labels, help) =
@@ -60,6 +68,6 @@ pub(super) fn page() -> String {
         writeln!(page, "| `{name}` | {kind} | {labels} | {help} |")
             .expect("writing to a string does not fail");
     }
-    let kept: Vec<String> = HISTORY_METRICS.iter().map(|name| format!("- `{name}`\n")).collect();
-    page + HOUR + &kept.concat() + TAIL
+    let history: Vec<String> = HISTORY_METRICS.iter().map(|name| format!("- `{name}`\n")).collect();
+    page + HISTORY_SECTION + &history.concat() + TAIL
 }

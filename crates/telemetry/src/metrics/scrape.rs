@@ -2,10 +2,10 @@
 //! `prometheus_client` does the escaping and formatting.
 
 use super::CallLabels;
-use super::figures::{BrokerWideStats, Sample, SampleValue};
+use super::block::HistogramBuckets;
+use super::block_registry::ScrapeRow;
+use super::broker_stats::{BrokerWideStats, Sample, SampleValue};
 use super::list::{Kind, METRICS, Metric, PartLabels, SUBSCRIPTION_BUCKETS, Source, TOPIC_BUCKETS};
-use super::numbers::HistogramBuckets;
-use super::shelf::ScrapeRow;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
@@ -19,7 +19,7 @@ use std::fmt;
 #[derive(Debug)]
 pub(super) struct Scrape {
     pub(super) calls: Family<CallLabels, Counter>,
-    pub(super) figures: BrokerWideStats,
+    pub(super) stats: BrokerWideStats,
     pub(super) topics: Vec<ScrapeRow>,
     pub(super) subscriptions: Vec<ScrapeRow>,
     /// Counters summed over all topics, by counter index.
@@ -44,7 +44,7 @@ impl Scrape {
     pub(super) fn broker_samples(&self, source: &Source) -> Vec<Sample> {
         let sum = |sums: &[u64], index: usize| sums.get(index).copied().unwrap_or(0);
         let value = match source {
-            Source::Broker(samples) => return samples(&self.figures),
+            Source::Broker(samples) => return samples(&self.stats),
             Source::Sum(counter) => sum(&self.topic_sums, *counter as usize),
             Source::SubscriptionSum(counter) => sum(&self.subscription_sums, *counter as usize),
             Source::SubscriptionTotal(gauge) => {
@@ -56,35 +56,39 @@ impl Scrape {
         vec![Sample { labels: Vec::new(), value: SampleValue::Integer(value) }]
     }
 
-    fn encode_metric(&self, metric: &Metric, mut to: MetricEncoder<'_>) -> fmt::Result {
+    fn encode_metric(&self, metric: &Metric, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         match &metric.source {
-            Source::Calls => self.calls.encode(to),
+            Source::Calls => self.calls.encode(encoder),
             Source::Broker(_)
             | Source::Sum(_)
             | Source::SubscriptionSum(_)
             | Source::SubscriptionTotal(_) => {
                 let samples = self.broker_samples(&metric.source);
-                samples.iter().try_for_each(|sample| encode_broker_sample(metric, &mut to, sample))
+                samples
+                    .iter()
+                    .try_for_each(|sample| encode_broker_sample(metric, &mut encoder, sample))
             }
             Source::TopicCounters(parts) => {
                 let parts = parts.iter().map(|(labels, counter)| (*labels, *counter as usize));
-                counters(metric, &mut to, &self.topics, parts)
+                counters(metric, &mut encoder, &self.topics, parts)
             }
             Source::SubscriptionCounters(parts) => {
                 let parts = parts.iter().map(|(labels, counter)| (*labels, *counter as usize));
-                counters(metric, &mut to, &self.subscriptions, parts)
+                counters(metric, &mut encoder, &self.subscriptions, parts)
             }
-            Source::TopicGauge(gauge) => gauges(metric, &mut to, &self.topics, *gauge as usize),
+            Source::TopicGauge(gauge) => {
+                gauges(metric, &mut encoder, &self.topics, *gauge as usize)
+            }
             Source::SubscriptionGauge(gauge) => {
-                gauges(metric, &mut to, &self.subscriptions, *gauge as usize)
+                gauges(metric, &mut encoder, &self.subscriptions, *gauge as usize)
             }
             Source::TopicHistogram(index) => {
-                let classes = TOPIC_BUCKETS[*index as usize];
-                histograms(metric, &mut to, &self.topics, (*index as usize, classes))
+                let layout = TOPIC_BUCKETS[*index as usize];
+                histograms(metric, &mut encoder, &self.topics, (*index as usize, layout))
             }
             Source::SubscriptionHistogram(index) => {
-                let classes = SUBSCRIPTION_BUCKETS[*index as usize];
-                histograms(metric, &mut to, &self.subscriptions, (*index as usize, classes))
+                let layout = SUBSCRIPTION_BUCKETS[*index as usize];
+                histograms(metric, &mut encoder, &self.subscriptions, (*index as usize, layout))
             }
         }
     }
@@ -100,8 +104,8 @@ impl Collector for Scrape {
             };
             // `prometheus_client` appends `_total` to counter names itself.
             let name = metric.name.strip_suffix("_total").unwrap_or(metric.name);
-            let to = encoder.encode_descriptor(name, metric.help, None, kind)?;
-            self.encode_metric(metric, to)
+            let metric_encoder = encoder.encode_descriptor(name, metric.help, None, kind)?;
+            self.encode_metric(metric, metric_encoder)
         })
     }
 }
@@ -114,7 +118,7 @@ fn labels<'a>(metric: &Metric, row: &'a ScrapeRow, part: PartLabels) -> Labels<'
 
 fn counters(
     metric: &Metric,
-    to: &mut MetricEncoder<'_>,
+    encoder: &mut MetricEncoder<'_>,
     rows: &[ScrapeRow],
     parts: impl Iterator<Item = (PartLabels, usize)> + Clone,
 ) -> fmt::Result {
@@ -127,7 +131,7 @@ fn counters(
                 continue;
             }
             let labels = labels(metric, row, part);
-            to.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
+            encoder.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
         }
     }
     Ok(())
@@ -135,71 +139,75 @@ fn counters(
 
 fn gauges(
     metric: &Metric,
-    to: &mut MetricEncoder<'_>,
+    encoder: &mut MetricEncoder<'_>,
     rows: &[ScrapeRow],
     index: usize,
 ) -> fmt::Result {
     rows.iter().try_for_each(|row| {
         let labels = labels(metric, row, &[]);
         encode_gauge_value(
-            &mut to.encode_family(&labels)?,
+            &mut encoder.encode_family(&labels)?,
             row.gauges.get(index).copied().unwrap_or(0.0),
         )
     })
 }
 
 /// Encodes a gauge, writing whole numbers without a fraction.
-fn encode_gauge_value(to: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
+fn encode_gauge_value(encoder: &mut MetricEncoder<'_>, value: f64) -> fmt::Result {
     if value.fract() == 0.0 && value.abs() < 9e15 {
-        return to.encode_gauge(&(value as i64));
+        return encoder.encode_gauge(&(value as i64));
     }
-    to.encode_gauge(&value)
+    encoder.encode_gauge(&value)
 }
 
 fn histograms(
     metric: &Metric,
-    to: &mut MetricEncoder<'_>,
+    encoder: &mut MetricEncoder<'_>,
     rows: &[ScrapeRow],
-    (index, classes): (usize, &HistogramBuckets),
+    (index, layout): (usize, &HistogramBuckets),
 ) -> fmt::Result {
     rows.iter().try_for_each(|row| {
         let counted = row.counted.histograms.get(index).map_or(&[][..], Vec::as_slice);
         let (sum, counts) = counted.split_last().unwrap_or((&0, &[]));
-        let bounds = classes.bounds.iter().map(|bound| *bound as f64 / classes.units_per_exported);
+        let bounds = layout.bounds.iter().map(|bound| *bound as f64 / layout.units_per_exported);
         let buckets: Vec<(f64, u64)> =
             bounds.chain([f64::INFINITY]).zip(counts.iter().copied()).collect();
         let labels = labels(metric, row, &[]);
         encode_buckets(
-            &mut to.encode_family(&labels)?,
+            &mut encoder.encode_family(&labels)?,
             &buckets,
-            *sum as f64 / classes.units_per_exported,
+            *sum as f64 / layout.units_per_exported,
         )
     })
 }
 
-fn encode_buckets(to: &mut MetricEncoder<'_>, buckets: &[(f64, u64)], sum: f64) -> fmt::Result {
+fn encode_buckets(
+    encoder: &mut MetricEncoder<'_>,
+    buckets: &[(f64, u64)],
+    sum: f64,
+) -> fmt::Result {
     let count = buckets.iter().map(|(_, count)| count).sum();
-    to.encode_histogram::<NoLabelSet>(sum, count, buckets, None)
+    encoder.encode_histogram::<NoLabelSet>(sum, count, buckets, None)
 }
 
 /// Encodes one sample of a broker-wide metric.
 fn encode_broker_sample(
     metric: &Metric,
-    to: &mut MetricEncoder<'_>,
+    encoder: &mut MetricEncoder<'_>,
     sample: &Sample,
 ) -> fmt::Result {
-    let mut to = to.encode_family(&sample.labels)?;
+    let mut encoder = encoder.encode_family(&sample.labels)?;
     match (&sample.value, metric.kind) {
         (SampleValue::Integer(value), Kind::Counter) => {
-            to.encode_counter::<NoLabelSet, u64, u64>(value, None)
+            encoder.encode_counter::<NoLabelSet, u64, u64>(value, None)
         }
         (SampleValue::Float(value), Kind::Counter) => {
-            to.encode_counter::<NoLabelSet, f64, u64>(value, None)
+            encoder.encode_counter::<NoLabelSet, f64, u64>(value, None)
         }
         (SampleValue::Integer(value), _) => {
-            to.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX))
+            encoder.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX))
         }
-        (SampleValue::Float(value), _) => to.encode_gauge(value),
-        (SampleValue::Histogram(buckets, sum), _) => encode_buckets(&mut to, buckets, *sum),
+        (SampleValue::Float(value), _) => encoder.encode_gauge(value),
+        (SampleValue::Histogram(buckets, sum), _) => encode_buckets(&mut encoder, buckets, *sum),
     }
 }

@@ -19,31 +19,36 @@ impl Selector {
     /// lists the valid choices.
     pub fn parse(text: &str) -> Result<Selector, Fault> {
         let invalid = |why: String| {
-            Fault::invalid(format!("cannot show the metric `{}`: {why}", text.escape_debug()))
+            Fault::invalid(format!("invalid metric selector `{}`: {why}", text.escape_debug()))
         };
         let (name, labels) = match text.split_once('{') {
             None => (text, ""),
             Some((name, rest)) => {
                 let inside = rest.strip_suffix('}');
-                (name, inside.ok_or_else(|| invalid("the `}` at its end is missing".into()))?)
+                (name, inside.ok_or_else(|| invalid("the closing `}` is missing".into()))?)
             }
         };
-        let known = METRICS
+        let found = METRICS
             .iter()
             .find(|metric| HISTORY_METRICS.contains(&metric.name) && metric.name == name);
-        let metric = known.ok_or_else(|| {
-            invalid(format!("no history is kept of it; it is of {}", HISTORY_METRICS.join(", ")))
+        let metric = found.ok_or_else(|| {
+            invalid(format!(
+                "no history is kept for this metric; metrics with history: {}",
+                HISTORY_METRICS.join(", ")
+            ))
         })?;
         let labels = labels.split(',').map(str::trim).filter(|label| !label.is_empty());
         let labels = labels.map(|label| {
             let (name, value) = label.split_once('=').unwrap_or((label, ""));
             let value = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
-            let name = metric.labels.iter().find(|known| **known == name.trim());
+            let name = metric.labels.iter().find(|candidate| **candidate == name.trim());
             match (name, value) {
                 (Some(name), Some(value)) => Ok((*name, value.to_owned())),
-                (None, _) if metric.labels.is_empty() => Err(invalid("it has no labels".into())),
+                (None, _) if metric.labels.is_empty() => {
+                    Err(invalid("the metric has no labels".into()))
+                }
                 _ => Err(invalid(format!(
-                    "`{}` is none of its labels with a value, such as {}=\"...\"",
+                    "`{}` is not a valid label matcher; expected {}=\"...\"",
                     label.escape_debug(),
                     metric.labels.join("=\"...\" or ")
                 ))),
@@ -55,10 +60,10 @@ impl Selector {
     /// Returns whether `series` matches. The name of a partitioned topic matches all its
     /// partitions.
     pub(super) fn matches(&self, series: &SeriesKey) -> bool {
-        let has = |(label, wanted): &(&str, String)| {
-            let mut values = series.labels.iter().filter(|(known, _)| known == label);
+        let has = |(label, expected): &(&str, String)| {
+            let mut values = series.labels.iter().filter(|(name, _)| name == label);
             values.any(|(_, value)| {
-                value == wanted || parent_topic(value).is_some_and(|base| base == *wanted)
+                value == expected || parent_topic(value).is_some_and(|base| base == *expected)
             })
         };
         self.name == series.name && self.labels.iter().all(has)
@@ -76,12 +81,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_series_is_named_by_its_metric_and_labels() {
+    fn selector_matches_by_metric_name_and_labels() {
         let series = |topic: &str, subscription: &str| SeriesKey {
             name: "danube_subscription_lag_messages",
             labels: vec![("topic", topic.to_owned()), ("subscription", subscription.to_owned())],
         };
-        for (selector, topic, subscription, takes) in [
+        for (selector, topic, subscription, should_match) in [
             ("danube_subscription_lag_messages", "/n/a", "s", true),
             ("danube_subscription_ack_total", "/n/a", "s", false),
             ("danube_subscription_lag_messages{topic=\"/n/a\"}", "/n/a", "s", true),
@@ -97,7 +102,7 @@ mod tests {
             let selector = Selector::parse(selector).expect(selector);
             assert_eq!(
                 selector.matches(&series(topic, subscription)),
-                takes,
+                should_match,
                 "{selector:?} {topic}"
             );
         }
@@ -105,17 +110,17 @@ mod tests {
 
     #[test]
     fn invalid_selector_error_lists_valid_choices() {
-        for (selector, says) in [
-            ("danube_nonsense", "it is of danube_broker_messages_in_total, "),
-            ("danube_wal_flush_latency_ms", "no history is kept of it"),
-            ("danube_connections{address=\"broker\"", "the `}` at its end is missing"),
-            ("danube_connections{topic=\"/n/a\"}", "such as address=\"...\""),
-            ("danube_connections{address=broker}", "`address=broker` is none of its labels"),
-            ("danube_broker_acks_total{topic=\"/n/a\"}", "it has no labels"),
-            ("", "no history is kept of it"),
+        for (selector, expected) in [
+            ("danube_nonsense", "metrics with history: danube_broker_messages_in_total, "),
+            ("danube_wal_flush_latency_ms", "no history is kept for this metric"),
+            ("danube_connections{address=\"broker\"", "the closing `}` is missing"),
+            ("danube_connections{topic=\"/n/a\"}", "expected address=\"...\""),
+            ("danube_connections{address=broker}", "`address=broker` is not a valid label matcher"),
+            ("danube_broker_acks_total{topic=\"/n/a\"}", "the metric has no labels"),
+            ("", "no history is kept for this metric"),
         ] {
             let fault = Selector::parse(selector).expect_err(selector);
-            assert!(fault.message.contains(says), "{fault}");
+            assert!(fault.message.contains(expected), "{fault}");
         }
     }
 }

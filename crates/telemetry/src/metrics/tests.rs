@@ -18,12 +18,12 @@ fn subscription(name: &str) -> SubscriptionName {
 }
 
 fn render(metrics: &Metrics) -> String {
-    let figures = BrokerWideStats {
+    let stats = BrokerWideStats {
         node: danube_core::NodeId::STANDALONE,
         certificate_days: Some(90.5),
         ..BrokerWideStats::default()
     };
-    metrics.render(figures, Duration::ZERO, WallMs(10_000))
+    metrics.render(stats, Duration::ZERO, WallMs(10_000))
 }
 
 fn samples(text: &str) -> impl Iterator<Item = (&str, f64)> {
@@ -58,26 +58,27 @@ fn scrape_matches_the_metric_definitions() {
     assert!(text.ends_with("# EOF\n"), "{text}");
     assert!(text.contains(r#"subscription="wo\"rk\\ers""#), "{text}");
 
-    let mut shown = BTreeSet::new();
+    let mut exported = BTreeSet::new();
     for (series, _) in samples(&text) {
         let (name, labels) = series.split_once('{').unwrap_or((series, ""));
         let bare = ["_bucket", "_sum", "_count"].iter().find_map(|end| {
             let bare = name.strip_suffix(end)?;
-            list::METRICS.iter().find(|known| known.name == bare)
+            list::METRICS.iter().find(|listed_metric| listed_metric.name == bare)
         });
-        let metric = bare.or_else(|| list::METRICS.iter().find(|known| known.name == name));
+        let metric =
+            bare.or_else(|| list::METRICS.iter().find(|listed_metric| listed_metric.name == name));
         let metric = metric.unwrap_or_else(|| panic!("`{name}` is not in the list"));
         for label in metric.labels {
             assert!(labels.contains(&format!("{label}=\"")), "{series} lacks `{label}`");
         }
-        shown.insert(metric.name);
+        exported.insert(metric.name);
     }
     let listed: BTreeSet<_> = list::METRICS.iter().map(|metric| metric.name).collect();
-    assert_eq!(shown, listed, "everything in the list is shown");
+    assert_eq!(exported, listed, "every defined metric is exported");
 }
 
 #[test]
-fn ages_and_latencies_are_in_the_units_that_their_names_say() {
+fn ages_and_latencies_use_the_units_in_their_names() {
     let metrics = Metrics::new(&MetricsOptions::default());
     let name = topic("/default/jobs");
     let jobs = metrics.topic(&name);
@@ -99,38 +100,42 @@ fn ages_and_latencies_are_in_the_units_that_their_names_say() {
     );
     let size = "danube_topic_message_size_bytes";
     assert_eq!(value(&text, &format!("{size}_count{{topic=\"/default/jobs\"}}")), 2.0);
-    let of = "{topic=\"/default/jobs\",subscription=\"w\"}";
-    let age = format!("danube_subscription_oldest_unacked_age_seconds{of}");
+    let labels = "{topic=\"/default/jobs\",subscription=\"w\"}";
+    let age = format!("danube_subscription_oldest_unacked_age_seconds{labels}");
     assert_eq!(value(&text, &age), 2.5);
     let took = "danube_subscription_publish_to_deliver_seconds";
-    assert_eq!(value(&text, &format!("{took}_sum{of}")), 0.25);
+    assert_eq!(value(&text, &format!("{took}_sum{labels}")), 0.25);
     assert_eq!(
-        value(&text, &format!("{took}_count{of}")),
+        value(&text, &format!("{took}_count{labels}")),
         1.0,
-        "one without a time is not counted"
+        "a message without a publish time is not counted"
     );
 }
 
 #[test]
-fn twenty_thousand_topics_do_not_explode_the_scrape() {
+fn scrape_size_is_bounded_with_twenty_thousand_topics() {
     let metrics = Metrics::new(&MetricsOptions::default());
-    let mut kept = Vec::new();
+    let mut handles = Vec::new();
     // Use realistically long names and several kinds of error.
     let long = "a-name-of-some-length-as-tenants-and-agents-have-them";
     for index in 0..20_000_u64 {
         let name = topic(&format!("/default/{long}-{index}"));
-        let numbers = metrics.topic(&name);
-        numbers.published(1 + usize::try_from(index % 977).expect("small"), 1_000, Duration::ZERO);
+        let topic_metrics = metrics.topic(&name);
+        topic_metrics.published(
+            1 + usize::try_from(index % 977).expect("small"),
+            1_000,
+            Duration::ZERO,
+        );
         for kind in
             [FaultKind::Retry, FaultKind::Exhausted, FaultKind::Invalid, FaultKind::NotFound]
         {
-            numbers.refused(kind, 1);
+            topic_metrics.refused(kind, 1);
         }
-        numbers.schema_validated(ValidationPolicy::Enforce);
-        numbers.schema_violation(SchemaViolationKind::PayloadInvalid);
+        topic_metrics.schema_validated(ValidationPolicy::Enforce);
+        topic_metrics.schema_violation(SchemaViolationKind::PayloadInvalid);
         let workers = metrics.subscription(&name, &subscription(long));
         workers.delivered(1, 1_000);
-        kept.push((numbers, workers));
+        handles.push((topic_metrics, workers));
     }
     let text = render(&metrics);
     let series = samples(&text).count();
@@ -142,7 +147,7 @@ fn twenty_thousand_topics_do_not_explode_the_scrape() {
         .map(|(_, value)| value)
         .sum();
     let all: u64 = (0..20_000).map(|index| 1 + index % 977).sum();
-    assert_eq!(published, all as f64, "nothing is lost in the sum");
+    assert_eq!(published, all as f64, "the series add up to all published messages");
 }
 
 #[test]
@@ -166,7 +171,11 @@ fn rest_series_never_decreases_on_reranking_or_unload() {
     assert_eq!((of(&text, "/default/b"), of(&text, "_rest")), (5.0, 103.0));
     drop(a);
     let text = render(&metrics);
-    assert_eq!((of(&text, "/default/b"), of(&text, "_rest")), (5.0, 103.0), "it stays in the sum");
+    assert_eq!(
+        (of(&text, "/default/b"), of(&text, "_rest")),
+        (5.0, 103.0),
+        "`_rest` keeps the counts of an unloaded topic"
+    );
     assert!(
         text.contains("danube_broker_assignments_total{broker_id=\"1\",action=\"unassign\"} 1")
     );

@@ -3,8 +3,8 @@
 //!
 //! The registry's lock is taken only to load, unload and scrape, never to count a message.
 
-use super::chosen::{SeriesRank, choose};
-use super::numbers::{CounterSnapshot, MetricBlock, MetricBlockLayout};
+use super::block::{CounterSnapshot, MetricBlock, MetricBlockLayout};
+use super::ranking::{SeriesRank, choose};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub(super) type RowLabelValues = Vec<String>;
 pub(super) struct GaugeExportRules {
     /// Computes a gauge's exported value from its index, its stored value and the wall-clock time
     /// in milliseconds.
-    pub(super) show: fn(usize, u64, u64) -> f64,
+    pub(super) export: fn(usize, u64, u64) -> f64,
     /// Whether the gauge at an index is aggregated by maximum rather than by sum.
     pub(super) is_max: fn(usize) -> bool,
 }
@@ -87,8 +87,8 @@ impl MetricBlockRegistry {
         let block = MetricBlock::new(self.layout);
         let entry = Entry { block: block.clone(), rank: SeriesRank::default() };
         let mut entries = self.entries.lock();
-        if let Some(before) = entries.by_name.insert(names, entry) {
-            entries.account_removed(&before);
+        if let Some(replaced) = entries.by_name.insert(names, entry) {
+            entries.account_removed(&replaced);
         }
         block
     }
@@ -96,11 +96,11 @@ impl MetricBlockRegistry {
     /// Unregisters `block`, unless a newer block has already replaced it.
     pub(super) fn remove(&self, names: &RowLabelValues, block: &MetricBlock) {
         let mut entries = self.entries.lock();
-        let is_there = |entry: &Entry| entry.block.ptr_eq(block);
-        if entries.by_name.get(names).is_some_and(is_there)
-            && let Some(gone) = entries.by_name.remove(names)
+        let is_same_block = |entry: &Entry| entry.block.ptr_eq(block);
+        if entries.by_name.get(names).is_some_and(is_same_block)
+            && let Some(removed) = entries.by_name.remove(names)
         {
-            entries.account_removed(&gone);
+            entries.account_removed(&removed);
         }
     }
 
@@ -121,12 +121,12 @@ impl MetricBlockRegistry {
     /// is wall-clock time.
     pub(super) fn rows(&self, now: Duration, wall_ms: u64) -> Vec<ScrapeRow> {
         let mut entries = self.entries.lock();
-        let passed = now.saturating_sub(entries.last_scrape_at.unwrap_or(now));
+        let elapsed = now.saturating_sub(entries.last_scrape_at.unwrap_or(now));
         entries.last_scrape_at = Some(now);
-        for Entry { block, rank: standing } in entries.by_name.values_mut() {
-            let troubled =
+        for Entry { block, rank } in entries.by_name.values_mut() {
+            let needs_attention =
                 self.ranking.attention_gauge.is_some_and(|gauge| block.gauges()[gauge].get() > 0);
-            standing.update(block.counters()[self.ranking.traffic].get(), troubled, passed);
+            rank.update(block.counters()[self.ranking.traffic].get(), needs_attention, elapsed);
         }
         let own = {
             let ranks: Vec<&SeriesRank> =
@@ -136,18 +136,18 @@ impl MetricBlockRegistry {
         let mut rows = Vec::with_capacity(own.len().min(self.own_max) + 1);
         let mut rest =
             RestAggregate { counted: entries.removed_rest.clone(), ..RestAggregate::default() };
-        for ((names, Entry { block, rank: standing }), own) in entries.by_name.iter_mut().zip(own) {
+        for ((names, Entry { block, rank }), own) in entries.by_name.iter_mut().zip(own) {
             let counted = block.snapshot();
-            standing.assign(own, &counted);
-            let (in_own, in_rest) = standing.split(&counted);
+            rank.assign(own, &counted);
+            let (in_own, in_rest) = rank.split(&counted);
             rest.counted.add(&in_rest);
             let gauges = block.gauges().iter().enumerate();
             let gauges =
-                gauges.map(|(index, current)| (self.gauges.show)(index, current.get(), wall_ms));
+                gauges.map(|(index, current)| (self.gauges.export)(index, current.get(), wall_ms));
             if own {
                 let gauges = gauges.collect();
-                let (names, is_back) = (names.clone(), standing.is_resumed());
-                rows.push(ScrapeRow { names, counted: in_own, gauges, is_resumed: is_back });
+                let (names, is_resumed) = (names.clone(), rank.is_resumed());
+                rows.push(ScrapeRow { names, counted: in_own, gauges, is_resumed });
             } else {
                 rest.add_gauges(gauges, self.gauges.is_max);
             }
@@ -161,9 +161,9 @@ impl MetricBlockRegistry {
 }
 
 impl Entries {
-    fn account_removed(&mut self, gone: &Entry) {
-        let counted = gone.block.snapshot();
-        let (_, in_rest) = gone.rank.split(&counted);
+    fn account_removed(&mut self, removed: &Entry) {
+        let counted = removed.block.snapshot();
+        let (_, in_rest) = removed.rank.split(&counted);
         self.removed_rest.add(&in_rest);
         let mut all = CounterSnapshot {
             counters: std::mem::take(&mut self.removed_totals),

@@ -5,7 +5,7 @@
 //! topic gains or loses its own series, earlier counts stay where they were reported, so a rate
 //! over all series remains correct.
 
-use super::numbers::CounterSnapshot;
+use super::block::CounterSnapshot;
 use std::cmp::Ordering;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 const HALF_LIFE: Duration = Duration::from_secs(600);
 /// Hysteresis: a topic or subscription keeps its own series until another has this multiple of its
 /// traffic.
-const STICKINESS: f64 = 2.0;
+const HYSTERESIS_FACTOR: f64 = 2.0;
 
 /// Ranking state of one topic or subscription, kept between scrapes.
 #[derive(Debug, Default)]
@@ -38,20 +38,20 @@ pub(super) struct SeriesRank {
 impl SeriesRank {
     /// Updates the score from the cumulative `traffic` counter and the time since the previous
     /// scrape.
-    pub(super) fn update(&mut self, traffic: u64, troubled: bool, passed: Duration) {
-        let halvings = passed.as_secs_f64() / HALF_LIFE.as_secs_f64();
-        let fresh = traffic.saturating_sub(self.last_traffic);
-        self.score = self.score * (-halvings).exp2() + fresh as f64;
+    pub(super) fn update(&mut self, traffic: u64, needs_attention: bool, elapsed: Duration) {
+        let halvings = elapsed.as_secs_f64() / HALF_LIFE.as_secs_f64();
+        let new_traffic = traffic.saturating_sub(self.last_traffic);
+        self.score = self.score * (-halvings).exp2() + new_traffic as f64;
         self.last_traffic = traffic;
-        self.needs_attention = troubled;
+        self.needs_attention = needs_attention;
     }
 
-    /// Assigns the entry to its own series or to `_rest`. `counted` holds its totals so far.
-    pub(super) fn assign(&mut self, own: bool, counted: &CounterSnapshot) {
+    /// Assigns the entry to its own series or to `_rest`. `totals` holds its counts so far.
+    pub(super) fn assign(&mut self, own: bool, totals: &CounterSnapshot) {
         if self.assigned && self.has_own_series != own {
             self.resumed = own && self.reported_elsewhere.counters.iter().any(|count| *count > 0);
             // Counts stay in the series that reported them, which now becomes the inactive one.
-            self.reported_elsewhere = counted.without(&self.reported_elsewhere);
+            self.reported_elsewhere = totals.subtract(&self.reported_elsewhere);
         }
         (self.has_own_series, self.assigned) = (own, true);
     }
@@ -62,19 +62,19 @@ impl SeriesRank {
         self.resumed
     }
 
-    /// Splits the totals in `counted` into the part for the entry's own series and the part for
+    /// Splits `totals` into the part for the entry's own series and the part for
     /// `_rest`.
-    pub(super) fn split(&self, counted: &CounterSnapshot) -> (CounterSnapshot, CounterSnapshot) {
-        let here = counted.without(&self.reported_elsewhere);
+    pub(super) fn split(&self, totals: &CounterSnapshot) -> (CounterSnapshot, CounterSnapshot) {
+        let active = totals.subtract(&self.reported_elsewhere);
         if self.has_own_series {
-            (here, self.reported_elsewhere.clone())
+            (active, self.reported_elsewhere.clone())
         } else {
-            (self.reported_elsewhere.clone(), here)
+            (self.reported_elsewhere.clone(), active)
         }
     }
 
     fn weight(&self) -> f64 {
-        if self.has_own_series { self.score * STICKINESS } else { self.score }
+        if self.has_own_series { self.score * HYSTERESIS_FACTOR } else { self.score }
     }
 }
 
@@ -85,12 +85,12 @@ pub(super) fn choose(ranks: &[&SeriesRank], max: usize) -> Vec<bool> {
         return vec![true; ranks.len()];
     }
     let mut own = vec![false; ranks.len()];
-    let (mut troubled, mut others): (Vec<usize>, Vec<usize>) =
+    let (mut prioritized, mut others): (Vec<usize>, Vec<usize>) =
         (0..ranks.len()).partition(|index| ranks[*index].needs_attention);
-    let first = heaviest(ranks, &mut troubled, max / 4);
-    others.extend(troubled.split_off(first));
-    let second = heaviest(ranks, &mut others, max - first);
-    troubled.iter().chain(&others[..second]).for_each(|index| own[*index] = true);
+    let prioritized_count = heaviest(ranks, &mut prioritized, max / 4);
+    others.extend(prioritized.split_off(prioritized_count));
+    let other_count = heaviest(ranks, &mut others, max - prioritized_count);
+    prioritized.iter().chain(&others[..other_count]).for_each(|index| own[*index] = true);
     own
 }
 
@@ -120,7 +120,7 @@ mod tests {
         rank
     }
 
-    fn counted(count: u64) -> CounterSnapshot {
+    fn totals(count: u64) -> CounterSnapshot {
         CounterSnapshot { counters: vec![count], histograms: Vec::new() }
     }
 
@@ -161,24 +161,24 @@ mod tests {
     #[test]
     fn counts_before_the_first_scrape_follow_the_first_assignment() {
         let mut rank = SeriesRank::default();
-        rank.assign(true, &counted(10));
-        assert_eq!(rank.split(&counted(12)), (counted(12), CounterSnapshot::default()));
+        rank.assign(true, &totals(10));
+        assert_eq!(rank.split(&totals(12)), (totals(12), CounterSnapshot::default()));
     }
 
     #[test]
     fn each_count_is_in_one_series_and_no_series_decreases() {
         let mut rank = SeriesRank::default();
-        rank.assign(false, &counted(4));
-        assert_eq!(rank.split(&counted(10)), (CounterSnapshot::default(), counted(10)));
-        rank.assign(true, &counted(10));
-        assert_eq!(rank.split(&counted(13)), (counted(3), counted(10)));
+        rank.assign(false, &totals(4));
+        assert_eq!(rank.split(&totals(10)), (CounterSnapshot::default(), totals(10)));
+        rank.assign(true, &totals(10));
+        assert_eq!(rank.split(&totals(13)), (totals(3), totals(10)));
         assert!(!rank.is_resumed());
-        rank.assign(true, &counted(13));
-        assert_eq!(rank.split(&counted(14)), (counted(4), counted(10)));
-        rank.assign(false, &counted(15));
-        assert_eq!(rank.split(&counted(20)), (counted(5), counted(15)));
-        rank.assign(true, &counted(20));
-        assert_eq!(rank.split(&counted(21)), (counted(6), counted(15)));
+        rank.assign(true, &totals(13));
+        assert_eq!(rank.split(&totals(14)), (totals(4), totals(10)));
+        rank.assign(false, &totals(15));
+        assert_eq!(rank.split(&totals(20)), (totals(5), totals(15)));
+        rank.assign(true, &totals(20));
+        assert_eq!(rank.split(&totals(21)), (totals(6), totals(15)));
         assert!(rank.is_resumed());
     }
 }

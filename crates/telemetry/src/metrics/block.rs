@@ -64,50 +64,50 @@ pub(super) struct MetricBlockLayout {
 #[derive(Debug, Clone)]
 pub(super) struct MetricBlock {
     layout: &'static MetricBlockLayout,
-    numbers: Arc<[MetricCell]>,
+    cells: Arc<[MetricCell]>,
 }
 
 impl MetricBlock {
     pub(super) fn new(layout: &'static MetricBlockLayout) -> MetricBlock {
-        let classes: usize = layout.histograms.iter().map(|classes| classes.len()).sum();
-        let len = layout.gauges + layout.counters + classes;
-        MetricBlock { layout, numbers: (0..len).map(|_| MetricCell::default()).collect() }
+        let buckets: usize = layout.histograms.iter().map(|buckets| buckets.len()).sum();
+        let len = layout.gauges + layout.counters + buckets;
+        MetricBlock { layout, cells: (0..len).map(|_| MetricCell::default()).collect() }
     }
 
     pub(super) fn ptr_eq(&self, other: &MetricBlock) -> bool {
-        Arc::ptr_eq(&self.numbers, &other.numbers)
+        Arc::ptr_eq(&self.cells, &other.cells)
     }
 
     pub(super) fn gauges(&self) -> &[MetricCell] {
-        &self.numbers[..self.layout.gauges]
+        &self.cells[..self.layout.gauges]
     }
 
     pub(super) fn counters(&self) -> &[MetricCell] {
-        &self.numbers[self.layout.gauges..][..self.layout.counters]
+        &self.cells[self.layout.gauges..][..self.layout.counters]
     }
 
     fn histogram(&self, index: usize) -> &[MetricCell] {
         let MetricBlockLayout { gauges, counters, histograms } = self.layout;
-        let before: usize = histograms[..index].iter().map(|classes| classes.len()).sum();
-        &self.numbers[gauges + counters + before..][..histograms[index].len()]
+        let before: usize = histograms[..index].iter().map(|buckets| buckets.len()).sum();
+        &self.cells[gauges + counters + before..][..histograms[index].len()]
     }
 
     /// Returns the cache lines that hold the histograms and the counters from index `first` on.
     pub(super) fn cache_lines(&self, first: usize) -> CacheLines {
-        CacheLines::of(&self.numbers[self.layout.gauges + first..])
+        CacheLines::of(&self.cells[self.layout.gauges + first..])
     }
 
     /// Records `times` observations of `value` in a histogram. `add` selects the atomic or the
     /// single-writer increment.
     pub(super) fn observe(&self, index: usize, value: u64, times: u64, add: fn(&MetricCell, u64)) {
-        let (bounds, numbers) = (self.layout.histograms[index].bounds, self.histogram(index));
-        add(&numbers[bounds.partition_point(|bound| *bound < value)], times);
-        add(&numbers[bounds.len() + 1], value.saturating_mul(times));
+        let (bounds, cells) = (self.layout.histograms[index].bounds, self.histogram(index));
+        add(&cells[bounds.partition_point(|bound| *bound < value)], times);
+        add(&cells[bounds.len() + 1], value.saturating_mul(times));
     }
 
     /// Returns a snapshot of the counters and histograms.
     pub(super) fn snapshot(&self) -> CounterSnapshot {
-        let read = |numbers: &[MetricCell]| numbers.iter().map(MetricCell::get).collect();
+        let read = |cells: &[MetricCell]| cells.iter().map(MetricCell::get).collect();
         let histograms = (0..self.layout.histograms.len()).map(|index| read(self.histogram(index)));
         CounterSnapshot { counters: read(self.counters()), histograms: histograms.collect() }
     }
@@ -132,13 +132,13 @@ impl CounterSnapshot {
     }
 
     /// Returns this snapshot minus `other`, saturating at zero.
-    pub(super) fn without(&self, other: &CounterSnapshot) -> CounterSnapshot {
+    pub(super) fn subtract(&self, other: &CounterSnapshot) -> CounterSnapshot {
         let empty = Vec::new();
         let histograms = self.histograms.iter().enumerate();
         CounterSnapshot {
-            counters: without(&self.counters, &other.counters),
+            counters: subtract(&self.counters, &other.counters),
             histograms: histograms
-                .map(|(index, left)| without(left, other.histograms.get(index).unwrap_or(&empty)))
+                .map(|(index, left)| subtract(left, other.histograms.get(index).unwrap_or(&empty)))
                 .collect(),
         }
     }
@@ -151,7 +151,7 @@ fn add(left: &mut Vec<u64>, right: &[u64]) {
     }
 }
 
-fn without(left: &[u64], right: &[u64]) -> Vec<u64> {
+fn subtract(left: &[u64], right: &[u64]) -> Vec<u64> {
     let right = right.iter().chain(std::iter::repeat(&0));
     left.iter().zip(right).map(|(left, right)| left.saturating_sub(*right)).collect()
 }
@@ -160,13 +160,13 @@ fn without(left: &[u64], right: &[u64]) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    static CLASSES: HistogramBuckets =
+    static BUCKETS: HistogramBuckets =
         HistogramBuckets { bounds: &[10, 100], units_per_exported: 1.0 };
 
     #[test]
     fn snapshots_add_and_subtract() {
         static LAYOUT: MetricBlockLayout =
-            MetricBlockLayout { gauges: 1, counters: 2, histograms: &[&CLASSES] };
+            MetricBlockLayout { gauges: 1, counters: 2, histograms: &[&BUCKETS] };
         let block = MetricBlock::new(&LAYOUT);
         block.gauges()[0].set(9);
         block.counters()[0].add(3);
@@ -179,11 +179,11 @@ mod tests {
         assert_eq!(before.histograms, [[1, 2, 1, 1_032]]);
         block.counters()[0].add(1);
         let after = block.snapshot();
-        assert_eq!(after.without(&before).counters, [1, 0]);
-        assert_eq!(after.without(&CounterSnapshot::default()), after);
+        assert_eq!(after.subtract(&before).counters, [1, 0]);
+        assert_eq!(after.subtract(&CounterSnapshot::default()), after);
         let mut sum = CounterSnapshot::default();
         sum.add(&before);
-        sum.add(&after.without(&before));
+        sum.add(&after.subtract(&before));
         assert_eq!(sum, after);
     }
 }

@@ -44,7 +44,7 @@ pub struct BrokerWideStats {
     pub certificates_refused: u64,
 }
 
-fn one(value: u64) -> Vec<Sample> {
+fn integer_sample(value: u64) -> Vec<Sample> {
     vec![Sample { labels: Vec::new(), value: SampleValue::Integer(value) }]
 }
 
@@ -52,20 +52,20 @@ fn float_sample(value: f64) -> Vec<Sample> {
     vec![Sample { labels: Vec::new(), value: SampleValue::Float(value) }]
 }
 
-fn labelled_sample(label: &'static str, value_of: &str, value: u64) -> Sample {
-    Sample { labels: vec![(label, value_of.to_owned())], value: SampleValue::Integer(value) }
+fn labelled_sample(label: &'static str, label_value: &str, value: u64) -> Sample {
+    Sample { labels: vec![(label, label_value.to_owned())], value: SampleValue::Integer(value) }
 }
 
-macro_rules! whole {
+macro_rules! integer_samples {
     ($($name:ident: $($path:ident).+;)+) => {
         $(pub(super) fn $name(&self) -> Vec<Sample> {
-            one(self.$($path).+)
+            integer_sample(self.$($path).+)
         })+
     };
 }
 
 impl BrokerWideStats {
-    whole! {
+    integer_samples! {
         topics_owned: topics_owned;
         topics_loaded: topics_loaded;
         flushes: store.groups;
@@ -80,7 +80,7 @@ impl BrokerWideStats {
         segments: store.segments;
         segment_bytes: store.segment_bytes;
         cache_bytes: store.cache_bytes;
-        tend_failures: store.maintenance_failures;
+        maintenance_failures: store.maintenance_failures;
         damaged_topics: store.topics_damaged;
         term: meta.term;
         elections: meta.elections;
@@ -124,12 +124,12 @@ impl BrokerWideStats {
 
     pub(super) fn flush_latency(&self) -> Vec<Sample> {
         let times = &self.store.flushes;
-        let shown = |us: u64| us as f64 / 1_000.0;
-        let bounds = FLUSH_BOUNDS_US.iter().map(|us| shown(*us)).chain([f64::INFINITY]);
-        let classes = bounds.zip(times.buckets).collect();
+        let to_ms = |us: u64| us as f64 / 1_000.0;
+        let bounds = FLUSH_BOUNDS_US.iter().map(|us| to_ms(*us)).chain([f64::INFINITY]);
+        let buckets = bounds.zip(times.buckets).collect();
         vec![Sample {
             labels: Vec::new(),
-            value: SampleValue::Histogram(classes, shown(times.sum_us)),
+            value: SampleValue::Histogram(buckets, to_ms(times.sum_us)),
         }]
     }
 
@@ -149,12 +149,12 @@ impl BrokerWideStats {
         ]
     }
 
-    pub(super) fn leads(&self) -> Vec<Sample> {
-        one(self.meta.is_leader.into())
+    pub(super) fn is_leader_sample(&self) -> Vec<Sample> {
+        integer_sample(self.meta.is_leader.into())
     }
 
     pub(super) fn apply_lag(&self) -> Vec<Sample> {
-        one(self.meta.last_log_index.saturating_sub(self.meta.applied_index))
+        integer_sample(self.meta.last_log_index.saturating_sub(self.meta.applied_index))
     }
 
     pub(super) fn cpu_seconds(&self) -> Vec<Sample> {
@@ -217,13 +217,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_with_a_hostile_name_is_read() {
+    fn parses_stat_with_parentheses_in_the_process_name() {
         let stat = "7 (a) b ) R 1 7 7 0 -1 0 10 0 0 0 150 50 0 0 20 0 9 0 4200 1000000 25 0 0";
-        let read = ProcessUsage::parse(stat, "cpu 1\nbtime 1000\n").expect("well formed");
+        let usage = ProcessUsage::parse(stat, "cpu 1\nbtime 1000\n").expect("well formed");
         let ticks = rustix::param::clock_ticks_per_second() as f64;
-        assert!((read.cpu_seconds - 200.0 / ticks).abs() < 1e-9);
-        assert_eq!(read.resident_bytes, 25 * rustix::param::page_size() as u64);
-        assert!((read.start_seconds - (1000.0 + 4200.0 / ticks)).abs() < 1e-9);
+        assert!((usage.cpu_seconds - 200.0 / ticks).abs() < 1e-9);
+        assert_eq!(usage.resident_bytes, 25 * rustix::param::page_size() as u64);
+        assert!((usage.start_seconds - (1000.0 + 4200.0 / ticks)).abs() < 1e-9);
         assert!(ProcessUsage::parse("", "").is_none());
         assert!(ProcessUsage::parse("7 (a) R 1", "btime x").is_none());
     }
