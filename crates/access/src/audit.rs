@@ -89,8 +89,8 @@ impl Audit {
     pub(crate) fn denied_without_waiting(&self, entry: AuditEntry) {
         let mut denials = self.denials.lock();
         let Some(missed) = denials.take(entry.at) else { return };
-        let (written, _) = oneshot::channel();
-        if self.entries.try_send((AuditEntry { missed, ..entry }, written)).is_err() {
+        let (result_tx, _) = oneshot::channel();
+        if self.entries.try_send((AuditEntry { missed, ..entry }, result_tx)).is_err() {
             denials.missed += missed + 1;
         }
     }
@@ -101,10 +101,10 @@ impl Audit {
     /// # Errors
     /// The write error, or `Retry` if the broker is stopping.
     pub(crate) async fn write(&self, entry: AuditEntry) -> Result<(), Fault> {
-        let (written, answer) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let stopping = || Fault::retry("the broker is stopping; try again");
-        self.entries.send((entry, written)).await.map_err(|_| stopping())?;
-        answer.await.unwrap_or_else(|_| Err(stopping()))
+        self.entries.send((entry, result_tx)).await.map_err(|_| stopping())?;
+        result_rx.await.unwrap_or_else(|_| Err(stopping()))
     }
 
     /// Returns whether the most recent write to the audit log failed.
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_of_denials_is_counted_and_not_written() {
+    fn denials_over_the_rate_limit_are_counted_and_not_written() {
         let mut denials = Denials::default();
         let taken: Vec<_> = (0..50).map(|_| denials.take(WallMs(7_100))).collect();
         assert_eq!(taken.iter().filter(|line| **line == Some(0)).count(), DENIALS_MAX as usize);

@@ -22,19 +22,19 @@ impl BrokerAuth {
     /// `Unauthenticated`, with the reason.
     pub fn admit(&self, headers: &HeaderMap, peer: Option<&Peer>) -> Result<(), Fault> {
         let Some(trust) = &self.0 else { return Ok(()) };
-        let peer = peer.ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
+        let peer = peer.ok_or_else(|| not_a_broker(PeerAuthError::NoCertificate))?;
         if !peer.is_broker() {
             let header =
                 headers.get(HANDED_ON).and_then(|header| header.to_str().ok()).unwrap_or_default();
-            trust.check(peer.certificates(), header, Clock::wall()).map_err(no_broker)?;
-            peer.calls_as_broker();
+            trust.check(peer.certificates(), header, Clock::wall()).map_err(not_a_broker)?;
+            peer.authenticate_as_broker();
         }
         Ok(())
     }
 }
 
 /// Builds the `Unauthenticated` error for a caller that falsely claims to be a broker.
-pub(crate) fn no_broker(why: PeerAuthError) -> Fault {
+pub(crate) fn not_a_broker(why: PeerAuthError) -> Fault {
     Fault::new(
         FaultKind::Unauthenticated,
         format!("the caller is not a broker of this cluster: {why}"),

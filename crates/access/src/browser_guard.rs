@@ -1,7 +1,7 @@
 //! The rule by which every listener refuses requests that a foreign web page makes a browser send.
 //!
-//! A page can post to any address; the `Origin` header gives that away. It can also point its own
-//! DNS name at a loopback address and read the responses (DNS rebinding); `Host` gives that away.
+//! A page can post to any address, which the `Origin` header reveals. It can also point its own
+//! DNS name at a loopback address and read the responses (DNS rebinding), which `Host` reveals.
 //! Listeners on other addresses accept every name, since proxies and scrapers use their own.
 
 use axum::Router;
@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 const FOREIGN_ORIGIN: &str = "refused: this request was sent by a web page of another origin; a \
     proxy must pass on the Host header that the browser sent\n";
-const FOREIGN_HOST: &str = "refused: this loopback address is not known by the name in the Host \
-    header; use localhost or an IP address\n";
+const FOREIGN_HOST: &str = "refused: the name in the Host header is not allowed on a loopback \
+                            listener; use localhost or an IP address\n";
 
 /// Checks `Host` and `Origin` for one listener.
 #[derive(Debug, Clone)]
@@ -29,10 +29,10 @@ pub struct BrowserGuard {
 impl BrowserGuard {
     /// Makes the guard of a listener that is bound to `address`.
     pub fn new(address: SocketAddr) -> BrowserGuard {
-        let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         BrowserGuard {
             is_loopback: address.ip().to_canonical().is_loopback(),
-            names: [machine].into(),
+            names: [hostname].into(),
         }
     }
 
@@ -57,9 +57,9 @@ impl BrowserGuard {
 
     fn protect_unless(self, router: Router, is_exempt: fn(&Request) -> bool) -> Router {
         router.layer(from_fn(move |request: Request, next: Next| {
-            let verdict = if is_exempt(&request) { Ok(()) } else { self.check(&request) };
+            let result = if is_exempt(&request) { Ok(()) } else { self.check(&request) };
             async move {
-                match verdict {
+                match result {
                     Ok(()) => next.run(request).await,
                     Err(reason) => (StatusCode::FORBIDDEN, reason).into_response(),
                 }
@@ -71,7 +71,9 @@ impl BrowserGuard {
         let text = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
         // HTTP/2 has the host in the URI. Health checks in HTTP/1.0 send none; browsers always do.
         let host = request.uri().authority().map(Authority::as_str).or(text(header::HOST));
-        if self.is_loopback && host.is_some_and(|host| !host.is_empty() && !self.knows(host)) {
+        if self.is_loopback
+            && host.is_some_and(|host| !host.is_empty() && !self.is_allowed_host(host))
+        {
             return Err(FOREIGN_HOST);
         }
         let Some(origin) = text(header::ORIGIN) else { return Ok(()) };
@@ -83,12 +85,12 @@ impl BrowserGuard {
         }
     }
 
-    fn knows(&self, authority: &str) -> bool {
+    fn is_allowed_host(&self, authority: &str) -> bool {
         host_of(authority).is_some_and(|name| {
             name.parse::<IpAddr>().is_ok()
                 || name == "localhost"
                 || name.ends_with(".localhost")
-                || self.names.iter().any(|known| known.eq_ignore_ascii_case(&name))
+                || self.names.iter().any(|allowed| allowed.eq_ignore_ascii_case(&name))
         })
     }
 }

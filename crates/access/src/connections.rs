@@ -70,7 +70,7 @@ pub struct ConnectionSlots {
     free: Arc<Semaphore>,
     refused: AtomicU64,
     /// Whether connections must present a valid token before a timeout.
-    wants_token: bool,
+    requires_token: bool,
     /// Maximum number of unauthenticated connections from one network.
     unauthenticated_max: usize,
     unauthenticated: Mutex<HashMap<IpAddr, usize>>,
@@ -99,8 +99,8 @@ fn shares(descriptors: u64, has_admin_address: bool) -> [u64; 3] {
 pub fn check() -> Result<(), String> {
     match descriptors() {
         DESCRIPTORS_MIN.. => Ok(()),
-        few => Err(format!(
-            "the open-file limit of this process is {few}, but it needs {DESCRIPTORS_MIN}; \
+        limit => Err(format!(
+            "the open-file limit of this process is {limit}, but it needs {DESCRIPTORS_MIN}; \
              raise the limit with `ulimit -n`, or LimitNOFILE of its service"
         )),
     }
@@ -111,16 +111,16 @@ impl Connections {
     /// that calls need a token.
     pub fn new(has_admin_address: bool, is_secured: bool) -> Connections {
         let shares = shares(descriptors(), has_admin_address);
-        let slots = |at: usize| {
-            let max = usize::try_from(shares[at]).unwrap_or(usize::MAX);
+        let slots = |index: usize| {
+            let max = usize::try_from(shares[index]).unwrap_or(usize::MAX);
             Arc::new(ConnectionSlots {
-                name: LISTENER_LABELS[at],
+                name: LISTENER_LABELS[index],
                 max,
                 free: Arc::new(Semaphore::new(max)),
                 refused: AtomicU64::new(0),
                 // The HTTP listener has no token timeout: users need time to sign in to the
                 // console.
-                wants_token: is_secured && at < 2,
+                requires_token: is_secured && index < 2,
                 unauthenticated_max: if is_secured { max / UNAUTHENTICATED_DIVISOR } else { max },
                 unauthenticated: Mutex::default(),
                 failures: Failures::default(),
@@ -144,10 +144,10 @@ impl Connections {
     }
 
     /// Returns the failed handshakes of all listeners, counted by reason in the order of
-    /// [`FAILURES`].
+    /// [`HANDSHAKE_FAILURE_LABELS`].
     pub fn failures(&self) -> [u64; HANDSHAKE_FAILURE_LABELS.len()] {
         let counts = self.0.each_ref().map(|slots| slots.failures.counts());
-        std::array::from_fn(|at| counts.iter().map(|count| count[at]).sum())
+        std::array::from_fn(|index| counts.iter().map(|count| count[index]).sum())
     }
 }
 
@@ -160,7 +160,7 @@ impl ConnectionSlots {
             max: BROKERS_MAX,
             free: Arc::new(Semaphore::new(BROKERS_MAX)),
             refused: AtomicU64::new(0),
-            wants_token: is_secured,
+            requires_token: is_secured,
             unauthenticated_max: if is_secured {
                 BROKERS_MAX / UNAUTHENTICATED_DIVISOR
             } else {
@@ -266,7 +266,7 @@ impl LimitedListener {
         };
         loop {
             tokio::select! {
-                arrived = accept(incoming, slots) => handshakes.begin(arrived),
+                pending = accept(incoming, slots) => handshakes.begin(pending),
                 Some(connection) = handshakes.next() => return connection,
             }
         }
@@ -315,14 +315,14 @@ async fn accept(incoming: &mut TcpIncoming, slots: &Arc<ConnectionSlots>) -> Pen
 }
 
 /// A plaintext or TLS byte stream.
-type Pipe = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
+type ByteStream = Either<TcpStream, Box<TlsStream<BufReader<TcpStream>>>>;
 
 /// An accepted connection. Dropping it frees its connection slot.
 pub struct AcceptedConnection {
-    stream: Pipe,
+    stream: ByteStream,
     /// Present until the connection has sent its first bytes and, if required, authenticated.
     setup: Option<ConnectionSetup>,
-    present: PeerRegistration,
+    registration: PeerRegistration,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -337,21 +337,21 @@ struct ConnectionSetup {
 
 impl AcceptedConnection {
     fn new(
-        stream: Pipe,
+        stream: ByteStream,
         peer: Peer,
         unauthenticated: UnauthenticatedGuard,
         slot: OwnedSemaphorePermit,
     ) -> AcceptedConnection {
         let slots = Arc::clone(&unauthenticated.slots);
-        let newcomer = ConnectionSetup {
+        let setup = ConnectionSetup {
             missing: PREFACE_LEN,
-            unauthenticated: Some(unauthenticated).filter(|_| slots.wants_token),
+            unauthenticated: Some(unauthenticated).filter(|_| slots.requires_token),
             until: Box::pin(tokio::time::sleep(PREFACE_TIMEOUT)),
         };
         AcceptedConnection {
             stream,
-            setup: Some(newcomer),
-            present: slots.peers.enter(peer),
+            setup: Some(setup),
+            registration: slots.peers.register(peer),
             _slot: slot,
         }
     }
@@ -361,7 +361,7 @@ impl Connected for AcceptedConnection {
     type ConnectInfo = Peer;
 
     fn connect_info(&self) -> Peer {
-        self.present.peer.clone()
+        self.registration.peer.clone()
     }
 }
 
@@ -371,13 +371,13 @@ impl AsyncRead for AcceptedConnection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let AcceptedConnection { stream, setup: newcomer, present, .. } = &mut *self;
-        if let Some(ConnectionSetup { missing: 0, unauthenticated, .. }) = newcomer
-            && (unauthenticated.is_none() || present.peer.is_authenticated())
+        let AcceptedConnection { stream, setup, registration, .. } = &mut *self;
+        if let Some(ConnectionSetup { missing: 0, unauthenticated, .. }) = setup
+            && (unauthenticated.is_none() || registration.peer.is_authenticated())
         {
-            *newcomer = None;
+            *setup = None;
         }
-        let Some(ConnectionSetup { missing, until, .. }) = newcomer else {
+        let Some(ConnectionSetup { missing, until, .. }) = setup else {
             return Pin::new(stream).poll_read(context, into);
         };
         if until.as_mut().poll(context).is_ready() {
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn files_keep_their_part_of_any_limit() {
+    fn descriptors_are_reserved_for_files_at_any_limit() {
         assert_eq!(shares(1_024, true), [768, 64, 64]);
         assert_eq!(shares(1_024, false), [832, 0, 64]);
         assert_eq!(shares(DESCRIPTORS_MIN, true), [160, 16, 16]);
@@ -465,17 +465,17 @@ mod tests {
         assert_eq!(unauthenticated.len(), slots.max / UNAUTHENTICATED_DIVISOR);
         assert!(slots.admit_unauthenticated(other).is_some());
         unauthenticated.pop();
-        assert!(slots.admit_unauthenticated(one).is_some(), "one of them is known now");
-        assert!(slots.wants_token && !http.wants_token);
+        assert!(slots.admit_unauthenticated(one).is_some(), "one slot was released");
+        assert!(slots.requires_token && !http.requires_token);
         let Connections([open, ..]) = Connections::new(false, false);
         assert_eq!(open.unauthenticated_max, open.max);
     }
 
     /// Expires the connection's deadline, then reads one byte.
     async fn read_late(connection: &mut AcceptedConnection) -> io::Result<u8> {
-        if let Some(newcomer) = &mut connection.setup {
-            newcomer.until = Box::pin(tokio::time::sleep(Duration::ZERO));
-            newcomer.until.as_mut().await;
+        if let Some(setup) = &mut connection.setup {
+            setup.until = Box::pin(tokio::time::sleep(Duration::ZERO));
+            setup.until.as_mut().await;
         }
         connection.read_u8().await
     }
@@ -484,19 +484,23 @@ mod tests {
     async fn only_unauthenticated_connections_time_out() {
         let Connections([slots, ..]) = Connections::new(false, true);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let at = listener.local_addr().expect("it is bound");
+        let at = listener.local_addr().expect("the listener is bound");
         let mut limited = LimitedListener::new(listener, &slots, None);
-        for is_known in [false, true] {
-            let mut client = TcpStream::connect(at).await.expect("it listens");
-            client.write_all(&[7; PREFACE_LEN + 1]).await.expect("it reads");
+        for is_authenticated in [false, true] {
+            let mut client = TcpStream::connect(at).await.expect("the listener accepts");
+            client.write_all(&[7; PREFACE_LEN + 1]).await.expect("the write succeeds");
             let mut connection = limited.next().await;
-            connection.read_exact(&mut [0; PREFACE_LEN]).await.expect("it was sent");
-            if is_known {
-                connection.present.peer.calls_as(&Arc::default(), &ann()).expect("no quota");
+            connection.read_exact(&mut [0; PREFACE_LEN]).await.expect("the preface arrives");
+            if is_authenticated {
+                connection
+                    .registration
+                    .peer
+                    .authenticate_as(&Arc::default(), &ann())
+                    .expect("no quota");
             }
             let read = read_late(&mut connection).await.map_err(|error| error.kind());
-            assert_eq!(read, if is_known { Ok(7) } else { Err(ErrorKind::TimedOut) });
-            assert_eq!(slots.unauthenticated.lock().is_empty(), is_known);
+            assert_eq!(read, if is_authenticated { Ok(7) } else { Err(ErrorKind::TimedOut) });
+            assert_eq!(slots.unauthenticated.lock().is_empty(), is_authenticated);
         }
     }
 }

@@ -30,28 +30,28 @@ const ADMIN_PACKAGES: [&str; 2] = ["danube_admin", "danube.control.v1"];
 const CLIENT_PACKAGES: [&str; 4] =
     ["danube", "danube.task.v1", "danube_schema", "danube.stream.v1"];
 
-/// Adds a fallback to the gRPC `routes` served at `here` that names the correct port for unmatched
+/// Adds a fallback to the gRPC `routes` served at `local` that names the correct port for unmatched
 /// requests.
-pub fn with_wrong_port_fallback(routes: Routes, here: SocketAddr, at: Addresses) -> Router {
-    let stranger = move |request: Request| async move {
+pub fn with_wrong_port_fallback(routes: Routes, local: SocketAddr, addresses: Addresses) -> Router {
+    let fallback_handler = move |request: Request| async move {
         if is_grpc(request.headers()) {
-            return wrong_port_response(request.uri().path(), here, at);
+            return wrong_port_response(request.uri().path(), local, addresses);
         }
-        let port = at.http.port();
-        let sentence = format!(
-            "This port speaks gRPC, for clients and `danube ctl`. The console, /readyz and /metrics \
-             are at port {port}.\n"
+        let port = addresses.http.port();
+        let message = format!(
+            "This port serves gRPC, for clients and `danube ctl`. The console, /readyz and \
+             /metrics are at port {port}.\n"
         );
-        (StatusCode::NOT_FOUND, sentence).into_response()
+        (StatusCode::NOT_FOUND, message).into_response()
     };
-    routes.into_axum_router().fallback(stranger)
+    routes.into_axum_router().fallback(fallback_handler)
 }
 
 /// Makes the HTTP `router` reject gRPC requests with an error that names the correct port.
-pub fn reject_grpc(router: Router, at: Addresses) -> Router {
+pub fn reject_grpc(router: Router, addresses: Addresses) -> Router {
     router.layer(from_fn(move |request: Request, next: Next| async move {
         match is_grpc(request.headers()) {
-            true => wrong_port_response(request.uri().path(), at.http, at),
+            true => wrong_port_response(request.uri().path(), addresses.http, addresses),
             false => next.run(request).await,
         }
     }))
@@ -74,23 +74,26 @@ pub fn reject_plaintext(
     authority: Option<&Path>,
     allows_plaintext: impl Fn(&Peer, &str) -> bool + Clone + Send + Sync + 'static,
 ) -> Router {
-    let with = authority.map_or_else(String::new, |file| {
+    let certificate_hint = authority.map_or_else(String::new, |file| {
         format!(", with the certificate in {} on the broker's machine", file.display())
     });
-    let sentence: Arc<str> =
-        format!("this address speaks TLS: connect to https:// instead of http://{with}").into();
+    let message: Arc<str> = format!(
+        "this address requires TLS: connect to https:// instead of http://{certificate_hint}"
+    )
+    .into();
     router.layer(from_fn(move |request: Request, next: Next| {
-        let (sentence, allows_plaintext) = (Arc::clone(&sentence), allows_plaintext.clone());
+        let (message, allows_plaintext) = (Arc::clone(&message), allows_plaintext.clone());
         async move {
             let peer = request.extensions().get::<Peer>();
             match peer {
                 Some(peer)
-                    if !peer.is_exposed() || allows_plaintext(peer, request.uri().path()) =>
+                    if !peer.is_unexpected_plaintext()
+                        || allows_plaintext(peer, request.uri().path()) =>
                 {
                     next.run(request).await
                 }
-                _ if is_grpc(request.headers()) => refused(Status::unauthenticated(&*sentence)),
-                _ => (StatusCode::BAD_REQUEST, format!("{sentence}\n")).into_response(),
+                _ if is_grpc(request.headers()) => refused(Status::unauthenticated(&*message)),
+                _ => (StatusCode::BAD_REQUEST, format!("{message}\n")).into_response(),
             }
         }
     }))
@@ -101,8 +104,8 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.starts_with(b"application/grpc"))
 }
 
-fn wrong_port_response(path: &str, here: SocketAddr, at: Addresses) -> Response {
-    refused(Status::unimplemented(wrong_port_message(path, here, at)))
+fn wrong_port_response(path: &str, local: SocketAddr, addresses: Addresses) -> Response {
+    refused(Status::unimplemented(wrong_port_message(path, local, addresses)))
 }
 
 fn refused(status: Status) -> Response {
@@ -112,17 +115,17 @@ fn refused(status: Status) -> Response {
 
 /// Builds the error message for a gRPC call that this port does not serve. `path` is
 /// `/package.Service/Method`.
-fn wrong_port_message(path: &str, here: SocketAddr, at: Addresses) -> String {
+fn wrong_port_message(path: &str, local: SocketAddr, addresses: Addresses) -> String {
     let service = path.trim_start_matches('/').split('/').next().unwrap_or_default();
     let package = service.rsplit_once('.').map_or("", |(package, _)| package);
-    let place = match package {
-        _ if ADMIN_PACKAGES.contains(&package) => at.admin,
-        _ if CLIENT_PACKAGES.contains(&package) => at.broker,
-        _ => here,
+    let expected = match package {
+        _ if ADMIN_PACKAGES.contains(&package) => addresses.admin,
+        _ if CLIENT_PACKAGES.contains(&package) => addresses.broker,
+        _ => local,
     };
     let service = service.escape_debug();
-    if place == here {
+    if expected == local {
         return format!("this version of the broker has no service `{service}`");
     }
-    format!("`{service}` is served at port {}, not at this one, {}", place.port(), here.port())
+    format!("`{service}` is served at port {}, not at port {}", expected.port(), local.port())
 }

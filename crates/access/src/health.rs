@@ -1,4 +1,5 @@
-//! `grpc.health.v1`: the readiness of `/readyz`, for gRPC probes and load balancers. It needs no token.
+//! `grpc.health.v1`: the readiness of `/readyz`, for gRPC probes and load balancers. It needs no
+//! token.
 
 use futures::StreamExt;
 use std::sync::Arc;
@@ -22,9 +23,11 @@ const REQUEST_LEN_MAX: usize = 4 << 10;
 pub struct Readiness {
     /// Returns whether the broker is ready.
     pub is_ready: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// The services that have a status, beside the empty name, which stands for the broker.
+    /// The services that have a status, in addition to the empty name, which means the whole
+    /// broker.
     pub services: Arc<[&'static str]>,
-    /// Once it is cancelled the status is `NOT_SERVING`, and watches end, so that they do not delay a stop.
+    /// Once it is cancelled the status is `NOT_SERVING`, and watches end, so that they do not delay
+    /// a stop.
     pub stopping: CancellationToken,
 }
 

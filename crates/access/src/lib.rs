@@ -1,7 +1,7 @@
 //! Access to a broker: listeners and connection limits, authentication, authorization, quotas, and
 //! the queue of audit entries.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod audit;

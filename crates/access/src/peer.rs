@@ -35,7 +35,7 @@ enum ClientProtocol {
 }
 
 /// The name of each protocol, indexed by its discriminant.
-const WIRES: [(ClientProtocol, &str); 5] = [
+const PROTOCOL_NAMES: [(ClientProtocol, &str); 5] = [
     (ClientProtocol::Silent, ""),
     (ClientProtocol::Http, "http"),
     (ClientProtocol::Administration, "administration"),
@@ -112,7 +112,7 @@ pub struct Peer(Arc<PeerState>);
 struct PeerState {
     address: SocketAddr,
     connection: Connection,
-    is_exposed: bool,
+    is_unexpected_plaintext: bool,
     certificates: Vec<CertificateDer<'static>>,
     is_broker: AtomicBool,
     since: WallMs,
@@ -129,7 +129,7 @@ struct PeerState {
 #[derive(Default)]
 struct OpenRoles {
     /// The handlers that serve this client. Each is dropped when its stream closes.
-    servers: Vec<Weak<dyn RoleSource>>,
+    sources: Vec<Weak<dyn RoleSource>>,
     /// Producers of the compatible API. They are never closed explicitly; only their topic knows
     /// whether they are alive.
     producers: BTreeSet<ProducerId>,
@@ -142,17 +142,17 @@ impl fmt::Debug for Peer {
 }
 
 impl Peer {
-    /// Creates the state of a new connection. `is_exposed` means that it is plaintext on a TLS
-    /// listener.
+    /// Creates the state of a new connection. `is_unexpected_plaintext` means that it is plaintext
+    /// on a TLS listener.
     pub(crate) fn new(
         address: SocketAddr,
-        is_exposed: bool,
+        is_unexpected_plaintext: bool,
         certificates: Vec<CertificateDer<'static>>,
     ) -> Peer {
         Peer(Arc::new(PeerState {
             address,
             connection: Connection(RandomState::new().hash_one(address)),
-            is_exposed,
+            is_unexpected_plaintext,
             certificates,
             is_broker: AtomicBool::new(false),
             since: Clock::wall(),
@@ -173,8 +173,8 @@ impl Peer {
     }
 
     /// Returns whether this is a plaintext connection to a TLS listener.
-    pub(crate) fn is_exposed(&self) -> bool {
-        self.0.is_exposed
+    pub(crate) fn is_unexpected_plaintext(&self) -> bool {
+        self.0.is_unexpected_plaintext
     }
 
     /// Returns the time at which the client connected.
@@ -184,7 +184,7 @@ impl Peer {
 
     /// Returns the name of the client's protocol; empty before its first call.
     pub fn wire(&self) -> &'static str {
-        WIRES.get(usize::from(self.0.wire.load(Relaxed))).map_or("", |(_, name)| name)
+        PROTOCOL_NAMES.get(usize::from(self.0.wire.load(Relaxed))).map_or("", |(_, name)| name)
     }
 
     /// Returns the client's `User-Agent`; empty if it sent none.
@@ -215,7 +215,7 @@ impl Peer {
 
     /// Marks the peer as an authenticated broker. Its connection does not count against the quotas
     /// of clients whose calls it forwards.
-    pub(crate) fn calls_as_broker(&self) {
+    pub(crate) fn authenticate_as_broker(&self) {
         self.0.is_broker.store(true, Relaxed);
     }
 
@@ -224,19 +224,23 @@ impl Peer {
         self.0.principal.get().is_some() || self.is_broker()
     }
 
-    /// Counts the connection against the quota of `who`, unless it has already authenticated.
+    /// Counts the connection against the quota of `principal`, unless it has already authenticated.
     ///
     /// # Errors
     /// As [`Quotas::connect`].
-    pub(crate) fn calls_as(&self, quotas: &Arc<Quotas>, who: &Principal) -> Result<(), Fault> {
+    pub(crate) fn authenticate_as(
+        &self,
+        quotas: &Arc<Quotas>,
+        principal: &Principal,
+    ) -> Result<(), Fault> {
         if self.is_authenticated() {
             return Ok(());
         }
         // Serialize concurrent first calls, or the connection would be counted twice.
-        let _turn = self.0.open.lock();
+        let _lock = self.0.open.lock();
         if !self.is_authenticated() {
             // Cannot fail: the principal is unset and the lock is held.
-            let _ = self.0.principal.set(quotas.connect(who)?);
+            let _ = self.0.principal.set(quotas.connect(principal)?);
         }
         Ok(())
     }
@@ -261,34 +265,34 @@ impl Peer {
 
     /// Registers a handler to be queried for the client's producers and consumers until it is
     /// dropped.
-    pub fn served_by(&self, server: Weak<dyn RoleSource>) {
-        let servers = &mut self.0.open.lock().servers;
-        if servers.len() == servers.capacity() {
-            servers.retain(|server| server.strong_count() > 0);
+    pub fn add_role_source(&self, source: Weak<dyn RoleSource>) {
+        let sources = &mut self.0.open.lock().sources;
+        if sources.len() == sources.capacity() {
+            sources.retain(|source| source.strong_count() > 0);
         }
-        servers.push(server);
+        sources.push(source);
     }
 
     /// Records that this connection uses a producer of the compatible API.
-    pub fn publishes_as(&self, producer: ProducerId) {
+    pub fn add_producer(&self, producer: ProducerId) {
         let producers = &mut self.0.open.lock().producers;
         if producers.insert(producer) && producers.len() > PRODUCERS_MAX {
             producers.pop_first();
         }
     }
 
-    /// Returns the client's open producers and consumers. `lives` reports whether a compatible-API
-    /// producer still exists.
-    pub fn roles(&self, lives: impl Fn(ProducerId) -> bool) -> Vec<Role> {
-        let (servers, mut producers) = {
+    /// Returns the client's open producers and consumers. `is_alive` reports whether a
+    /// compatible-API producer still exists.
+    pub fn roles(&self, is_alive: impl Fn(ProducerId) -> bool) -> Vec<Role> {
+        let (sources, mut producers) = {
             let open = self.0.open.lock();
-            (open.servers.clone(), open.producers.clone())
+            (open.sources.clone(), open.producers.clone())
         };
-        producers.retain(|producer| lives(*producer));
+        producers.retain(|producer| is_alive(*producer));
         let topics = producers.into_iter().filter_map(ProducerId::topic);
         let mut roles = topics.map(Role::Producer).collect();
-        for server in servers.iter().filter_map(Weak::upgrade) {
-            server.append_roles(&mut roles);
+        for source in sources.iter().filter_map(Weak::upgrade) {
+            source.append_roles(&mut roles);
         }
         roles
     }
@@ -309,7 +313,7 @@ pub struct Peers(Mutex<(u64, BTreeMap<u64, Peer>)>);
 
 impl Peers {
     /// Registers `peer` until the returned guard is dropped.
-    pub(crate) fn enter(self: &Arc<Peers>, peer: Peer) -> PeerRegistration {
+    pub(crate) fn register(self: &Arc<Peers>, peer: Peer) -> PeerRegistration {
         let (last, open) = &mut *self.0.lock();
         *last += 1;
         open.insert(*last, peer.clone());
@@ -345,7 +349,7 @@ mod tests {
 
     #[test]
     fn a_peer_reports_its_highest_ranked_protocol() {
-        for (at, (wire, _)) in WIRES.iter().enumerate() {
+        for (at, (wire, _)) in PROTOCOL_NAMES.iter().enumerate() {
             assert_eq!(*wire as usize, at);
         }
         let (peer, mut headers) = (peer(), HeaderMap::new());
@@ -367,23 +371,23 @@ mod tests {
         let peer = peer();
         let [one, other] = [1, 2].map(|topic| Arc::new(Role::Producer(TopicId(topic))));
         for role in [&one, &other] {
-            let server: Weak<Role> = Arc::downgrade(role);
-            peer.served_by(server);
+            let source: Weak<Role> = Arc::downgrade(role);
+            peer.add_role_source(source);
         }
         let gone = ProducerId::derive(TopicId(3), "gone");
         let lives = ProducerId::derive(TopicId(4), "lives");
-        [gone, lives].into_iter().for_each(|id| peer.publishes_as(id));
+        [gone, lives].into_iter().for_each(|id| peer.add_producer(id));
         drop(one);
         let topics = peer.roles(|id| id != gone).iter().map(Role::topic).collect::<Vec<_>>();
         assert_eq!(topics, [TopicId(4), TopicId(2)]);
     }
 
     #[test]
-    fn a_peer_is_listed_while_it_is_there() {
+    fn a_peer_is_listed_until_its_registration_is_dropped() {
         let peers = Arc::new(Peers::default());
-        let present = peers.enter(peer());
+        let registration = peers.register(peer());
         assert_eq!(peers.all().len(), 1);
-        drop(present);
+        drop(registration);
         assert!(peers.all().is_empty());
     }
 }

@@ -58,8 +58,8 @@ impl Quotas {
         self.with(who, |used| {
             if max > 0 && used.connections >= max {
                 return Err(Fault::exhausted(format!(
-                    "`{who}` has {max} connections to this broker, as many as its auth.max_connections \
-                     allows; close some, or share one"
+                    "`{who}` has {max} connections to this broker, the limit set by \
+                     auth.max_connections; close some, or share one"
                 )));
             }
             used.connections += 1;
@@ -138,16 +138,18 @@ mod tests {
     fn attack_37_many_connections_are_one_quota() {
         let quotas = Arc::new(Quotas::new(Quota { max_connections: 2, max_publish_rate: 10 }));
         let (ann, bob) = (who("user:ann"), who("user:bob"));
-        let mut open: Vec<_> = (0..2).map(|_| quotas.connect(&ann).expect("two")).collect();
-        let refused = quotas.connect(&ann).expect_err("three");
+        let mut open: Vec<_> =
+            (0..2).map(|_| quotas.connect(&ann).expect("within the quota")).collect();
+        let refused = quotas.connect(&ann).expect_err("over the quota");
         assert_eq!(refused.kind, FaultKind::Exhausted);
         assert!(refused.message.contains("auth.max_connections"), "{refused}");
-        quotas.connect(&bob).expect("another has his own");
+        quotas.connect(&bob).expect("each principal has its own quota");
 
         assert_eq!(quotas.publish(&ann, Tick(0), 10), Ok(()));
         open.clear();
         open.push(quotas.connect(&ann).expect("the others are closed"));
-        let refused = quotas.publish(&ann, Tick(0), 1).expect_err("coming back changes nothing");
+        let refused =
+            quotas.publish(&ann, Tick(0), 1).expect_err("reconnecting does not reset the quota");
         assert!(refused.message.contains("auth.max_publish_rate"), "{refused}");
         assert_eq!(quotas.publish(&bob, Tick(0), 1), Ok(()));
         assert_eq!(quotas.publish(&ann, Tick(1_000), 1), Ok(()));

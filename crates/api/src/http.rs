@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use danube_broker_access::AccessControl;
 use danube_broker_access::doors::METRICS;
-use danube_broker_access::guard::{Question, admit};
+use danube_broker_access::guard::{AuthRequest, admit};
 use danube_catalog::access;
 use danube_core::FaultKind;
 use std::sync::Arc;
@@ -45,8 +45,8 @@ async fn ready(State(deps): State<HttpDeps>) -> impl IntoResponse {
 async fn metrics(State(deps): State<HttpDeps>, request: Request) -> Response {
     if !deps.access.security().open_metrics {
         let (request, _) = request.into_parts();
-        let question = Question::of_page(&deps.access, &request);
-        if let Err(fault) = admit(&deps.access, &access::METRICS, question).await {
+        let auth_request = AuthRequest::from_http(&deps.access, &request);
+        if let Err(fault) = admit(&deps.access, &access::METRICS, auth_request).await {
             let status = match fault.kind {
                 FaultKind::Unauthenticated => StatusCode::UNAUTHORIZED,
                 FaultKind::Denied => StatusCode::FORBIDDEN,

@@ -1,13 +1,13 @@
 //! The gRPC and HTTP services of a broker.
 //!
-//! A handler parses its request, calls the part of the broker that decides, and builds the response.
-//! Each group of services lists the parts that it uses in its `deps` module.
+//! A handler parses its request, calls the part of the broker that decides, and builds the
+//! response. Each group of services lists the parts that it uses in its `deps` module.
 
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod admin;
-mod answer;
+mod dispatch;
 pub mod http;
 pub mod rpc;
 pub mod schemas;
@@ -17,6 +17,6 @@ pub mod stream;
 pub mod tasks;
 
 pub use admin::ConfigFiles;
-pub use answer::Dispatcher;
+pub use dispatch::Dispatcher;
 pub use services::Services;
 pub use status::BrokerStatus;

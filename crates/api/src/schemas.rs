@@ -4,7 +4,7 @@ mod native;
 
 pub use native::NativeSchemas;
 
-use crate::answer::{Dispatcher, attributed, unary};
+use crate::dispatch::{Dispatcher, unary, unary_with_caller};
 use danube_broker_registry::Schemas;
 use danube_broker_registry::{check, compatibility, delete, get, register, topic_config};
 use danube_wire::proto::danube_schema as proto;
@@ -28,15 +28,15 @@ impl Registry {
 type This = Registry;
 
 impl SchemaRegistry for Registry {
-    attributed!("SchemaRegistry", register_schema, register::call, proto::RegisterSchemaRequest => proto::RegisterSchemaResponse);
+    unary_with_caller!("SchemaRegistry", register_schema, register::call, proto::RegisterSchemaRequest => proto::RegisterSchemaResponse);
     unary!("SchemaRegistry", get_schema, get::by_id, proto::GetSchemaRequest => proto::GetSchemaResponse);
     unary!("SchemaRegistry", get_latest_schema, get::latest, proto::GetLatestSchemaRequest => proto::GetSchemaResponse);
     unary!("SchemaRegistry", list_versions, get::versions, proto::ListVersionsRequest => proto::ListVersionsResponse);
     unary!("SchemaRegistry", check_compatibility, check::call, proto::CheckCompatibilityRequest => proto::CheckCompatibilityResponse);
-    attributed!("SchemaRegistry", delete_schema_version, delete::version, proto::DeleteSchemaVersionRequest => proto::DeleteSchemaVersionResponse);
-    attributed!("SchemaRegistry", set_compatibility_mode, compatibility::set, proto::SetCompatibilityModeRequest => proto::SetCompatibilityModeResponse);
-    attributed!("SchemaRegistry", configure_topic_schema, topic_config::configure, proto::ConfigureTopicSchemaRequest => proto::ConfigureTopicSchemaResponse);
-    attributed!("SchemaRegistry", update_topic_validation_policy, topic_config::set_policy, proto::UpdateTopicValidationPolicyRequest => proto::UpdateTopicValidationPolicyResponse);
+    unary_with_caller!("SchemaRegistry", delete_schema_version, delete::version, proto::DeleteSchemaVersionRequest => proto::DeleteSchemaVersionResponse);
+    unary_with_caller!("SchemaRegistry", set_compatibility_mode, compatibility::set, proto::SetCompatibilityModeRequest => proto::SetCompatibilityModeResponse);
+    unary_with_caller!("SchemaRegistry", configure_topic_schema, topic_config::configure, proto::ConfigureTopicSchemaRequest => proto::ConfigureTopicSchemaResponse);
+    unary_with_caller!("SchemaRegistry", update_topic_validation_policy, topic_config::set_policy, proto::UpdateTopicValidationPolicyRequest => proto::UpdateTopicValidationPolicyResponse);
     unary!("SchemaRegistry", get_topic_schema_config, topic_config::get, proto::GetTopicSchemaConfigRequest => proto::GetTopicSchemaConfigResponse);
     unary!("SchemaRegistry", list_subjects, get::subjects, proto::ListSubjectsRequest => proto::ListSubjectsResponse);
 }

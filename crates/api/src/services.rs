@@ -1,4 +1,5 @@
-//! The gRPC services of one listener, with health checks and server reflection that know their names.
+//! The gRPC services of one listener, with health checks and server reflection that know their
+//! names.
 
 use crate::status::BrokerStatus;
 use danube_broker_access::health::Readiness;
@@ -48,7 +49,8 @@ impl Services {
         self.routes
     }
 
-    /// Returns the routes of a listener. Reflection needs no token: it serves the public `.proto` files only.
+    /// Returns the routes of a listener. Reflection needs no token: it serves the public `.proto`
+    /// files only.
     pub fn into_routes(self, status: &Arc<BrokerStatus>) -> Routes {
         let reflection = || {
             let builder = Builder::configure()

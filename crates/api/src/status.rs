@@ -6,7 +6,7 @@ use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_broker_telemetry::metrics::Metrics;
 use danube_broker_telemetry::metrics::{
-    BrokerWideStats, HISTORY_PAUSE, ProcessUsage, Selector, SeriesHistory,
+    BrokerWideStats, ProcessUsage, SAMPLE_INTERVAL, Selector, SeriesHistory,
 };
 use danube_broker_topics::Topics;
 use danube_core::WallMs;
@@ -38,17 +38,17 @@ impl BrokerStatus {
         let status = Arc::downgrade(self);
         tokio::spawn(async move {
             loop {
-                tokio::time::sleep(HISTORY_PAUSE).await;
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
                 let Some(status) = status.upgrade() else { return };
                 // Sampling is slow with many loaded topics, so keep it off the async workers.
-                let keep = move || {
+                let record_sample = move || {
                     status.metrics.record_history(
                         status.broker_stats(),
                         status.clock.elapsed(),
                         Clock::wall(),
                     );
                 };
-                if let Err(error) = tokio::task::spawn_blocking(keep).await {
+                if let Err(error) = tokio::task::spawn_blocking(record_sample).await {
                     tracing::error!(%error, "statistics collection has stopped");
                     return;
                 }
@@ -63,7 +63,7 @@ impl BrokerStatus {
         let status = Arc::clone(self);
         // Do not await the probe: a failing disk can block indefinitely.
         drop(tokio::task::spawn_blocking(move || status.store.probe()));
-        Some(format!("nothing can be written since {}: {why}", Rfc3339(since)))
+        Some(format!("log writes have been failing since {}: {why}", Rfc3339(since)))
     }
 
     /// Collects the current broker-wide statistics.
@@ -111,7 +111,7 @@ impl BrokerStatus {
         if self.stopping.is_cancelled() {
             return Some("stopping".to_owned());
         }
-        let cut_off = || self.availability.why_presumed_dead().map(str::to_owned);
+        let presumed_dead = || self.availability.why_presumed_dead().map(str::to_owned);
         // With a failed catalog, a standalone broker can keep serving, but a cluster member would
         // forward calls to former topic owners.
         let stale = || {
@@ -121,6 +121,6 @@ impl BrokerStatus {
                 .filter(|_| self.catalog.in_cluster())
                 .map(|fault| fault.message.clone())
         };
-        self.log_failing().or_else(stale).or_else(cut_off)
+        self.log_failing().or_else(stale).or_else(presumed_dead)
     }
 }

@@ -12,21 +12,21 @@ pub async fn call(
     schemas: &Schemas,
     request: proto::CheckCompatibilityRequest,
 ) -> Result<proto::CheckCompatibilityResponse, Fault> {
-    let question = SchemaCheckInput {
+    let input = SchemaCheckInput {
         subject: SubjectName::parse(&request.subject)?,
         schema_type: request.schema_type.parse()?,
         definition: request.new_schema_definition.to_vec(),
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: None,
     };
-    let found = run_check(schemas, question).await?;
+    let result = run_check(schemas, input).await?;
     Ok(proto::CheckCompatibilityResponse {
-        is_compatible: found.verdict.is_compatible(),
-        errors: found.verdict.breaks.iter().map(ToString::to_string).collect(),
+        is_compatible: result.verdict.is_compatible(),
+        errors: result.verdict.breaks.iter().map(ToString::to_string).collect(),
     })
 }
 
-pub async fn whole(
+pub async fn native(
     schemas: &Schemas,
     request: control::CheckSchemaRequest,
 ) -> Result<control::CheckSchemaResponse, Fault> {
@@ -41,34 +41,31 @@ pub async fn whole(
     if let Some(level) = &request.protobuf_level {
         levels.protobuf = level.parse::<ProtobufLevel>()?;
     }
-    let question = SchemaCheckInput {
+    let input = SchemaCheckInput {
         subject,
         schema_type: request.schema_type.parse()?,
         definition: request.schema_definition,
         mode: mode(request.compatibility_mode.as_deref())?,
         levels: Some(levels),
     };
-    let found = run_check(schemas, question).await?;
+    let result = run_check(schemas, input).await?;
     Ok(control::CheckSchemaResponse {
-        compatible: found.verdict.is_compatible(),
-        truncated: found.verdict.truncated,
-        fingerprint: found.schema.fingerprint().as_str().to_owned(),
-        compatibility_mode: found.mode.to_string(),
-        json_level: found.levels.json.to_string(),
-        protobuf_level: found.levels.protobuf.to_string(),
-        versions: found.versions,
-        same_as: found.same.map(|(_, version)| version),
-        breaks: found.verdict.breaks.into_iter().map(break_to_proto).collect(),
-        warnings: found.verdict.warnings.into_iter().map(warning_to_proto).collect(),
+        compatible: result.verdict.is_compatible(),
+        truncated: result.verdict.truncated,
+        fingerprint: result.schema.fingerprint().as_str().to_owned(),
+        compatibility_mode: result.mode.to_string(),
+        json_level: result.levels.json.to_string(),
+        protobuf_level: result.levels.protobuf.to_string(),
+        versions: result.versions,
+        same_as: result.same.map(|(_, version)| version),
+        breaks: result.verdict.breaks.into_iter().map(break_to_proto).collect(),
+        warnings: result.verdict.warnings.into_iter().map(warning_to_proto).collect(),
     })
 }
 
-async fn run_check(
-    schemas: &Schemas,
-    question: SchemaCheckInput,
-) -> Result<SchemaCheckResult, Fault> {
+async fn run_check(schemas: &Schemas, input: SchemaCheckInput) -> Result<SchemaCheckResult, Fault> {
     let view = schemas.catalog.view();
-    schemas.work(move |compiled| check_definition(compiled, &view, question)).await
+    schemas.work(move |compiled| check_definition(compiled, &view, input)).await
 }
 
 /// Parses a compatibility mode. Absent or empty text yields `None`, which selects the subject's

@@ -18,13 +18,13 @@ pub async fn set(
         mode: Some(request.compatibility_mode.parse()?),
         json: None,
         protobuf: None,
-        by: caller.by(""),
+        by: caller.attribution(""),
     };
     let subject = change.subject.clone();
     let CompatibilitySettings { mode, .. } = propose(schemas, change).await?;
     Ok(proto::SetCompatibilityModeResponse {
         success: true,
-        message: format!("schema subject `{subject}` promises {mode} compatibility"),
+        message: format!("schema subject `{subject}` now requires {mode} compatibility"),
     })
 }
 
@@ -38,7 +38,7 @@ pub async fn set_with_levels(
         mode: request.compatibility_mode.as_deref().map(str::parse).transpose()?,
         json: request.json_level.as_deref().map(str::parse).transpose()?,
         protobuf: request.protobuf_level.as_deref().map(str::parse).transpose()?,
-        by: caller.by(""),
+        by: caller.attribution(""),
     };
     let CompatibilitySettings { mode, levels } = propose(schemas, change).await?;
     Ok(control::SetCompatibilityResponse {

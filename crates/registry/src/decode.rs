@@ -2,7 +2,7 @@
 //! cannot be decoded is returned unchanged.
 
 use crate::Schemas;
-use crate::compiled::SchemaCache;
+use crate::cache::SchemaCache;
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SchemaType};

@@ -39,7 +39,7 @@ async fn delete(
     version: Option<u32>,
 ) -> Result<Vec<u32>, Fault> {
     let subject = SubjectName::parse(subject)?;
-    let change = DeleteSchema { subject: subject.clone(), version, by: caller.by("") };
+    let change = DeleteSchema { subject: subject.clone(), version, by: caller.attribution("") };
     let outcome = schemas.catalog.commit_and_wait(change).await?;
     let Outcome::SchemaDeleted { versions } = outcome else {
         return Err(Fault::internal(format!(

@@ -7,12 +7,12 @@
 //! Invariant: a dry-run check and a registration use the same function, and a topic's validator is
 //! updated before the administrator's call returns.
 
-// They panic where stdout or stderr cannot be written.
+// The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod cache;
 pub mod check;
 pub mod compatibility;
-mod compiled;
 mod decode;
 pub mod delete;
 pub mod get;
@@ -26,12 +26,12 @@ pub mod topic_config;
 mod verdict;
 
 pub use schemas::Schemas;
-pub use schemas::gate::{TaggedPayload, TopicValidator, ValidatorSnapshot};
+pub use schemas::validator::{TaggedPayload, TopicValidator, ValidatorSnapshot};
 pub use topic_config::{RequestedSchemaVersion, adopt, choose, describe};
 
 /// Handlers of the schema RPCs that only the native control API has.
 pub mod control {
-    pub use crate::check::whole as check;
+    pub use crate::check::native as check;
     pub use crate::compatibility::{describe, set_with_levels};
     pub use crate::decode::decode;
     pub use crate::delete::subject as delete_subject;

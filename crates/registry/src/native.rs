@@ -21,7 +21,7 @@ pub async fn get(
             |(name, subject)| Ok((name.to_string(), subject)),
         )?,
         Some(Which::Subject(name)) => (name.clone(), existing(view.subject(name), name)?),
-        None => return Err(Fault::invalid("neither a schema id nor a subject is given; give one")),
+        None => return Err(Fault::invalid("specify a schema id or a subject")),
     };
     let found = match request.version {
         None => subject.latest(),

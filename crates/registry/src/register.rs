@@ -4,7 +4,7 @@
 //! still at the revision that was checked. On a conflict, the check is repeated.
 
 use crate::Schemas;
-use crate::compiled::SchemaCache;
+use crate::cache::SchemaCache;
 use crate::verdict::{SchemaCheckInput, SchemaCheckResult, check_definition};
 use danube_broker_access::guard::Caller;
 use danube_catalog::Catalog;
@@ -36,7 +36,7 @@ pub async fn call(
     let schema_type = request.schema_type.parse()?;
     for _ in 0..ATTEMPTS_MAX {
         let view = schemas.catalog.view();
-        let (changes, question) = (
+        let (changes, input) = (
             view.schema_changes(),
             SchemaCheckInput {
                 subject: subject.clone(),
@@ -46,31 +46,30 @@ pub async fn call(
                 levels: None,
             },
         );
-        let found =
-            schemas.work(move |compiled| check_definition(compiled, &view, question)).await?;
-        let fingerprint = found.schema.fingerprint().as_str().to_owned();
-        if let Some((id, version)) = found.same {
+        let result = schemas.work(move |compiled| check_definition(compiled, &view, input)).await?;
+        let fingerprint = result.schema.fingerprint().as_str().to_owned();
+        if let Some((id, version)) = result.same {
             return Ok(response(id.0, version, false, fingerprint));
         }
-        if !found.verdict.is_compatible() {
-            return Err(refused(&subject, &found));
+        if !result.verdict.is_compatible() {
+            return Err(refused(&subject, &result));
         }
         let change = RegisterSchema {
             subject: subject.clone(),
             schema_type,
-            definition: Arc::clone(&found.text),
+            definition: Arc::clone(&result.text),
             fingerprint: fingerprint.as_str().into(),
-            references: found.references,
+            references: result.references,
             description: request.description.as_str().into(),
             created_by: request.created_by.as_str().into(),
             tags: request.tags.clone(),
-            by: caller.by(&request.created_by).chars().take(LABEL_LEN_MAX).collect(),
-            expects: found.revision,
+            by: caller.attribution(&request.created_by).chars().take(LABEL_LEN_MAX).collect(),
+            expects: result.revision,
         };
         match schemas.catalog.commit_and_wait(change).await {
             Ok(Outcome::SchemaRegistered { id, version, is_new }) => {
                 if is_new {
-                    schemas.compiled.put(id, version, found.schema, found.text.len());
+                    schemas.compiled.put(id, version, result.schema, result.text.len());
                     tracing::info!(%subject, %schema_type, version, "schema registered");
                 }
                 return Ok(response(id.0, version, is_new, fingerprint));
@@ -88,7 +87,8 @@ pub async fn call(
         }
     }
     Err(Fault::retry(format!(
-        "schema subject `{subject}` was changed by others {ATTEMPTS_MAX} times in a row; try again"
+        "schema subject `{subject}` was changed concurrently {ATTEMPTS_MAX} times in a row; try \
+         again"
     )))
 }
 
@@ -112,32 +112,32 @@ pub(crate) fn facts(
     source: &SchemaSource,
     mode: Option<Compatibility>,
 ) -> Result<SchemaFacts, Fault> {
-    let question = SchemaCheckInput {
+    let input = SchemaCheckInput {
         subject: subject.clone(),
         schema_type: source.schema_type,
         definition: source.definition.clone().into_bytes(),
         mode,
         levels: None,
     };
-    let found = check_definition(compiled, catalog, question)?;
-    match found.verdict.is_compatible() {
+    let result = check_definition(compiled, catalog, input)?;
+    match result.verdict.is_compatible() {
         true => Ok(SchemaFacts {
-            fingerprint: found.schema.fingerprint().as_str().to_owned(),
-            references: found.references,
-            expects: found.revision,
-            is_known: found.same.is_some(),
+            fingerprint: result.schema.fingerprint().as_str().to_owned(),
+            references: result.references,
+            expects: result.revision,
+            is_known: result.same.is_some(),
         }),
-        false => Err(refused(subject, &found)),
+        false => Err(refused(subject, &result)),
     }
 }
 
 /// Builds the error for an incompatible schema, listing as many violations as fit in a header.
-fn refused(subject: &SubjectName, answer: &SchemaCheckResult) -> Fault {
-    let Verdict { breaks, .. } = &answer.verdict;
+fn refused(subject: &SubjectName, result: &SchemaCheckResult) -> Fault {
+    let Verdict { breaks, .. } = &result.verdict;
     let mut text = format!(
         "schema subject `{subject}` requires {} compatibility, which the new version breaks \
          in {} {}",
-        answer.mode,
+        result.mode,
         breaks.len(),
         if breaks.len() == 1 { "place" } else { "places" },
     );
@@ -178,14 +178,14 @@ impl Schemas {
         catalog: Arc<Catalog>,
         manifest: Manifest,
         options: PlanOptions,
-        busy: BTreeMap<ObjectKey, String>,
+        in_use: BTreeMap<ObjectKey, String>,
     ) -> Result<Plan, Fault> {
         self.work(move |compiled| {
             let mut check_schema =
                 |catalog: &Catalog, subject: &SubjectName, source: &SchemaSource, mode| {
                     facts(compiled, catalog, subject, source, mode)
                 };
-            Ok(manifest::plan(&catalog, &manifest, &options, &busy, &mut check_schema))
+            Ok(manifest::plan(&catalog, &manifest, &options, &in_use, &mut check_schema))
         })
         .await
     }

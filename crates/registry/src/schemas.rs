@@ -1,19 +1,19 @@
 //! The registry's in-memory state: parsed schemas, validators by subject, and the limit on
 //! concurrent compatibility checks.
 
-pub(crate) mod gate;
+pub(crate) mod validator;
 
-use crate::compiled::SchemaCache;
+use crate::cache::SchemaCache;
 use danube_broker_access::AccessControl;
 use danube_broker_node::CatalogClient;
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_core::{Fault, SchemaId, SubjectName};
-use gate::SubjectValidator;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
+use validator::SubjectValidator;
 
 /// Maximum number of concurrent schema checks. They are CPU-bound and must leave cores for message
 /// traffic.
@@ -53,12 +53,12 @@ impl Schemas {
         &self,
         work: impl FnOnce(&SchemaCache) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
-        let _place = self.waiting.try_acquire().map_err(|_| {
+        let _queue_permit = self.waiting.try_acquire().map_err(|_| {
             Fault::exhausted(format!(
                 "too many schema checks: {CHECKS_WAITING_MAX} are already queued"
             ))
         })?;
-        let _turn = self.running.acquire().await.expect("the semaphore is never closed");
+        let _run_permit = self.running.acquire().await.expect("the semaphore is never closed");
         let compiled = Arc::clone(&self.compiled);
         let done = tokio::task::spawn_blocking(move || work(&compiled)).await;
         done.unwrap_or_else(|error| {
@@ -68,7 +68,7 @@ impl Schemas {
 
     /// Returns the validator shared by all topics of the subject `name`, rebuilding it if the
     /// subject has changed.
-    fn subject_gate(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectValidator>> {
+    fn subject_validator(&self, catalog: &Catalog, name: &str) -> Option<Arc<SubjectValidator>> {
         let subject = catalog.subject(name)?;
         let name = SubjectName::parse(name).ok()?;
         let mut subjects = self.subjects.lock();
@@ -78,7 +78,7 @@ impl Schemas {
         {
             return Some(Arc::clone(cached));
         }
-        subjects.retain(|_, gate| gate.strong_count() > 0);
+        subjects.retain(|_, validator| validator.strong_count() > 0);
         let fresh = Arc::new(SubjectValidator::new(name, subject, cached.as_deref()));
         subjects.insert(subject.id, Arc::downgrade(&fresh));
         Some(fresh)

@@ -23,7 +23,7 @@ pub async fn configure(
         subject: SubjectName::parse(&request.schema_subject)?,
         validation_policy: request.validation_policy.parse()?,
         enable_payload_validation: request.enable_payload_validation,
-        by: caller.by(""),
+        by: caller.attribution(""),
     };
     let message = format!(
         "topic `{}`: schema subject `{}`, validation policy {}, payload validation {}",
@@ -46,7 +46,7 @@ pub async fn set_policy(
         topic: TopicName::parse(&request.topic_name)?,
         validation_policy: request.validation_policy.parse()?,
         enable_payload_validation: request.enable_payload_validation,
-        by: caller.by(""),
+        by: caller.attribution(""),
     };
     let message = format!(
         "topic `{}`: validation policy {}, payload validation {}",
@@ -123,19 +123,19 @@ pub struct ResolvedSchemaVersion {
 ///
 /// # Errors
 /// `Precondition` if the subject or version is not registered, or the topic has another subject;
-/// `Denied` if `who` may not use the subject.
+/// `Denied` if the caller may not use the subject.
 pub fn choose(
     schemas: &Schemas,
-    who: Option<&TokenClaims>,
+    claims: Option<&TokenClaims>,
     topic: &TopicName,
     subject: &str,
     requested: RequestedSchemaVersion,
 ) -> Result<ResolvedSchemaVersion, Fault> {
     let subject = SubjectName::parse(subject)?;
     let view = schemas.catalog.view();
-    let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
-    if has != Some(subject.as_str()) {
-        schemas.access.authorize_subject(&view, who, subject.as_str())?;
+    let current_subject = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
+    if current_subject != Some(subject.as_str()) {
+        schemas.access.authorize_subject(&view, claims, subject.as_str())?;
     }
     let record = view.subject(subject.as_str()).ok_or_else(|| {
         Fault::precondition(format!(
@@ -159,7 +159,7 @@ pub fn choose(
         RequestedSchemaVersion::Pinned(version) => version,
         RequestedSchemaVersion::Latest | RequestedSchemaVersion::AtLeast(_) => latest,
     };
-    match has {
+    match current_subject {
         Some(other) if other != subject.as_str() => Err(other_subject(topic, &subject, other)),
         _ => Ok(ResolvedSchemaVersion { subject, schema_id: record.id.0, version }),
     }
@@ -178,8 +178,8 @@ pub async fn adopt(
 ) -> Result<(), Fault> {
     let ResolvedSchemaVersion { subject, schema_id, version } = choice;
     let view = schemas.catalog.view();
-    let has = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
-    if has == Some(subject.as_str()) {
+    let current_subject = view.topic(topic).and_then(|topic| topic.schema_subject.as_deref());
+    if current_subject == Some(subject.as_str()) {
         return Ok(());
     }
     let by = format!("producer {producer}");

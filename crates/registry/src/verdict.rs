@@ -1,7 +1,7 @@
 //! The compatibility check of a schema definition against its subject, shared by registration and
 //! dry runs.
 
-use crate::compiled::SchemaCache;
+use crate::cache::SchemaCache;
 use crate::references::LatestReferences;
 use danube_catalog::Catalog;
 use danube_core::{Compatibility, CompatibilityLevels, Fault, SchemaId, SchemaType, SubjectName};
@@ -45,9 +45,9 @@ pub struct SchemaCheckResult {
 pub(crate) fn check_definition(
     compiled: &SchemaCache,
     catalog: &Catalog,
-    question: SchemaCheckInput,
+    input: SchemaCheckInput,
 ) -> Result<SchemaCheckResult, Fault> {
-    let SchemaCheckInput { subject: name, schema_type, definition, mode, levels } = question;
+    let SchemaCheckInput { subject: name, schema_type, definition, mode, levels } = input;
     let record = catalog.subject_record(name.as_str());
     let mode = mode.or_else(|| record.map(|record| record.compatibility)).unwrap_or_default();
     let levels = levels.or_else(|| record.map(|record| record.levels)).unwrap_or_default();
@@ -63,7 +63,7 @@ pub(crate) fn check_definition(
             ))
         })?
         .into();
-    let mut answer = SchemaCheckResult {
+    let mut result = SchemaCheckResult {
         schema: Arc::new(schema),
         text,
         references: references.into_used(),
@@ -74,17 +74,17 @@ pub(crate) fn check_definition(
         versions: Vec::new(),
         revision,
     };
-    let Some(record) = record else { return Ok(answer) };
-    answer.versions = record.versions.keys().copied().collect();
+    let Some(record) = record else { return Ok(result) };
+    result.versions = record.versions.keys().copied().collect();
     // An already registered schema needs no compatibility check.
-    if let Some(version) = record.find_version(schema_type, answer.schema.fingerprint().as_str()) {
-        answer.same = Some((record.id, version));
-        return Ok(answer);
+    if let Some(version) = record.find_version(schema_type, result.schema.fingerprint().as_str()) {
+        result.same = Some((record.id, version));
+        return Ok(result);
     }
     if mode == Compatibility::None {
-        return Ok(answer);
+        return Ok(result);
     }
-    let existing: Result<Vec<(u32, Arc<Schema>)>, Fault> = answer
+    let existing: Result<Vec<(u32, Arc<Schema>)>, Fault> = result
         .versions
         .iter()
         .map(|version| {
@@ -95,6 +95,6 @@ pub(crate) fn check_definition(
     let existing = existing?;
     let existing: Vec<(u32, &Schema)> =
         existing.iter().map(|(version, schema)| (*version, schema.as_ref())).collect();
-    answer.verdict = check(mode, levels, &existing, &answer.schema);
-    Ok(answer)
+    result.verdict = check(mode, levels, &existing, &result.schema);
+    Ok(result)
 }

@@ -26,7 +26,8 @@ const READ_LEN: usize = 64 << 10;
 /// First byte of a TLS connection: the content type of a handshake record.
 const TLS: u8 = 22;
 
-/// The reason for a failed handshake. The discriminant is an index into [`FAILURES`].
+/// The reason for a failed handshake. The discriminant is an index into
+/// [`HANDSHAKE_FAILURE_LABELS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HandshakeFailure {
     /// Too many handshakes were pending on the listener or from the client's network.
@@ -83,7 +84,7 @@ impl Handshakes {
             let result = tokio::time::timeout(PREFACE_TIMEOUT, handshake(acceptor, connection));
             let result = result.await.unwrap_or(Err(HandshakeFailure::Timeout));
             if let Err(failure) = result {
-                tracing::debug!(%from, reason = HANDSHAKE_FAILURE_LABELS[failure as usize], "no TLS came about");
+                tracing::debug!(%from, reason = HANDSHAKE_FAILURE_LABELS[failure as usize], "TLS handshake failed");
             }
             result
         });

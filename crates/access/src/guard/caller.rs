@@ -5,7 +5,7 @@
 
 use super::AccessControl;
 use super::StreamAuthorization;
-use super::about::About;
+use super::resource::AuthResource;
 use crate::peer::{Connection, Peer};
 use danube_catalog::Catalog;
 use danube_catalog::access::Permission;
@@ -26,10 +26,10 @@ const ACTOR_LEN_MAX: usize = 64;
 /// The identity and connection of the client that made a call.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    who: Option<TokenClaims>,
+    claims: Option<TokenClaims>,
     name: Option<String>,
     /// Brokers that did not respond, whose topics this broker reports on in their place.
-    pub answers_for: Option<UnresponsiveBrokers>,
+    pub unresponsive_brokers: Option<UnresponsiveBrokers>,
     /// Whether the client uses the native protocol and so follows redirects to a topic's owner.
     pub is_native: bool,
     /// The connection that the call arrived on; `None` for an in-process call.
@@ -39,28 +39,28 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Extracts the caller of `request`; `who` is its verified token.
-    pub fn of<T>(request: &Request<T>, who: Option<TokenClaims>) -> Caller {
+    /// Extracts the caller of `request`; `claims` is its verified token.
+    pub fn of<T>(request: &Request<T>, claims: Option<TokenClaims>) -> Caller {
         let actor = request.metadata().get(ACTOR_HEADER).and_then(|value| value.to_str().ok());
-        let name = match &who {
-            Some(who) => Some(who.principal.to_string()),
-            None => actor.and_then(cleaned),
+        let name = match &claims {
+            Some(claims) => Some(claims.principal.to_string()),
+            None => actor.and_then(sanitize_name),
         };
         let is_native = request.metadata().contains_key(NATIVE_HEADER);
-        let answers_for = request.extensions().get().cloned();
+        let unresponsive_brokers = request.extensions().get().cloned();
         let peer: Option<Peer> = request.extensions().get().cloned();
         let forwarded = request
             .metadata()
             .get(CLIENT_CONNECTION)
             .and_then(|value| value.to_str().ok()?.parse().ok());
         let connection = forwarded.map(Connection).or(peer.as_ref().map(Peer::connection));
-        Caller { who, name, is_native, answers_for, peer, connection }
+        Caller { claims, name, is_native, unresponsive_brokers, peer, connection }
     }
 
     /// Formats the caller for a history entry as "name from address". Uses `claimed_name` if the
     /// caller has no name.
-    pub fn by(&self, claimed_name: &str) -> String {
-        let name = self.name.clone().or_else(|| cleaned(claimed_name));
+    pub fn attribution(&self, claimed_name: &str) -> String {
+        let name = self.name.clone().or_else(|| sanitize_name(claimed_name));
         match (name, self.peer.as_ref().map(|peer| peer.address().ip())) {
             (Some(name), Some(address)) => format!("{name} from {address}"),
             (Some(name), None) => name,
@@ -71,26 +71,33 @@ impl Caller {
 
     /// Returns the caller's verified token; `None` if authentication is off.
     pub fn token(&self) -> Option<&TokenClaims> {
-        self.who.as_ref()
+        self.claims.as_ref()
     }
 
     /// Returns whether a response may reveal to the caller that `topic` exists.
-    pub fn sees(&self, control: &AccessControl, view: &Catalog, topic: &TopicName) -> bool {
-        let about = || About::Topic(topic.clone());
-        self.who.as_ref().is_none_or(|who| control.may(view, who, Permission::Lookup, &about()))
+    pub fn may_see_topic(
+        &self,
+        control: &AccessControl,
+        view: &Catalog,
+        topic: &TopicName,
+    ) -> bool {
+        let resource = || AuthResource::Topic(topic.clone());
+        self.claims
+            .as_ref()
+            .is_none_or(|claims| control.may(view, claims, Permission::Lookup, &resource()))
     }
 
     /// Returns whether a response may reveal that `namespace` exists.
-    pub fn sees_namespace(
+    pub fn may_see_namespace(
         &self,
         control: &AccessControl,
         view: &Catalog,
         namespace: &NamespaceName,
     ) -> bool {
-        let sees = |who: &TokenClaims| {
-            control.is_super_admin(who) || view.may_see_namespace(&who.principal, namespace)
+        let may_see = |claims: &TokenClaims| {
+            control.is_super_admin(claims) || view.may_see_namespace(&claims.principal, namespace)
         };
-        self.who.as_ref().is_none_or(sees)
+        self.claims.as_ref().is_none_or(may_see)
     }
 
     /// Checks an additional permission on `topic` that a handler finds it needs after the call was
@@ -104,17 +111,22 @@ impl Caller {
         permission: Permission,
         topic: &TopicName,
     ) -> Result<(), Fault> {
-        let Some(who) = &self.who else { return Ok(()) };
-        control.authorize(&control.catalog.view(), who, permission, &About::Topic(topic.clone()))
+        let Some(claims) = &self.claims else { return Ok(()) };
+        control.authorize(
+            &control.catalog.view(),
+            claims,
+            permission,
+            &AuthResource::Topic(topic.clone()),
+        )
     }
 
     /// Converts the caller into the authorization state of a long-lived stream.
-    pub fn pass(self) -> StreamAuthorization {
-        StreamAuthorization::new(self.who, self.peer)
+    pub fn into_stream_authorization(self) -> StreamAuthorization {
+        StreamAuthorization::new(self.claims, self.peer)
     }
 }
 
-fn cleaned(name: &str) -> Option<String> {
+fn sanitize_name(name: &str) -> Option<String> {
     let name: String =
         name.trim().chars().filter(|c| !c.is_control()).take(ACTOR_LEN_MAX).collect();
     (!name.is_empty()).then_some(name)
@@ -130,10 +142,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_written_down_with_its_address() {
+    fn attribution_includes_name_and_address() {
         let mut request = Request::new(());
-        assert_eq!(Caller::of(&request, None).by(""), "unknown");
-        assert_eq!(Caller::of(&request, None).by("danube-py"), "danube-py");
+        assert_eq!(Caller::of(&request, None).attribution(""), "unknown");
+        assert_eq!(Caller::of(&request, None).attribution("danube-py"), "danube-py");
         request.metadata_mut().insert(ACTOR_HEADER, "ann".parse().expect("text"));
         request.extensions_mut().insert(Peer::new(
             "10.0.0.7:4711".parse().expect("an address"),
@@ -141,7 +153,7 @@ mod tests {
             Vec::new(),
         ));
         let caller = Caller::of(&request, None);
-        assert_eq!(caller.by("danube-py"), "ann from 10.0.0.7");
-        assert_eq!(Caller { name: None, ..caller }.by("\n"), "10.0.0.7");
+        assert_eq!(caller.attribution("danube-py"), "ann from 10.0.0.7");
+        assert_eq!(Caller { name: None, ..caller }.attribution("\n"), "10.0.0.7");
     }
 }

@@ -4,7 +4,7 @@
 //! in addition is checked here, so it is the same for every call that leads to that change.
 
 use super::AccessControl;
-use super::{About, Caller};
+use super::{AuthResource, Caller};
 use danube_broker_telemetry::Clock;
 use danube_catalog::Catalog;
 use danube_catalog::change::Outcome;
@@ -24,16 +24,18 @@ impl Caller {
         view: &Catalog,
         change: &Change,
     ) -> Result<(), Fault> {
-        let Some(who) = self.token() else { return Ok(()) };
+        let Some(claims) = self.token() else { return Ok(()) };
         view.requirements(change).into_iter().try_for_each(|required| match required {
-            Requirement::Subject(subject) => control.authorize_subject(view, Some(who), &subject),
-            Requirement::Permission(permission, place) => {
-                let about = match place {
-                    OwnedTarget::Cluster => About::Cluster,
-                    OwnedTarget::Namespace(name) => About::Namespace(name),
-                    OwnedTarget::Topic(name) => About::Topic(name),
+            Requirement::Subject(subject) => {
+                control.authorize_subject(view, Some(claims), &subject)
+            }
+            Requirement::Permission(permission, target) => {
+                let resource = match target {
+                    OwnedTarget::Cluster => AuthResource::Cluster,
+                    OwnedTarget::Namespace(name) => AuthResource::Namespace(name),
+                    OwnedTarget::Topic(name) => AuthResource::Topic(name),
                 };
-                control.authorize(view, who, permission, &about)
+                control.authorize(view, claims, permission, &resource)
             }
         })
     }
@@ -51,26 +53,26 @@ impl Caller {
         let view = control.catalog.view();
         self.authorize_change(control, &view, &change)?;
         // Until an upgrade is finalized, older brokers could not read these records.
-        let Some(who) = self.token().filter(|_| view.accepts_level(ATTRIBUTION_LEVEL)) else {
+        let Some(claims) = self.token().filter(|_| view.accepts_level(ATTRIBUTION_LEVEL)) else {
             return Ok(Command::new(change, Clock::wall()));
         };
-        let authority = match control.is_super_admin(who) {
+        let authority = match control.is_super_admin(claims) {
             true => Default::default(),
-            false => view.authority(&who.principal, &change),
+            false => view.authority(&claims.principal, &change),
         };
         view.check_ceilings(&change, authority, control.catalog.defaults())?;
         change.set_schedule_creator(&Creator {
-            principal: who.principal.clone(),
-            subject: who.subject.clone(),
-            issued_at: who.issued_at,
+            principal: claims.principal.clone(),
+            subject: claims.subject.clone(),
+            issued_at: claims.issued_at,
         });
         Ok(Command::new(change, Clock::wall()).with_authority(authority))
     }
 }
 
 impl AccessControl {
-    /// Authorizes `change` for `caller`, commits it with the caller's name in the catalog's history,
-    /// and waits until this broker has applied it.
+    /// Authorizes `change` for `caller`, commits it with the caller's name in the catalog's
+    /// history, and waits until this broker has applied it.
     ///
     /// # Errors
     /// `Denied`, or the catalog's refusal.
@@ -79,7 +81,7 @@ impl AccessControl {
         change: impl Into<Change>,
         caller: &Caller,
     ) -> Result<Outcome, Fault> {
-        let command = caller.command(self, change.into())?.by(caller.by(""));
+        let command = caller.command(self, change.into())?.by(caller.attribution(""));
         self.catalog.commit_command_and_wait(command).await
     }
 
@@ -96,19 +98,21 @@ impl AccessControl {
         self.catalog.commit_command_and_wait(caller.command(self, change.into())?).await
     }
 
-    /// Checks that `who` [may use](Catalog::may_use_subject) the schema subject. Call it before
-    /// the subject is looked up: the refusal is the same whether or not the subject exists.
+    /// Checks that the caller [may use](Catalog::may_use_subject) the schema subject. Call it
+    /// before the subject is looked up: the refusal is the same whether or not the subject exists.
     ///
     /// # Errors
     /// `Denied`.
     pub fn authorize_subject(
         &self,
         view: &Catalog,
-        who: Option<&TokenClaims>,
+        claims: Option<&TokenClaims>,
         subject: &str,
     ) -> Result<(), Fault> {
-        let Some(who) = who.filter(|who| !self.is_super_admin(who)) else { return Ok(()) };
-        if view.may_use_subject(&who.principal, subject) {
+        let Some(claims) = claims.filter(|claims| !self.is_super_admin(claims)) else {
+            return Ok(());
+        };
+        if view.may_use_subject(&claims.principal, subject) {
             return Ok(());
         }
         Err(Fault::new(
@@ -116,7 +120,7 @@ impl AccessControl {
             format!(
                 "`{}` may not use schema subject `{}`, because none of its topics has it; an \
                  administrator of the cluster can attach it with `danube ctl topics configure-schema`",
-                who.principal,
+                claims.principal,
                 subject.escape_debug()
             ),
         ))

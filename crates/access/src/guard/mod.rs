@@ -1,27 +1,25 @@
 //! Authentication and authorization of every call, before its handler runs.
 //!
 //! The token identifies the caller, the [access table](danube_catalog::access) gives the required
-//! permission, and the request names the [resource](about). Without a token key, all checks are
+//! permission, and the request names the [resource]. Without a token key, all checks are
 //! skipped.
 //!
 //! Invariant: a call that no role binding allows is denied before any lookup, so the denial does
 //! not reveal whether the resource exists.
 
-mod about;
 mod caller;
 mod changes;
-mod pass;
+mod resource;
+mod stream_authorization;
 
 pub use caller::{Caller, UnresponsiveBrokers};
-pub use pass::StreamAuthorization;
+pub use stream_authorization::StreamAuthorization;
 
 use crate::audit::Audit;
-use crate::broker_auth::{BrokerAuth, no_broker};
+use crate::broker_auth::{BrokerAuth, not_a_broker};
 use crate::options::SecurityOptions;
 use crate::peer::Peer;
 use crate::quota::Quotas;
-use about::About;
-pub use about::Names;
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -33,6 +31,8 @@ use danube_core::{Fault, FaultKind, TopicName};
 use danube_keys::{AuditEntry, PeerAuthError, TokenClaims};
 use danube_wire::peer::{CLIENT_ADDRESS, HANDED_ON};
 use danube_wire::status::{code_name, to_status};
+use resource::AuthResource;
+pub use resource::Names;
 use std::sync::Arc;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
@@ -57,45 +57,45 @@ pub struct AccessControl {
 #[derive(Default)]
 pub struct Admitted {
     /// The caller's verified token; `None` if authentication is off.
-    pub who: Option<TokenClaims>,
+    pub claims: Option<TokenClaims>,
     /// The audit entry to write when the call completes; only for administrative calls.
     entry: Option<AuditEntry>,
 }
 
 /// The inputs for authorizing a call. The type is not generic, so the authorization code is
 /// compiled once for all RPCs.
-pub struct Question<'a> {
+pub struct AuthRequest<'a> {
     headers: &'a HeaderMap,
     peer: Option<&'a Peer>,
-    about: Result<About, Fault>,
-    besides: Result<Option<(Permission, TopicName)>, Fault>,
+    resource: Result<AuthResource, Fault>,
+    secondary_topic: Result<Option<(Permission, TopicName)>, Fault>,
 }
 
-impl Question<'_> {
+impl AuthRequest<'_> {
     /// Extracts the authorization inputs from a gRPC request. Returns `None` if authentication is
     /// off.
     pub fn of<'a, R: Names>(
         control: &AccessControl,
         request: &'a tonic::Request<R>,
-    ) -> Option<Question<'a>> {
+    ) -> Option<AuthRequest<'a>> {
         control.security.tokens.as_ref()?;
-        Some(Question {
+        Some(AuthRequest {
             headers: request.metadata().as_ref(),
             peer: request.extensions().get(),
-            about: request.get_ref().about(&control.catalog.view()),
-            besides: request.get_ref().besides(),
+            resource: request.get_ref().resource(&control.catalog.view()),
+            secondary_topic: request.get_ref().secondary_topic(),
         })
     }
 
     /// Extracts the authorization inputs from an HTTP request that needs a cluster-wide permission.
     /// Returns `None` if authentication is off.
-    pub fn of_page<'a>(control: &AccessControl, request: &'a Parts) -> Option<Question<'a>> {
+    pub fn from_http<'a>(control: &AccessControl, request: &'a Parts) -> Option<AuthRequest<'a>> {
         control.security.tokens.as_ref()?;
-        Some(Question {
+        Some(AuthRequest {
             headers: &request.headers,
             peer: request.extensions.get(),
-            about: Ok(About::Cluster),
-            besides: Ok(None),
+            resource: Ok(AuthResource::Cluster),
+            secondary_topic: Ok(None),
         })
     }
 }
@@ -108,37 +108,37 @@ impl Question<'_> {
 pub async fn admit(
     control: &AccessControl,
     access: &'static Access,
-    question: Option<Question<'_>>,
+    auth_request: Option<AuthRequest<'_>>,
 ) -> Result<Admitted, Fault> {
-    let Some(Question { headers, peer, about, besides }) = question else {
+    let Some(AuthRequest { headers, peer, resource, secondary_topic }) = auth_request else {
         return Ok(Admitted::default());
     };
-    let who = control.identify(headers, peer);
+    let claims = control.identify(headers, peer);
     let view = control.catalog.view();
-    let on = about.as_ref().unwrap_or(&About::Unknown);
-    let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| {
-        let Some(who) = who.as_ref().filter(|_| access.resource != Resource::Caller) else {
+    let target = resource.as_ref().unwrap_or(&AuthResource::Unknown);
+    let allowed = claims.as_ref().map_err(Fault::clone).and_then(|claims| {
+        let Some(claims) = claims.as_ref().filter(|_| access.resource != Resource::Caller) else {
             return Ok(());
         };
-        control.authorize(&view, who, access.permission, on)?;
-        on.check(access)?;
-        about.clone()?;
+        control.authorize(&view, claims, access.permission, target)?;
+        target.check(access)?;
+        resource.clone()?;
         if access.call == SEND.call {
-            control.quotas.publish(&who.principal, control.clock.now(), 1)?;
+            control.quotas.publish(&claims.principal, control.clock.now(), 1)?;
         }
-        match besides? {
+        match secondary_topic? {
             Some((permission, topic)) => {
-                control.authorize(&view, who, permission, &About::Topic(topic))
+                control.authorize(&view, claims, permission, &AuthResource::Topic(topic))
             }
             None => Ok(()),
         }
     });
-    let who = who.unwrap_or_default();
-    let entry = || entry(control, access.call, who.as_ref(), origin(headers, peer), on);
+    let claims = claims.unwrap_or_default();
+    let entry = || entry(control, access.call, claims.as_ref(), origin(headers, peer), target);
     match allowed {
         Ok(()) => {
             let entry = access.is_administration().then(entry);
-            Ok(Admitted { who, entry })
+            Ok(Admitted { claims, entry })
         }
         Err(fault) => Err(denied(control, entry(), fault).await),
     }
@@ -154,17 +154,20 @@ pub fn admit_session(
     request: &Parts,
 ) -> Result<StreamAuthorization, Fault> {
     let peer = request.extensions.get::<Peer>();
-    let who = control.identify(&request.headers, peer);
-    let allowed = who.as_ref().map_err(Fault::clone).and_then(|who| match who {
-        Some(who) => {
-            control.authorize(&control.catalog.view(), who, SESSION.permission, &About::Unknown)
-        }
+    let claims = control.identify(&request.headers, peer);
+    let allowed = claims.as_ref().map_err(Fault::clone).and_then(|claims| match claims {
+        Some(claims) => control.authorize(
+            &control.catalog.view(),
+            claims,
+            SESSION.permission,
+            &AuthResource::Unknown,
+        ),
         None => Ok(()),
     });
-    let pass = StreamAuthorization::new(who.unwrap_or_default(), peer.cloned());
+    let auth = StreamAuthorization::new(claims.unwrap_or_default(), peer.cloned());
     match allowed {
-        Ok(()) => Ok(pass),
-        Err(fault) => Err(pass.refused(control, &About::Unknown, fault)),
+        Ok(()) => Ok(auth),
+        Err(fault) => Err(auth.refused(control, &AuthResource::Unknown, fault)),
     }
 }
 
@@ -173,7 +176,7 @@ pub fn admit_session(
 ///
 /// # Errors
 /// The error of the call or of the audit write.
-pub async fn noted<T>(
+pub async fn run_audited<T>(
     control: &AccessControl,
     admitted: Admitted,
     call: impl Future<Output = Result<T, Fault>>,
@@ -203,9 +206,9 @@ async fn audit_start(control: &AccessControl, entry: &AuditEntry) -> Result<(), 
 async fn audit_completion(
     control: &AccessControl,
     entry: AuditEntry,
-    refused: Option<&Fault>,
+    error: Option<&Fault>,
 ) -> Result<(), Fault> {
-    control.audit.write(ended(entry, refused)).await.map_err(|fault| {
+    control.audit.write(ended(entry, error)).await.map_err(|fault| {
         Fault::internal(format!(
             "the operation succeeded, but is not in the audit log: {}",
             fault.message
@@ -224,17 +227,17 @@ async fn denied(control: &AccessControl, entry: AuditEntry, fault: Fault) -> Fau
 fn entry(
     control: &AccessControl,
     call: &str,
-    who: Option<&TokenClaims>,
+    claims: Option<&TokenClaims>,
     from: Option<String>,
-    on: &About,
+    target: &AuthResource,
 ) -> AuditEntry {
     AuditEntry {
         at: Clock::wall(),
         node: control.catalog.node(),
-        who: who.map(|who| who.principal.to_string()),
+        who: claims.map(|claims| claims.principal.to_string()),
         from,
         call: call.to_owned(),
-        on: on.to_string(),
+        on: target.to_string(),
         outcome: "ok".to_owned(),
         why: None,
         missed: 0,
@@ -256,13 +259,13 @@ fn ended(entry: AuditEntry, fault: Option<&Fault>) -> AuditEntry {
 
 /// Returns the topic whose owner must handle `request`, if it names a topic.
 pub fn topic_of(request: &impl Names, view: &Catalog) -> Option<TopicName> {
-    topic_named(request, view).map(|name| request.answered_at(view).unwrap_or(name))
+    topic_named(request, view).map(|name| request.routing_topic(view).unwrap_or(name))
 }
 
 /// Returns the topic that `request` is authorized against, if any.
 pub fn topic_named(request: &impl Names, view: &Catalog) -> Option<TopicName> {
-    match request.about(view).ok()?.resolved() {
-        About::Topic(name) => Some(name.clone()),
+    match request.resource(view).ok()?.resolved() {
+        AuthResource::Topic(name) => Some(name.clone()),
         _ => None,
     }
 }
@@ -285,8 +288,10 @@ pub fn may_forward(
     permission: Permission,
     topic: &TopicName,
 ) -> bool {
-    let may = |who: TokenClaims| control.may(view, &who, permission, &About::Topic(topic.clone()));
-    control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|who| who.is_none_or(may))
+    let may = |claims: TokenClaims| {
+        control.may(view, &claims, permission, &AuthResource::Topic(topic.clone()))
+    };
+    control.identify(metadata.as_ref(), extensions.get()).is_ok_and(|claims| claims.is_none_or(may))
 }
 
 /// Records a rejected peer RPC in the audit log without waiting for the write.
@@ -298,7 +303,7 @@ pub fn audit_rejected_peer(
 ) {
     let from = peer.map(|peer| peer.address().ip().to_string());
     control.audit.denied_without_waiting(ended(
-        entry(control, call, None, from, &About::Cluster),
+        entry(control, call, None, from, &AuthResource::Cluster),
         Some(fault),
     ));
 }
@@ -345,71 +350,72 @@ impl AccessControl {
         let Some(key) = &self.security.tokens else { return Ok(None) };
         if headers.contains_key(HANDED_ON) {
             let brokers =
-                self.brokers.as_ref().ok_or_else(|| no_broker(PeerAuthError::NoCertificate))?;
+                self.brokers.as_ref().ok_or_else(|| not_a_broker(PeerAuthError::NoCertificate))?;
             brokers.admit(headers, peer)?;
         }
-        let who = key.verify(bearer(headers)?, Clock::wall());
-        let who = who.map_err(|why| refused(&format!("the token is refused: {why}")))?;
-        self.check_token_valid(&self.catalog.view(), &who)?;
-        peer.map_or(Ok(()), |peer| peer.calls_as(&self.quotas, &who.principal))?;
-        Ok(Some(who))
+        let claims = key.verify(bearer(headers)?, Clock::wall());
+        let claims = claims.map_err(|why| refused(&format!("the token is refused: {why}")))?;
+        self.check_token_valid(&self.catalog.view(), &claims)?;
+        peer.map_or(Ok(()), |peer| peer.authenticate_as(&self.quotas, &claims.principal))?;
+        Ok(Some(claims))
     }
 
     /// Checks that a verified token has neither expired nor been revoked.
     ///
     /// # Errors
     /// `Unauthenticated`, with the reason.
-    fn check_token_valid(&self, view: &Catalog, who: &TokenClaims) -> Result<(), Fault> {
-        if Clock::wall() >= who.expires_at {
+    fn check_token_valid(&self, view: &Catalog, claims: &TokenClaims) -> Result<(), Fault> {
+        if Clock::wall() >= claims.expires_at {
             return Err(refused("the token has expired"));
         }
-        if view.is_revoked(&who.subject, who.issued_at) {
+        if view.is_revoked(&claims.subject, claims.issued_at) {
             return Err(refused("the token was revoked"));
         }
         Ok(())
     }
 
-    fn is_super_admin(&self, who: &TokenClaims) -> bool {
-        self.security.super_admins.contains(&who.subject)
+    fn is_super_admin(&self, claims: &TokenClaims) -> bool {
+        self.security.super_admins.contains(&claims.subject)
     }
 
-    /// Returns whether the token `who` has `permission` on the resource.
+    /// Returns whether the token has `permission` on the resource.
     pub(crate) fn may(
         &self,
         view: &Catalog,
-        who: &TokenClaims,
+        claims: &TokenClaims,
         permission: Permission,
-        about: &About,
+        resource: &AuthResource,
     ) -> bool {
-        self.is_super_admin(who)
-            || match about.target() {
-                Some(target) => view.allows(&who.principal, permission, target),
-                None => view.allows_somewhere(&who.principal, permission),
+        self.is_super_admin(claims)
+            || match resource.target() {
+                Some(target) => view.allows(&claims.principal, permission, target),
+                None => view.allows_somewhere(&claims.principal, permission),
             }
     }
 
-    /// Checks that the token `who` has `permission` on the resource.
+    /// Checks that the token has `permission` on the resource.
     ///
     /// # Errors
     /// `Denied`, with instructions for granting the permission.
     fn authorize(
         &self,
         view: &Catalog,
-        who: &TokenClaims,
+        claims: &TokenClaims,
         permission: Permission,
-        about: &About,
+        resource: &AuthResource,
     ) -> Result<(), Fault> {
         if permission == Permission::Produce {
-            about.check_written()?;
+            resource.check_writable()?;
         }
-        if self.may(view, who, permission, about) {
+        if self.may(view, claims, permission, resource) {
             return Ok(());
         }
-        let (who, needed, about) = (&who.principal, permission.as_str(), about.as_requested());
+        let (principal, needed) = (&claims.principal, permission.as_str());
+        let resource = resource.as_requested();
         Err(Fault::new(
             FaultKind::Denied,
             format!(
-                "`{who}` lacks {needed} on {about}; a cluster administrator can grant a role \
+                "`{principal}` lacks {needed} on {resource}; a cluster administrator can grant a role \
                  with this permission: `danube ctl security bindings create`"
             ),
         ))
@@ -427,7 +433,7 @@ fn refused(why: &str) -> Fault {
 fn bearer(headers: &HeaderMap) -> Result<&str, Fault> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
     let (Some(value), None) = (given.next(), given.next()) else {
-        return Err(refused("this broker asks for a token; send exactly one"));
+        return Err(refused("this broker requires a token; send exactly one"));
     };
     let token = value.to_str().ok().and_then(|text| text.split_once(' '));
     let token = token.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));

@@ -51,8 +51,8 @@ pub(super) async fn call(
         true => None,
         false => Some(deps.state.applying.try_acquire().map_err(|_| {
             Fault::precondition(
-                "conflict: another apply is under way, and two at once could undo each other; \
-                 nothing was changed; run it again when the other is done",
+                "conflict: another apply is in progress; nothing was changed; retry when it has \
+                 finished",
             )
         })?),
     };
@@ -69,8 +69,12 @@ pub(super) async fn call(
         true => vec![ApplyItemResult::NotRun; plan.items.len()],
         false => execute_plan(deps, &caller, &manifest, &options, &plan).await,
     };
-    let items =
-        plan.items.into_iter().zip(results).map(|(item, done)| to_plan_item(item, done)).collect();
+    let items = plan
+        .items
+        .into_iter()
+        .zip(results)
+        .map(|(item, outcome)| to_plan_item(item, outcome))
+        .collect();
     Ok(control::ApplyManifestResponse { owner, problems: Vec::new(), items, undeclared, refused })
 }
 
@@ -126,7 +130,7 @@ fn options(
             .collect::<Result<_, Fault>>()?,
         update_subscriptions: request.update_subscriptions,
         force: request.force,
-        by: caller.by(""),
+        by: caller.attribution(""),
         super_admins: deps.access.security().super_admins.clone(),
     })
 }
@@ -146,18 +150,17 @@ fn file_and_line(at: Option<SourceLocation>) -> (Option<String>, Option<u32>) {
     at.map_or((None, None), |at| (Some(at.file.to_string()), Some(at.line)))
 }
 
-fn to_plan_item(item: PlanItem, done: ApplyItemResult) -> control::PlanItem {
+fn to_plan_item(item: PlanItem, outcome: ApplyItemResult) -> control::PlanItem {
     let (file, line) = file_and_line(item.at);
-    let (result, error) = match done {
+    let (result, error) = match outcome {
         ApplyItemResult::NotRun => ("", String::new()),
         ApplyItemResult::Done => ("done", String::new()),
         ApplyItemResult::Conflict => (
             "conflict",
-            "somebody else changed it meanwhile, in another way; look at it and apply again"
-                .to_owned(),
+            "the object was changed concurrently; review it and apply again".to_owned(),
         ),
         ApplyItemResult::Failed(why) => ("failed", why),
-        ApplyItemResult::Skipped => ("skipped", "an earlier step was not done".to_owned()),
+        ApplyItemResult::Skipped => ("skipped", "an earlier step did not complete".to_owned()),
     };
     // Do not report bookkeeping-only steps, such as recording the owner, as work done.
     let result = if item.action == Action::Unchanged && result == "done" { "" } else { result };
@@ -182,9 +185,9 @@ async fn plan(
     options: &PlanOptions,
 ) -> Result<Plan, Fault> {
     let view = deps.catalog.view();
-    let busy = objects_in_use(deps, &view, candidates(&view, manifest, options)).await?;
+    let in_use = objects_in_use(deps, &view, candidates(&view, manifest, options)).await?;
     let (manifest, options) = (manifest.clone(), options.clone());
-    deps.schemas.plan(view, manifest, options, busy).await
+    deps.schemas.plan(view, manifest, options, in_use).await
 }
 
 /// Returns the objects that have messages or clients, each with a description of that usage.
@@ -193,16 +196,16 @@ async fn objects_in_use(
     view: &Catalog,
     objects: Vec<ObjectKey>,
 ) -> Result<BTreeMap<ObjectKey, String>, Fault> {
-    let mut busy = BTreeMap::new();
+    let mut in_use = BTreeMap::new();
     for object in objects {
         let why = match &object {
             ObjectKey::Topic(topic) => {
                 let (mut messages, mut consumers, mut producers) = (0, 0, 0);
                 for partition in view.partitions(topic) {
-                    let found = deps.inspector.usage(&partition).await?;
-                    messages += found.messages;
-                    consumers += found.consumers.values().sum::<u64>();
-                    producers = producers.max(found.producers);
+                    let usage = deps.inspector.usage(&partition).await?;
+                    messages += usage.messages;
+                    consumers += usage.consumers.values().sum::<u64>();
+                    producers = producers.max(usage.producers);
                 }
                 describe_usage([
                     (messages, "message"),
@@ -213,9 +216,9 @@ async fn objects_in_use(
             ObjectKey::Subscription(topic, name) => {
                 let (mut backlog, mut consumers) = (0, 0);
                 for partition in view.partitions(topic) {
-                    let found = deps.inspector.usage(&partition).await?;
-                    backlog += found.backlog.get(name.as_str()).unwrap_or(&0);
-                    consumers += found.consumers.get(name.as_str()).unwrap_or(&0);
+                    let usage = deps.inspector.usage(&partition).await?;
+                    backlog += usage.backlog.get(name.as_str()).unwrap_or(&0);
+                    consumers += usage.consumers.get(name.as_str()).unwrap_or(&0);
                 }
                 describe_usage([(backlog, "unfinished message"), (consumers, "connected consumer")])
             }
@@ -230,14 +233,14 @@ async fn objects_in_use(
             | ObjectKey::WriteBuffer
             | ObjectKey::Storage => None,
         };
-        busy.extend(why.map(|why| (object, why)));
+        in_use.extend(why.map(|why| (object, why)));
     }
-    Ok(busy)
+    Ok(in_use)
 }
 
 /// Formats the non-zero counts as a phrase, or returns `None` if all are zero.
-fn describe_usage<const N: usize>(found: [(u64, &str); N]) -> Option<String> {
-    let non_zero = found.into_iter().filter(|(count, _)| *count > 0);
+fn describe_usage<const N: usize>(counts: [(u64, &str); N]) -> Option<String> {
+    let non_zero = counts.into_iter().filter(|(count, _)| *count > 0);
     let phrases = non_zero
         .map(|(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" }));
     let phrases: Vec<String> = phrases.collect();
@@ -265,16 +268,22 @@ async fn execute_plan(
             batch.iter().for_each(|(index, ..)| results[*index] = ApplyItemResult::Skipped);
             continue;
         }
-        let ends = propose(deps, caller, &plan.owner, &replaced, batch).await;
-        for ((index, step, _), end) in batch.iter().zip(ends) {
-            let is_first_conflict = end == ApplyItemResult::Conflict && !failed;
+        let outcomes = propose(deps, caller, &plan.owner, &replaced, batch).await;
+        for ((index, step, _), outcome) in batch.iter().zip(outcomes) {
+            let is_first_conflict = outcome == ApplyItemResult::Conflict && !failed;
             let is_done = is_first_conflict
                 && is_already_applied(deps, manifest, options, step, &mut unchanged).await;
-            results[*index] = if is_done { ApplyItemResult::Done } else { end };
+            results[*index] = if is_done { ApplyItemResult::Done } else { outcome };
             failed |= results[*index] != ApplyItemResult::Done;
         }
     }
-    tracing::info!(owner = plan.owner, by = options.by, steps = work.len(), failed, "applied");
+    tracing::info!(
+        owner = plan.owner,
+        by = options.by,
+        steps = work.len(),
+        failed,
+        "manifest applied"
+    );
     results
 }
 
@@ -297,15 +306,15 @@ async fn propose(
         }
         steps.push(step);
     }
-    let change = ApplySteps { owner: owner.to_owned(), by: caller.by(""), steps };
+    let change = ApplySteps { owner: owner.to_owned(), by: caller.attribution(""), steps };
     match deps.access.commit_and_wait_for(change, caller).await {
         Ok(Outcome::StepsApplied { results }) => {
-            let ends = results.iter().map(|result| match result {
+            let outcomes = results.iter().map(|result| match result {
                 StepResult::Done(_) => ApplyItemResult::Done,
                 StepResult::Conflict => ApplyItemResult::Conflict,
                 StepResult::Refused(fault) => ApplyItemResult::Failed(fault.message.clone()),
             });
-            ends.collect()
+            outcomes.collect()
         }
         Ok(other) => vec![
             ApplyItemResult::Failed(format!(
@@ -354,8 +363,8 @@ async fn is_already_applied(
         return revision(&deps.catalog.view(), &step.object).is_none();
     }
     if !unchanged.contains(&step.object) {
-        let Ok(again) = plan(deps, manifest, options).await else { return false };
-        let items = again.items.into_iter().filter(|item| item.action == Action::Unchanged);
+        let Ok(replanned) = plan(deps, manifest, options).await else { return false };
+        let items = replanned.items.into_iter().filter(|item| item.action == Action::Unchanged);
         *unchanged = items.map(|item| item.object).collect();
     }
     unchanged.contains(&step.object)

@@ -18,10 +18,10 @@ pub(super) async fn show(
 ) -> Result<proto::ClusterBalanceResponse, Fault> {
     require_cluster_mode(deps)?;
     let (reports, view) = (deps.load.reports().await, deps.load.view());
-    let scales = LoadModel::new(&view, &reports);
-    let (mean, deviation) = scales.mean_and_deviation();
-    let scores = || scales.loads.values().map(|load| load.score);
-    let brokers = scales.loads.iter().map(|(node, load)| proto::BrokerLoadInfo {
+    let model = LoadModel::new(&view, &reports);
+    let (mean, deviation) = model.mean_and_deviation();
+    let scores = || model.loads.values().map(|load| load.score);
+    let brokers = model.loads.iter().map(|(node, load)| proto::BrokerLoadInfo {
         broker_id: node.0,
         load: load.score,
         topic_count: u32::try_from(load.topics).unwrap_or(u32::MAX),
@@ -29,12 +29,12 @@ pub(super) async fn show(
         is_underloaded: load.score < mean - deviation,
     });
     Ok(proto::ClusterBalanceResponse {
-        coefficient_of_variation: scales.imbalance(),
+        coefficient_of_variation: model.imbalance(),
         mean_load: mean,
         max_load: scores().fold(0.0, f64::max),
         min_load: scores().reduce(f64::min).unwrap_or_default(),
         std_deviation: deviation,
-        broker_count: u32::try_from(scales.loads.len()).unwrap_or(u32::MAX),
+        broker_count: u32::try_from(model.loads.len()).unwrap_or(u32::MAX),
         brokers: brokers.collect(),
         assignment_strategy: view.load_manager().rules().assignment_strategy.to_owned(),
     })
@@ -49,7 +49,7 @@ pub(super) async fn trigger(
         request.max_moves.map_or(MOVES_MAX, |moves_max| (moves_max as usize).min(MOVES_MAX));
     let reports = deps.load.reports().await;
     let plan = LoadModel::new(&deps.load.view(), &reports).plan(moves_max, |_| true);
-    let begun = if request.dry_run { 0 } else { deps.load.start_moves(&plan).await };
+    let started = if request.dry_run { 0 } else { deps.load.start_moves(&plan).await };
     let proposed = plan.iter().flat_map(|planned| {
         planned.topics.iter().map(|(name, assign)| proto::ProposedMove {
             topic_name: name.to_string(),
@@ -61,7 +61,7 @@ pub(super) async fn trigger(
     });
     Ok(proto::RebalanceResponse {
         success: true,
-        moves_executed: u32::try_from(begun).unwrap_or(u32::MAX),
+        moves_executed: u32::try_from(started).unwrap_or(u32::MAX),
         proposed_moves: proposed.collect(),
         ..Default::default()
     })
@@ -72,27 +72,27 @@ pub(super) async fn trigger(
 pub(super) async fn configure(
     deps: &AdminDeps,
     caller: Caller,
-    given: proto::ConfigureLoadManagerRequest,
+    request: proto::ConfigureLoadManagerRequest,
 ) -> Result<proto::ConfigureLoadManagerResponse, Fault> {
     require_cluster_mode(deps)?;
     let view = deps.catalog.view();
     let current = view.load_manager().clone();
     let mut blacklist_topics =
-        if given.replace_blacklist { Vec::new() } else { current.blacklist_topics };
-    blacklist_topics.retain(|topic| !given.blacklist_topics.contains(topic));
-    blacklist_topics.extend(given.blacklist_topics);
+        if request.replace_blacklist { Vec::new() } else { current.blacklist_topics };
+    blacklist_topics.retain(|topic| !request.blacklist_topics.contains(topic));
+    blacklist_topics.extend(request.blacklist_topics);
     let set = LoadManager {
-        assignment_strategy: given.assignment_strategy.or(current.assignment_strategy),
-        load_report_interval_seconds: given
+        assignment_strategy: request.assignment_strategy.or(current.assignment_strategy),
+        load_report_interval_seconds: request
             .load_report_interval_seconds
             .or(current.load_report_interval_seconds),
-        rebalance: given.rebalancing_enabled.or(current.rebalance),
-        profile: given.rebalancing_profile.or(current.profile),
-        check_interval_seconds: given.check_interval_seconds.or(current.check_interval_seconds),
-        max_moves_per_hour: given.max_moves_per_hour.or(current.max_moves_per_hour),
-        cooldown_seconds: given.cooldown_seconds.or(current.cooldown_seconds),
-        min_brokers: given.min_brokers_for_rebalance.or(current.min_brokers),
-        min_topic_age_seconds: given.min_topic_age_seconds.or(current.min_topic_age_seconds),
+        rebalance: request.rebalancing_enabled.or(current.rebalance),
+        profile: request.rebalancing_profile.or(current.profile),
+        check_interval_seconds: request.check_interval_seconds.or(current.check_interval_seconds),
+        max_moves_per_hour: request.max_moves_per_hour.or(current.max_moves_per_hour),
+        cooldown_seconds: request.cooldown_seconds.or(current.cooldown_seconds),
+        min_brokers: request.min_brokers_for_rebalance.or(current.min_brokers),
+        min_topic_age_seconds: request.min_topic_age_seconds.or(current.min_topic_age_seconds),
         topic_move_cooldown_seconds: current.topic_move_cooldown_seconds,
         blacklist_topics,
     };

@@ -43,7 +43,8 @@ pub(super) async fn call(
     let partitions = deps.catalog.partitions(&source)?;
     if let (BranchPoint::Offset(_), true) = (until, partitions.len() > 1) {
         return Err(Fault::invalid(format!(
-            "topic `{source}` has {} partitions, each with offsets of its own; branch it at a time, or as it is now",
+            "topic `{source}` has {} partitions, each with its own offsets; branch it at a \
+             timestamp or at its current end",
             partitions.len()
         )));
     }
@@ -65,7 +66,7 @@ pub(super) async fn call(
             shared = (shared.0 + segments, shared.1 + messages);
         }
     }
-    tracing::info!(topic = %target, %source, last, "branched");
+    tracing::info!(topic = %target, %source, last, "topic branched");
     Ok(proto::BranchTopicResponse {
         success: true,
         source_topic: source.to_string(),

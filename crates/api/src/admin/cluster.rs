@@ -32,8 +32,8 @@ pub(super) fn require_cluster_mode(deps: &AdminDeps) -> Result<(), Fault> {
         true => Ok(()),
         false => Err(Fault::new(
             FaultKind::Unsupported,
-            "this broker runs in standalone mode, a cluster of one; start it with --mode cluster, and others with \
-             --join",
+            "this broker runs in standalone mode; to form a cluster, start it with --mode cluster \
+             and the other brokers with --join",
         )),
     }
 }
@@ -47,16 +47,16 @@ pub(super) async fn status(
     let members = deps.catalog.meta().members().await?;
     let stats = deps.catalog.meta().stats();
     let node = deps.catalog.node();
-    let of = |votes| {
-        members.iter().filter(move |entry| entry.is_voter == votes).map(|entry| entry.node.0)
+    let member_ids = |is_voter| {
+        members.iter().filter(move |entry| entry.is_voter == is_voter).map(|entry| entry.node.0)
     };
     let address = members.iter().find(|member| member.node == node);
     Ok(proto::ClusterStatusResponse {
         leader_id: stats.leader.map_or(0, |leader| leader.0),
         current_term: stats.term,
         last_applied: stats.applied_index,
-        voters: of(true).collect(),
-        learners: of(false).collect(),
+        voters: member_ids(true).collect(),
+        learners: member_ids(false).collect(),
         self_node_id: node.0,
         raft_addr: address.map(|member| member.address.clone()).unwrap_or_default(),
     })
@@ -75,8 +75,9 @@ pub(super) async fn add(
     };
     deps.catalog.meta().change_membership(MembershipChange::Add { node, address }).await?;
     let message = format!(
-        "broker {node} belongs to the cluster; danube ctl cluster promote-node --node-id {node} gives it a vote, danube \
-         ctl brokers activate --broker-id {node} has it take topics"
+        "broker {node} joined the cluster; make it a voter with danube ctl cluster promote-node \
+         --node-id {node}, and let it own topics with danube ctl brokers activate --broker-id \
+         {node}"
     );
     Ok(proto::AddNodeResponse { success: true, node_id: node, message })
 }
@@ -92,7 +93,7 @@ pub(super) async fn promote(
         .meta()
         .change_membership(MembershipChange::Promote { node, voters_max: DEFAULT_VOTERS_MAX })
         .await?;
-    Ok(proto::PromoteNodeResponse { success: true, message: format!("broker {node} has a vote") })
+    Ok(proto::PromoteNodeResponse { success: true, message: format!("broker {node} is a voter") })
 }
 
 /// Adds a broker to the cluster, and promotes it to voter if the cluster is below its target voter
@@ -108,7 +109,7 @@ pub(super) async fn join(
         0 => DEFAULT_VOTERS_MAX,
         count => count as usize,
     };
-    let until = Instant::now() + CATCH_UP_TIMEOUT;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     let promoted = loop {
         match deps
             .catalog
@@ -119,7 +120,7 @@ pub(super) async fn join(
             Ok(()) => break true,
             // The cluster already has the maximum number of voters.
             Err(fault) if fault.kind == FaultKind::Precondition => break false,
-            Err(fault) if fault.kind == FaultKind::Retry && Instant::now() < until => {
+            Err(fault) if fault.kind == FaultKind::Retry && Instant::now() < deadline => {
                 sleep_until(Instant::now() + PROMOTE_RETRY_INTERVAL).await;
             }
             Err(fault) => return Err(fault),
@@ -130,7 +131,7 @@ pub(super) async fn join(
         success: true,
         promoted_to_voter: promoted,
         role: role.to_owned(),
-        message: format!("broker {node} belongs to the cluster as a {role}"),
+        message: format!("broker {node} joined the cluster as a {role}"),
     })
 }
 
@@ -152,13 +153,13 @@ pub(super) async fn remove(
     }
     deps.catalog.meta().change_membership(MembershipChange::Remove { node: broker.0 }).await?;
     let mut message = format!(
-        "broker {broker} does not belong to the cluster any more; stop it, and remove its data directory before it may \
-         come back"
+        "broker {broker} was removed from the cluster; stop it, and delete its data directory \
+         before it rejoins"
     );
     if view.broker(broker).is_some() {
         deps.catalog.commit_and_wait(RemoveBroker { broker }).await?;
-        let stays = danube_broker_cluster::retired::mark(&deps.catalog, broker).await;
-        message.extend(stays.map(|stays| format!("; {stays}")));
+        let warning = danube_broker_cluster::retired::mark(&deps.catalog, broker).await;
+        message.extend(warning.map(|warning| format!("; {warning}")));
     }
     Ok(proto::RemoveNodeResponse { success: true, message })
 }
@@ -200,9 +201,9 @@ pub(super) async fn force_move(
             let (partitions, view) = (deps.catalog.partitions(name)?, deps.catalog.view());
             let owners =
                 partitions.iter().filter_map(|name| view.topic(name)).map(|entry| entry.owner);
-            let away = owners
+            let unreachable_owner = owners
                 .max_by_key(|owner| view.broker(*owner).and_then(|entry| entry.unreachable_since));
-            away.unwrap_or(deps.catalog.node())
+            unreachable_owner.unwrap_or(deps.catalog.node())
         }
         _ => return Err(Fault::invalid("specify either a topic or a broker, not both")),
     };
@@ -268,7 +269,7 @@ pub(super) async fn unload(
     if request.dry_run {
         return Ok(response);
     }
-    let reason = "it is unloaded".to_owned();
+    let reason = "unloaded by an administrator".to_owned();
     let drain = SetBrokerState { broker, state: BrokerState::Draining, reason: reason.clone() };
     deps.access.commit_and_wait_as(drain, &caller).await?;
     let seconds = if request.timeout_seconds == 0 {
@@ -277,11 +278,11 @@ pub(super) async fn unload(
         request.timeout_seconds
     };
     let move_timeout = Duration::from_secs(seconds.into());
-    let stayed =
+    let unmoved =
         drain::run(&deps.catalog, moves, request.max_parallel as usize, move_timeout).await;
-    (response.pending, response.succeeded) = (count(stayed.len()), total - count(stayed.len()));
+    (response.pending, response.succeeded) = (count(unmoved.len()), total - count(unmoved.len()));
     response.failed_topics =
-        stayed.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
+        unmoved.iter().take(FAILED_TOPICS_MAX).map(ToString::to_string).collect();
     let view = deps.catalog.view();
     let has_more =
         view.topics().any(|(name, entry)| entry.owner == broker && !is_audit_topic(name));

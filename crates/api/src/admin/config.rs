@@ -42,13 +42,14 @@ pub(super) async fn wal(
     let mut summary = json!(set);
     if view.storage().is_none() && set.retention_time_minutes.or(set.retention_size_mb).is_some() {
         summary["note"] = json!(
-            "only what a shared store has leaves a disk, and there is none; how long messages are kept is \
-             said per topic: danube ctl topics configure TOPIC --retention-time 7d"
+            "local retention removes only data that is in remote storage, and none is configured; \
+             set message retention per topic: danube ctl topics configure TOPIC --retention-time \
+             7d"
         );
     }
     if request.cache_capacity.is_some() {
         summary["cache_capacity"] =
-            json!("without effect: all topics share one cache, of storage.cache_bytes");
+            json!("ignored: all topics share one cache, sized by storage.cache_bytes");
     }
     Ok(proto::ConfigureWalRetentionResponse { success: true, message: summary.to_string() })
 }
@@ -61,7 +62,7 @@ pub(super) async fn export(
     if let Some(other) = request.broker_id.filter(|requested| *requested != own) {
         return Err(Fault::precondition(format!(
             "this is broker {own}, and only broker {other} can report its own configuration; \
-             connect to it with --endpoint: danube ctl brokers list has the addresses"
+             connect to it with --endpoint; danube ctl brokers list shows the addresses"
         )));
     }
     let Some(files) = &deps.config_files else {

@@ -41,6 +41,6 @@ pub(super) async fn call(
         }
         _ => Vec::new(),
     };
-    tracing::info!(%topic, "configured");
+    tracing::info!(%topic, "topic configured");
     Ok(control::ConfigureTopicResponse { topics })
 }

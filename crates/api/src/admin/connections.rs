@@ -25,7 +25,7 @@ pub(super) async fn list(
 ) -> Result<control::ListConnectionsResponse, Fault> {
     if !(1..=CONNECTIONS_MAX).contains(&request.limit) {
         return Err(Fault::invalid(format!(
-            "cannot list `{}` connections in one request; ask for 1 to {CONNECTIONS_MAX}",
+            "cannot list `{}` connections in one request; specify 1 to {CONNECTIONS_MAX}",
             request.limit
         )));
     }
@@ -38,13 +38,13 @@ pub(super) async fn list(
         }
         None => None,
     };
-    let lives = |id: ProducerId| {
+    let is_alive = |id: ProducerId| {
         let topic = id.topic().and_then(|topic| deps.topics.if_loaded(topic));
         topic.is_some_and(|topic| topic.has_producer(id))
     };
     let mut found: Vec<(u64, Peer, Vec<Role>)> = Vec::new();
     for peer in deps.connections.peers() {
-        let mut roles = peer.roles(lives);
+        let mut roles = peer.roles(is_alive);
         if let Some(topic_filter) = &topic_filter {
             roles.retain(|role| topic_filter.contains(&role.topic()));
             if roles.is_empty() {
@@ -53,9 +53,10 @@ pub(super) async fn list(
         }
         found.push((0, peer, roles));
     }
-    let held = in_flight_by_consumer(deps, found.iter().flat_map(|(_, _, roles)| roles)).await;
+    let in_flight_counts =
+        in_flight_by_consumer(deps, found.iter().flat_map(|(_, _, roles)| roles)).await;
     for (in_flight, _, roles) in &mut found {
-        *in_flight = roles.iter().filter_map(|role| held.get(&role.consumer()?)).sum();
+        *in_flight = roles.iter().filter_map(|role| in_flight_counts.get(&role.consumer()?)).sum();
     }
     found.sort_by_key(|(in_flight, peer, _)| (Reverse(*in_flight), peer.since()));
     let total = found.len() as u64;
@@ -73,11 +74,11 @@ async fn in_flight_by_consumer(
     let now = deps.clock.now();
     let topics: HashSet<TopicId> =
         roles.filter_map(Role::consumer).filter_map(ConsumerId::topic).collect();
-    let holding = topics.into_iter().filter_map(|topic| {
+    let busy_topics = topics.into_iter().filter_map(|topic| {
         let handle = deps.topics.if_loaded(topic)?;
         (handle.vitals().read(now).sums.in_flight > 0).then_some(handle)
     });
-    let queries = stream::iter(holding).map(async |topic| topic.describe().await);
+    let queries = stream::iter(busy_topics).map(async |topic| topic.describe().await);
     let descriptions = queries.buffer_unordered(CONCURRENT_QUERIES_MAX).collect::<Vec<_>>().await;
     // A topic that does not respond is unloading, and its in-flight messages will be redelivered.
     let subscriptions = descriptions.into_iter().flatten().flat_map(|topic| topic.subscriptions);

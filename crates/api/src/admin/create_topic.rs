@@ -71,17 +71,17 @@ fn resolve_delivery(
     intent: Option<Intent>,
     requested: Option<Delivery>,
 ) -> Result<(Option<Intent>, Delivery), Fault> {
-    let own = intent.map(|intent| intent.expand(name).delivery);
-    if let (Some(intent), Some(own), Some(requested)) = (intent, own, requested)
-        && own != requested
+    let implied = intent.map(|intent| intent.expand(name).delivery);
+    if let (Some(intent), Some(implied), Some(requested)) = (intent, implied, requested)
+        && implied != requested
     {
         return Err(Fault::invalid(format!(
-            "intent `{intent}` means delivery {}, but {} was asked for; leave one of them out",
-            own.as_str(),
+            "intent `{intent}` means delivery {}, but {} was requested; omit one of them",
+            implied.as_str(),
             requested.as_str()
         )));
     }
-    Ok((intent, own.or(requested).unwrap_or(Delivery::NonReliable)))
+    Ok((intent, implied.or(requested).unwrap_or(Delivery::NonReliable)))
 }
 
 pub(super) async fn with_intent(
@@ -127,8 +127,8 @@ async fn create(
     let change = Change::CreateTopic(change);
     let outcome = deps.access.commit_and_wait_as(change, caller).await?;
     let Outcome::TopicCreated { created, dead_letter } = outcome else { return Ok(Vec::new()) };
-    let made: Vec<String> =
+    let names: Vec<String> =
         created.iter().chain(&dead_letter).map(|topic| topic.name.to_string()).collect();
-    tracing::info!(topics = ?made, "created");
-    Ok(made)
+    tracing::info!(topics = ?names, "topic created");
+    Ok(names)
 }

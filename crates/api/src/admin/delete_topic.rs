@@ -25,9 +25,9 @@ pub(super) async fn call(
     let change = DeleteTopic { name: name.clone() };
     // After the commit the topic cannot be loaded again, and its owner unloads it.
     deps.access.commit_and_wait_as(change, &caller).await?;
-    tracing::info!(topic = %name, "deleted");
+    tracing::info!(topic = %name, "topic deleted");
     if let Some(dlq) = dlq
-        && deps.topics.remove_if_empty(&dlq, caller.by("")).await?
+        && deps.topics.remove_if_empty(&dlq, caller.attribution("")).await?
     {
         tracing::info!(topic = %dlq, "deleted the empty dead-letter topic");
         let mut deleted = deps.state.deleted_with_source.lock();

@@ -19,15 +19,15 @@ pub(super) async fn call(
 ) -> Result<control::DescribeClusterResponse, Fault> {
     let members = deps.catalog.meta().members().await?;
     let view = deps.catalog.view();
-    let presence = |entry: &RaftMember| RaftMemberStatus {
+    let to_status = |entry: &RaftMember| RaftMemberStatus {
         node: entry.node,
         is_voter: entry.is_voter,
         is_alive: entry.is_alive(),
     };
-    let present: Vec<RaftMemberStatus> = members.iter().map(presence).collect();
-    let checks = deps.storage_checks.check_all_folders(&present).await;
+    let statuses: Vec<RaftMemberStatus> = members.iter().map(to_status).collect();
+    let checks = deps.storage_checks.check_all_folders(&statuses).await;
     let Diagnosis { health, findings } =
-        view.diagnose_with_folders(&present, &checks, Clock::wall());
+        view.diagnose_with_folders(&statuses, &checks, Clock::wall());
     let findings = findings
         .into_iter()
         .map(|Finding { description: what, remedy: next }| ClusterFinding { what, next });
@@ -70,12 +70,12 @@ fn member(deps: &AdminDeps, view: &Catalog, member: &RaftMember) -> Option<Clust
 }
 
 fn moving(view: &Catalog, name: &TopicName, topic: &Topic) -> Option<TopicMove> {
-    let is_away =
+    let is_unreachable =
         |node: NodeId| view.broker(node).is_some_and(|entry| entry.unreachable_since.is_some());
     let (to, waits_for) = match (topic.failover, topic.moving_to) {
-        (Some(failover), _) => (failover.successor, "its copy from shared storage"),
-        (None, Some(to)) if is_away(topic.owner) => (to, "its owner, who is away"),
-        (None, to) => (to?, "its copy from its owner"),
+        (Some(failover), _) => (failover.successor, "a restore from remote storage"),
+        (None, Some(to)) if is_unreachable(topic.owner) => (to, "its unreachable owner"),
+        (None, to) => (to?, "a transfer from its owner"),
     };
     let waits_for = waits_for.to_owned();
     let since = match topic.failover {

@@ -49,7 +49,7 @@ pub(super) async fn compatible(
     })
 }
 
-pub(super) async fn whole(
+pub(super) async fn native(
     deps: &Arc<AdminDeps>,
     request: control::DescribeTopicRequest,
 ) -> Result<control::DescribeTopicResponse, Fault> {
@@ -81,11 +81,12 @@ pub(super) async fn whole(
         persistence: first.persistence().as_str().to_owned(),
         branch_of: first.branch_of.as_ref().map(|branch| {
             let last = branch.end.0.checked_sub(1);
-            let last = last.map_or("empty then".to_owned(), |last| format!("up to offset {last}"));
+            let last =
+                last.map_or("while it was empty".to_owned(), |last| format!("up to offset {last}"));
             format!("{} {last}", branch.source)
         }),
         unheard: UnsubscribedOutcome::of(&view, &name, first)
-            .map(|unheard| unheard.describe(&name)),
+            .map(|outcome| outcome.describe(&name)),
     };
     for partition in &names {
         let Some(topic) = view.topic(partition) else { continue };

@@ -16,9 +16,9 @@ pub(super) async fn plan(
     caller: Caller,
     request: proto::PlanDesiredStateRequest,
 ) -> Result<proto::PlanDesiredStateResponse, Fault> {
-    let whole = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
-    let whole = ApplyManifestRequest { dry_run: true, ..whole };
-    let response = require_accepted(apply::call(deps, caller, whole).await?)?;
+    let native = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
+    let native = ApplyManifestRequest { dry_run: true, ..native };
+    let response = require_accepted(apply::call(deps, caller, native).await?)?;
     Ok(proto::PlanDesiredStateResponse {
         has_destructive_changes: response.items.iter().any(|item| item.action == "prune"),
         actions: response.items.iter().filter_map(action).collect(),
@@ -30,22 +30,22 @@ pub(super) async fn apply(
     caller: Caller,
     request: proto::ApplyDesiredStateRequest,
 ) -> Result<proto::ApplyDesiredStateResponse, Fault> {
-    let whole = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
-    let response = require_accepted(apply::call(deps, caller, whole).await?)?;
+    let native = manifest_request(request.manifest, request.prune, request.force_delete_non_empty);
+    let response = require_accepted(apply::call(deps, caller, native).await?)?;
     let done = response.items.iter().filter(|item| item.result == "done");
     let applied: Vec<_> = done.filter_map(action).collect();
-    let undone = response.items.iter().find(|item| !item.error.is_empty());
-    let message = match undone {
+    let failed = response.items.iter().find(|item| !item.error.is_empty());
+    let message = match failed {
         None => format!("{} changes made", applied.len()),
         Some(item) => format!(
-            "{} changes made; {} `{}` was not: {}; apply again",
+            "{} changes made; {} `{}` was not applied: {}; apply again",
             applied.len(),
             item.kind,
             item.name,
             item.error
         ),
     };
-    Ok(proto::ApplyDesiredStateResponse { success: undone.is_none(), applied, message })
+    Ok(proto::ApplyDesiredStateResponse { success: failed.is_none(), applied, message })
 }
 
 fn manifest_request(text: String, prune: bool, force: bool) -> ApplyManifestRequest {
@@ -64,10 +64,12 @@ fn require_accepted(response: ApplyManifestResponse) -> Result<ApplyManifestResp
         return Err(Fault::invalid(format!("the manifest cannot be applied: {problems}")));
     }
     if response.refused {
-        let held = response.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
-        let held = held.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
-        let held = held.collect::<Vec<_>>().join("; ");
-        return Err(Fault::precondition(format!("nothing was changed: {held}")));
+        let refused_items =
+            response.items.iter().filter(|item| !item.why.is_empty()).take(PROBLEMS_MAX);
+        let refused_items =
+            refused_items.map(|item| format!("{} `{}`: {}", item.kind, item.name, item.why));
+        let refused_items = refused_items.collect::<Vec<_>>().join("; ");
+        return Err(Fault::precondition(format!("nothing was changed: {refused_items}")));
     }
     Ok(response)
 }

@@ -15,7 +15,7 @@ pub(super) async fn call(
     let first = partitions.first().and_then(|first| Some((first, view.topic(first)?)));
     let (first, topic) =
         first.ok_or_else(|| Fault::not_found(format!("topic `{name}` was deleted")))?;
-    let found = explain(&view, first, topic, deps.catalog.defaults());
+    let explanation = explain(&view, first, topic, deps.catalog.defaults());
     Ok(control::ExplainTopicResponse {
         name: first.to_string(),
         partitions: if *first == name {
@@ -23,22 +23,26 @@ pub(super) async fn call(
         } else {
             u32::try_from(partitions.len()).unwrap_or(u32::MAX)
         },
-        settings: found.settings.into_iter().map(setting).collect(),
-        publish: found.publish,
-        ack: found.ack,
+        settings: explanation.settings.into_iter().map(setting).collect(),
+        publish: explanation.publish,
+        ack: explanation.ack,
         unheard: UnsubscribedOutcome::of(&view, first, topic)
-            .map(|unheard| unheard.describe(&name)),
+            .map(|outcome| outcome.describe(&name)),
         awaited: topic.pending_policies.iter().map(|(name, _)| name.to_string()).collect(),
-        failures: found.failures.into_iter().map(|(name, says)| (name.to_string(), says)).collect(),
+        failures: explanation
+            .failures
+            .into_iter()
+            .map(|(name, text)| (name.to_string(), text))
+            .collect(),
     })
 }
 
-pub(super) fn setting(found: SettingExplanation) -> control::ExplainedSetting {
+pub(super) fn setting(explanation: SettingExplanation) -> control::ExplainedSetting {
     control::ExplainedSetting {
-        subscription: found.subscription.map(|name| name.to_string()),
-        name: found.name.to_owned(),
-        value: found.value,
-        unit: found.unit.to_owned(),
-        origin: found.origin.as_str().to_owned(),
+        subscription: explanation.subscription.map(|name| name.to_string()),
+        name: explanation.name.to_owned(),
+        value: explanation.value,
+        unit: explanation.unit.to_owned(),
+        origin: explanation.origin.as_str().to_owned(),
     }
 }

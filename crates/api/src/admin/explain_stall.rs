@@ -17,14 +17,17 @@ pub(super) async fn call(
         subscription: request.subscription,
         status: "subscription_not_found".to_owned(),
         diagnosis: format!("topic `{topic}` has no subscription `{subscription}`"),
-        suggestions: vec![format!("see what it has: danube ctl topics subscriptions {topic}")],
+        suggestions: vec![format!(
+            "list its subscriptions: danube ctl topics subscriptions {topic}"
+        )],
         ..Default::default()
     };
     let mut parts = Vec::new();
     for partition in deps.catalog.partitions(&topic)? {
         let found = deps.topics.describe(&partition).await?;
-        let own = found.subscriptions.into_iter().find(|described| described.name == subscription);
-        parts.extend(own.map(|own| (partition, own)));
+        let matching =
+            found.subscriptions.into_iter().find(|described| described.name == subscription);
+        parts.extend(matching.map(|matching| (partition, matching)));
     }
     // Diagnose the partition with the largest backlog.
     let Some((partition, worst)) = parts.iter().max_by_key(|(_, part)| part.backlog) else {
@@ -39,9 +42,11 @@ pub(super) async fn call(
     }
     response.ack_timeout_pending = matches!(worst.why_code, "awaiting_ack" | "window_full");
     let (status, diagnosis) = match (response.backlog, response.consumer_count) {
-        (0, _) => ("caught_up", "nothing waits for it".to_owned()),
+        (0, _) => ("caught_up", "the subscription has no backlog".to_owned()),
         (_, 0) => ("no_active_consumers", format!("{partition}: {}", worst.why)),
-        _ if worst.why.is_empty() => ("backlogged_or_stalled", format!("{partition}: it moves")),
+        _ if worst.why.is_empty() => {
+            ("backlogged_or_stalled", format!("{partition}: delivery is progressing"))
+        }
         _ => ("backlogged_or_stalled", format!("{partition}: {}", worst.why)),
     };
     response.suggestions = match response.backlog {
@@ -54,43 +59,41 @@ pub(super) async fn call(
 
 /// Returns the suggested remedy for a stall reason code, if there is one.
 fn suggest(why: &str, topic: &TopicName, subscription: &SubscriptionName) -> Option<String> {
-    let of = format!("{topic} {}", shell_flag("subscription", subscription.as_str()));
+    let args = format!("{topic} {}", shell_flag("subscription", subscription.as_str()));
     Some(match why {
         "no_consumer" | "no_consumer_for_key" => {
-            format!("start a consumer: danube consume --topic {of}")
+            format!("start a consumer: danube consume --topic {args}")
         }
         "consumers_full" | "awaiting_drain" => {
-            "add consumers, or let those that there are read faster".to_owned()
+            "add consumers, or make the existing ones read faster".to_owned()
         }
         "window_full" => format!(
-            "acknowledge sooner, or allow more at a time: danube ctl topics set-dispatch-config {of} \
-             --max-unacked-messages N"
+            "acknowledge sooner, or allow more unacknowledged messages: danube ctl topics \
+             set-dispatch-config {args} --max-unacked-messages N"
         ),
         "awaiting_ack" => {
-            "look at what its consumer does with the message; it comes back when its time is up"
+            "check the consumer that holds the message; it is redelivered after the ack timeout"
                 .to_owned()
         }
         "key_limited" | "not_due" | "deferred_full" | "parked" => {
-            format!("see what its tasks wait for: danube ctl tasks list --topic {topic}")
+            format!("check what the tasks are waiting for: danube ctl tasks list --topic {topic}")
         }
         "delayed_full" | "awaiting_retry" => {
-            format!("see what fails, and why: danube ctl topics describe {topic}")
+            format!("check which messages fail, and why: danube ctl topics describe {topic}")
         }
         "key_blocked" | "blocked" => format!(
-            "look at the message that blocks: danube ctl topics peek {of} --count 1; then mend its \
-             consumer, or step over it with danube ctl topics seek"
+            "inspect the blocking message: danube ctl topics peek {args} --count 1; then fix the \
+             consumer, or skip the message with danube ctl topics seek"
         ),
         "dead_letter_failing" => {
-            format!(
-                "see what is wrong with its dead-letter topic: danube ctl topics describe {topic}"
-            )
+            format!("check the dead-letter topic: danube ctl topics describe {topic}")
         }
         "rate_limited" => format!(
-            "allow more in a second: danube ctl topics configure {topic} --limit \
+            "raise the dispatch rate limit: danube ctl topics configure {topic} --limit \
              max_subscription_dispatch_rate=N"
         ),
         "read_failing" | "stalled" => {
-            "look at the log: danube ctl brokers logs --level warn".to_owned()
+            "check the broker log: danube ctl brokers logs --level warn".to_owned()
         }
         _ => return None,
     })

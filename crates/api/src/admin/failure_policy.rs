@@ -45,18 +45,20 @@ pub(super) async fn explain(
     let topics = partitions.iter().filter_map(|name| Some((name, view.topic(name)?)));
     // All partitions have the same policy, except those on which the subscription does not exist
     // yet.
-    let mut found = control::ExplainFailurePolicyResponse::default();
+    let mut response = control::ExplainFailurePolicyResponse::default();
     for (name, topic) in topics {
-        found.is_there |= topic.subscriptions.contains_key(&subscription);
-        let own = topic.default_failure_policy(name);
-        found.inherited = own.as_ref().map(convert::to_control_failure_policy);
-        if let (Some(policy), Some(own)) = (topic.failure_policy(&subscription), own) {
-            found.policy = Some(convert::to_control_failure_policy(policy));
-            found.sources = sources(policy.sources(&own, topic.settings.is_some()));
+        response.is_there |= topic.subscriptions.contains_key(&subscription);
+        let topic_default = topic.default_failure_policy(name);
+        response.inherited = topic_default.as_ref().map(convert::to_control_failure_policy);
+        if let (Some(policy), Some(topic_default)) =
+            (topic.failure_policy(&subscription), topic_default)
+        {
+            response.policy = Some(convert::to_control_failure_policy(policy));
+            response.sources = sources(policy.sources(&topic_default, topic.settings.is_some()));
             break;
         }
     }
-    Ok(found)
+    Ok(response)
 }
 
 fn sources(sources: PolicySources) -> Vec<control::FieldSource> {

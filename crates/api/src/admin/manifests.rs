@@ -30,8 +30,7 @@ pub(super) async fn drift(
         && view.applied_by(owner).is_none()
     {
         let owners: Vec<&str> = view.owners().map(|(owner, _)| owner).collect();
-        let owner_list =
-            if owners.is_empty() { "nobody has".to_owned() } else { owners.join(", ") };
+        let owner_list = if owners.is_empty() { "none".to_owned() } else { owners.join(", ") };
         return Err(Fault::not_found(format!(
             "owner `{}` has applied no manifest; known owners: {owner_list}",
             owner.escape_debug()

@@ -29,7 +29,7 @@ pub(super) async fn set(
         clear: request.clear.iter().map(|name| Limit::parse(name)).collect::<Result<_, Fault>>()?,
     };
     deps.access.commit_and_wait_as(change, &caller).await?;
-    tracing::info!(%namespace, "policies set");
+    tracing::info!(%namespace, "namespace policies set");
     Ok(policies_response(deps, &namespace))
 }
 
@@ -54,6 +54,6 @@ fn policies_response(
 /// Returns the effective limits for a topic in the namespace that has no overrides.
 pub(super) fn effective(deps: &AdminDeps, name: &NamespaceName) -> Vec<(Limit, Setting<u32>)> {
     let view = deps.catalog.view();
-    let holds = |limit| view.namespace_policy(name, limit, deps.catalog.defaults());
-    LIMITS.into_iter().map(|limit| (limit, holds(limit))).collect()
+    let policy_of = |limit| view.namespace_policy(name, limit, deps.catalog.defaults());
+    LIMITS.into_iter().map(|limit| (limit, policy_of(limit))).collect()
 }

@@ -47,7 +47,7 @@ pub(super) async fn create(
     let name = NamespaceName::parse(&request.name)?;
     let change = Change::CreateNamespace(CreateNamespace { name: name.clone() });
     deps.access.commit_and_wait_as(change, &caller).await?;
-    tracing::info!(namespace = %name, "created");
+    tracing::info!(namespace = %name, "namespace created");
     Ok(proto::NamespaceResponse { success: true })
 }
 
@@ -59,6 +59,6 @@ pub(super) async fn delete(
     let name = NamespaceName::parse(&request.name)?;
     let change = Change::DeleteNamespace(DeleteNamespace { name: name.clone() });
     deps.access.commit_and_wait_as(change, &caller).await?;
-    tracing::info!(namespace = %name, "deleted");
+    tracing::info!(namespace = %name, "namespace deleted");
     Ok(proto::NamespaceResponse { success: true })
 }

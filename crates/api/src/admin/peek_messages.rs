@@ -33,14 +33,14 @@ pub(super) async fn call(
         )));
     }
     let from = PeekStart::parse(&request)?;
-    let heads = read_partitions(deps, &name, &from, request.limit).await?;
+    let reads = read_partitions(deps, &name, &from, request.limit).await?;
     match &from {
-        PeekStart::Cursor(subscription) if heads.is_empty() => Err(Fault::not_found(format!(
-            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
-             {name}` shows what it has"
+        PeekStart::Cursor(subscription) if reads.is_empty() => Err(Fault::not_found(format!(
+            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics \
+             subscriptions {name}` lists its subscriptions"
         ))),
         _ => {
-            schema::control::decode(&deps.schemas, &caller, merge(heads, request.limit as usize))
+            schema::control::decode(&deps.schemas, &caller, merge(reads, request.limit as usize))
                 .await
         }
     }
@@ -51,13 +51,13 @@ pub(super) async fn compatible(
     caller: Caller,
     request: proto::PeekMessagesRequest,
 ) -> Result<proto::PeekMessagesResponse, Fault> {
-    let whole = control::PeekMessagesRequest {
+    let native = control::PeekMessagesRequest {
         name: request.topic.clone(),
         position: Some(Position::Offset(Offset(request.start_offset)).to_string()),
         limit: request.count,
         ..control::PeekMessagesRequest::default()
     };
-    let messages = call(deps, caller, whole).await?.messages.into_iter();
+    let messages = call(deps, caller, native).await?.messages.into_iter();
     let messages = messages.map(|message| proto::PeekedMessage {
         offset: message.offset,
         publish_time: message.publish_time,
@@ -75,10 +75,10 @@ pub(super) async fn latest(
     name: &TopicName,
     count: u32,
 ) -> Result<control::PeekMessagesResponse, Fault> {
-    let heads = read_partitions(deps, name, &PeekStart::Last(count), count).await?;
-    let mut response = merge(heads, usize::MAX);
-    let others = response.messages.len().saturating_sub(count as usize);
-    response.messages.drain(..others);
+    let reads = read_partitions(deps, name, &PeekStart::Last(count), count).await?;
+    let mut response = merge(reads, usize::MAX);
+    let excess = response.messages.len().saturating_sub(count as usize);
+    response.messages.drain(..excess);
     Ok(response)
 }
 
@@ -91,15 +91,15 @@ async fn read_partitions(
     limit: u32,
 ) -> Result<Vec<PeekedPartition>, Fault> {
     let view = deps.catalog.view();
-    let mut heads = Vec::new();
+    let mut reads = Vec::new();
     for partition in deps.catalog.partitions(name)? {
         let Some(topic) = view.topic(&partition) else { continue };
         let log = deps.topics.log_of(&partition, topic)?;
         if let Some(at) = from.offset(&log, topic).await? {
-            heads.push(PeekedPartition::read(partition, &log, at, limit).await?);
+            reads.push(PeekedPartition::read(partition, &log, at, limit).await?);
         }
     }
-    Ok(heads)
+    Ok(reads)
 }
 
 /// The position at which a peek starts reading.
@@ -154,10 +154,10 @@ impl PeekedPartition {
         from: Offset,
         limit: u32,
     ) -> Result<PeekedPartition, Fault> {
-        let mut head = PeekedPartition { partition, messages: VecDeque::new(), truncated: false };
+        let mut peeked = PeekedPartition { partition, messages: VecDeque::new(), truncated: false };
         let (mut next, mut bytes) = (from, 0);
-        while head.messages.len() < limit as usize {
-            let records_max = limit as usize - head.messages.len();
+        while peeked.messages.len() < limit as usize {
+            let records_max = limit as usize - peeked.messages.len();
             let batch =
                 scan::read(log, next, ReadLimit { records_max, bytes_max: BYTES_MAX }).await?;
             if batch.records.is_empty() {
@@ -165,21 +165,21 @@ impl PeekedPartition {
             }
             for (offset, stored) in batch.records {
                 bytes += stored.len();
-                if bytes > BYTES_MAX && !head.messages.is_empty() {
-                    head.truncated = true;
-                    return Ok(head);
+                if bytes > BYTES_MAX && !peeked.messages.is_empty() {
+                    peeked.truncated = true;
+                    return Ok(peeked);
                 }
                 let record = Record::parse(stored).map_err(|error| {
                     Fault::internal(format!(
                         "cannot read offset {offset} of topic `{}`: {error}",
-                        head.partition
+                        peeked.partition
                     ))
                 })?;
-                head.messages.push_back((offset, record));
+                peeked.messages.push_back((offset, record));
             }
             next = batch.next;
         }
-        Ok(head)
+        Ok(peeked)
     }
 
     fn published(&self) -> Option<u64> {
@@ -188,38 +188,38 @@ impl PeekedPartition {
 }
 
 /// Merges the partitions' messages by publish time, preserving the order within each partition.
-fn merge(mut heads: Vec<PeekedPartition>, limit: usize) -> control::PeekMessagesResponse {
+fn merge(mut reads: Vec<PeekedPartition>, limit: usize) -> control::PeekMessagesResponse {
     let mut response = control::PeekMessagesResponse::default();
     let mut bytes = 0;
     while response.messages.len() < limit {
-        let earliest = heads.iter_mut().filter(|head| !head.messages.is_empty());
-        let Some(head) = earliest.min_by_key(|head| head.published()) else {
-            response.cut = heads.iter().any(|head| head.truncated);
+        let earliest = reads.iter_mut().filter(|peeked| !peeked.messages.is_empty());
+        let Some(peeked) = earliest.min_by_key(|peeked| peeked.published()) else {
+            response.cut = reads.iter().any(|peeked| peeked.truncated);
             return response;
         };
-        let Some((offset, record)) = head.messages.pop_front() else { return response };
+        let Some((offset, record)) = peeked.messages.pop_front() else { return response };
         bytes += record.bytes().len();
         if bytes > BYTES_MAX && !response.messages.is_empty() {
             response.cut = true;
             return response;
         }
-        response.messages.push(message(&head.partition, offset, &record));
+        response.messages.push(message(&peeked.partition, offset, &record));
     }
     response
 }
 
 fn message(partition: &TopicName, offset: Offset, record: &Record) -> control::PeekedMessage {
-    let whole = record.to_message(partition, "", offset, None);
+    let decoded_message = record.to_message(partition, "", offset, None);
     control::PeekedMessage {
         topic: partition.to_string(),
         offset: offset.0,
-        key: whole.routing_key,
-        attributes: whole.attributes.into_iter().collect(),
-        payload: whole.payload.into(),
-        publish_time: whole.publish_time,
-        producer_name: whole.producer_name,
-        schema_id: whole.schema_id,
-        schema_version: whole.schema_version,
+        key: decoded_message.routing_key,
+        attributes: decoded_message.attributes.into_iter().collect(),
+        payload: decoded_message.payload.into(),
+        publish_time: decoded_message.publish_time,
+        producer_name: decoded_message.producer_name,
+        schema_id: decoded_message.schema_id,
+        schema_version: decoded_message.schema_version,
         decoded: None,
         schema_type: None,
     }
@@ -232,11 +232,11 @@ mod tests {
     use danube_wire::proto::danube::StreamMessage;
     use danube_wire::record;
 
-    fn head(partition: &str, published: &[u64], len: usize) -> PeekedPartition {
+    fn peeked(partition: &str, published: &[u64], len: usize) -> PeekedPartition {
         let record = |at: &u64| {
             let payload = vec![b'x'; len].into();
             let message = StreamMessage { publish_time: *at, payload, ..Default::default() };
-            Record::parse(record::encode(ProducerId(1), &message)).expect("our own")
+            Record::parse(record::encode(ProducerId(1), &message)).expect("a valid record")
         };
         let messages = (0..).map(Offset).zip(published.iter().map(record)).collect();
         let partition = TopicName::parse(partition).expect("well formed");
@@ -251,18 +251,18 @@ mod tests {
     #[test]
     fn partitions_are_merged_by_time_and_each_keeps_its_order() {
         // The clock of the second producer ran backwards once.
-        let heads = || vec![head("/n/a", &[10, 40], 1), head("/n/b", &[30, 20, 50], 1)];
+        let reads = || vec![peeked("/n/a", &[10, 40], 1), peeked("/n/b", &[30, 20, 50], 1)];
         let merged = [('a', 0), ('b', 0), ('b', 1), ('a', 1), ('b', 2)];
-        assert_eq!(order(&merge(heads(), 9)), merged);
-        assert_eq!(order(&merge(heads(), 3)), merged[..3]);
-        assert!(!merge(heads(), 3).cut, "what is beyond the limit was not asked for");
+        assert_eq!(order(&merge(reads(), 9)), merged);
+        assert_eq!(order(&merge(reads(), 3)), merged[..3]);
+        assert!(!merge(reads(), 3).cut, "reaching the message limit is not truncation");
         assert!(merge(vec![], 3).messages.is_empty());
     }
 
     #[test]
     fn response_is_truncated_at_the_byte_limit_and_flagged() {
-        let heads = vec![head("/n/a", &[1, 2, 3], BYTES_MAX / 2)];
-        let response = merge(heads, 9);
+        let reads = vec![peeked("/n/a", &[1, 2, 3], BYTES_MAX / 2)];
+        let response = merge(reads, 9);
         assert_eq!((response.messages.len(), response.cut), (1, true));
     }
 }

@@ -36,7 +36,7 @@ pub(super) async fn call(
         if !request.dry_run && start < to {
             let done = async { deps.topics.get(&partition).await?.purge(to).await };
             match done.await {
-                Ok(()) => tracing::info!(topic = %partition, %start, %to, "purged"),
+                Ok(()) => tracing::info!(topic = %partition, %start, %to, "topic purged"),
                 Err(fault) => purged.error = Some(fault.message),
             }
         }

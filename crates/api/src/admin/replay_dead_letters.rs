@@ -121,15 +121,15 @@ pub(super) async fn compatible(
     loop {
         batch.limit = max - replayed;
         let response = call(deps, caller.clone(), batch.clone()).await?;
-        for letter in &response.letters {
-            if let Some(why) = &letter.error {
+        for candidate in &response.letters {
+            if let Some(why) = &candidate.error {
                 return Err(Fault::precondition(format!(
-                    "{replayed} dead letters of `{dlq}` were replayed, the one at offset {} was \
-                     not: {why}",
-                    letter.offset
+                    "{replayed} dead letters of `{dlq}` were replayed, but the one at offset {} \
+                     failed: {why}",
+                    candidate.offset
                 )));
             }
-            (replayed, last) = (replayed + 1, letter.offset);
+            (replayed, last) = (replayed + 1, candidate.offset);
         }
         if response.next >= response.end {
             break;
@@ -274,7 +274,7 @@ impl ReplayPlan {
             self.publish(&deps, &mut batch.letters).await;
             self.record_replayed(&deps, &batch).await?;
         }
-        let letters = batch.letters.into_iter().map(|letter| letter.report).collect();
+        let letters = batch.letters.into_iter().map(|candidate| candidate.report).collect();
         Ok(control::ReplayDeadLettersResponse { letters, ..batch.response })
     }
 
@@ -312,8 +312,9 @@ impl ReplayPlan {
         let one = ReadLimit { records_max: 1, bytes_max: SCAN_READ_LIMIT.bytes_max };
         let read = scan::read(&self.log, offset, one).await?;
         let found = read.records.into_iter().find(|(at, _)| *at == offset);
-        let letter = found.and_then(|(at, stored)| ReplayCandidate::read(self, deps, at, stored));
-        let letter = letter.ok_or_else(|| {
+        let candidate =
+            found.and_then(|(at, stored)| ReplayCandidate::read(self, deps, at, stored));
+        let candidate = candidate.ok_or_else(|| {
             let TopicBounds { start, next } = self.log.bounds();
             Fault::not_found(format!(
                 "topic `{}` has no such dead letter at offset {offset}; its offsets range \
@@ -321,7 +322,7 @@ impl ReplayPlan {
                 self.dlq
             ))
         })?;
-        Ok(ReplayBatch { letters: vec![letter], ..ReplayBatch::default() })
+        Ok(ReplayBatch { letters: vec![candidate], ..ReplayBatch::default() })
     }
 
     /// Scans the dead-letter topic until the batch is full, or the scan limit or the replay's end
@@ -358,9 +359,9 @@ impl ReplayPlan {
                         next = offset;
                         break 'full;
                     }
-                    Some(letter) => {
+                    Some(candidate) => {
                         bytes += len;
-                        batch.letters.push(letter);
+                        batch.letters.push(candidate);
                     }
                 }
             }
@@ -395,8 +396,9 @@ impl ReplayPlan {
             Some(partitions) => {
                 // Route as clients do: by key, or round-robin for messages without a key.
                 let count = partitions.len();
-                let turn = usize::try_from(offset.0 % count as u64).unwrap_or(0);
-                let index = record.routing_key().map_or(turn, |key| partition_of(key, count));
+                let round_robin = usize::try_from(offset.0 % count as u64).unwrap_or(0);
+                let index =
+                    record.routing_key().map_or(round_robin, |key| partition_of(key, count));
                 partitions[index].clone()
             }
             None => {
@@ -414,7 +416,8 @@ impl ReplayPlan {
         match deps.catalog.view().topic(&name).map(|topic| topic.delivery) {
             Some(Delivery::Reliable) => Ok(name),
             Some(Delivery::NonReliable) => Err(Fault::precondition(format!(
-                "topic `{name}` is NonReliable and might lose it; name a Reliable one with --to"
+                "topic `{name}` is NonReliable and could lose the message; name a Reliable topic \
+                 with --to"
             ))),
             None => Err(Fault::not_found(format!(
                 "topic `{name}` does not exist; create it, or name another with --to"
@@ -425,13 +428,13 @@ impl ReplayPlan {
     /// Counts the batch against the caller's publish quota. A batch is at most one second's worth,
     /// so the replay waits for the quota and is refused only if the caller overdraws it elsewhere.
     async fn take_quota(&self, deps: &AdminDeps, letters: &[ReplayCandidate]) -> Result<(), Fault> {
-        let count = letters.iter().filter(|letter| letter.publish.is_some()).count() as u64;
-        let Some(who) = self.caller.token().filter(|_| count > 0) else { return Ok(()) };
-        let wait_ms = deps.access.quotas().publish_wait_ms(&who.principal, deps.clock.now());
+        let count = letters.iter().filter(|candidate| candidate.publish.is_some()).count() as u64;
+        let Some(claims) = self.caller.token().filter(|_| count > 0) else { return Ok(()) };
+        let wait_ms = deps.access.quotas().publish_wait_ms(&claims.principal, deps.clock.now());
         if (1..=QUOTA_WAIT_MS_MAX).contains(&wait_ms) {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
-        deps.access.quotas().publish(&who.principal, deps.clock.now(), count)
+        deps.access.quotas().publish(&claims.principal, deps.clock.now(), count)
     }
 
     /// Publishes the batch in order, waits for every result, and stores each error on its dead
@@ -440,16 +443,16 @@ impl ReplayPlan {
         let (view, node) = (deps.catalog.view(), deps.catalog.node());
         let mut targets = letters.iter().filter_map(|entry| view.topic(&entry.publish.as_ref()?.0));
         // Concurrent RPCs to another broker can be reordered, so send those one at a time.
-        let at_once =
+        let concurrency =
             if targets.all(|entry| entry.owner == node) { BATCH_LEN_MAX as usize } else { 1 };
         let mut outcomes = Vec::with_capacity(letters.len());
-        for together in letters.chunks(at_once) {
-            let publishes = together.iter().map(|letter| letter.publish(deps));
+        for chunk in letters.chunks(concurrency) {
+            let publishes = chunk.iter().map(|candidate| candidate.publish(deps));
             outcomes.extend(futures::future::join_all(publishes).await);
         }
-        for (letter, outcome) in letters.iter_mut().zip(outcomes) {
+        for (candidate, outcome) in letters.iter_mut().zip(outcomes) {
             if let Err(fault) = outcome {
-                letter.report.error = Some(fault.message);
+                candidate.report.error = Some(fault.message);
             }
         }
     }
@@ -461,8 +464,8 @@ impl ReplayPlan {
         deps: &Arc<AdminDeps>,
         batch: &ReplayBatch,
     ) -> Result<(), Fault> {
-        let published = batch.letters.iter().filter(|letter| letter.report.error.is_none());
-        let offsets = published.map(|letter| Offset(letter.report.offset));
+        let published = batch.letters.iter().filter(|candidate| candidate.report.error.is_none());
+        let offsets = published.map(|candidate| Offset(candidate.report.offset));
         let mut steps: Vec<(SubscriptionId, ProgressStep)> = offsets
             .map(|first| (REPLAY, ProgressStep::Finished { first, end: first.next() }))
             .collect();
@@ -534,7 +537,7 @@ impl ReplayCandidate {
         let record = match Record::parse(stored) {
             Ok(record) => record,
             Err(error) => {
-                report.error = Some(format!("it cannot be read: {error}"));
+                report.error = Some(format!("cannot read the dead letter: {error}"));
                 return Some(ReplayCandidate { report, publish: None });
             }
         };
@@ -595,8 +598,8 @@ impl ReplayMessage {
     fn from_dead_letter(record: &Record, dlq: &TopicName, offset: Offset) -> ReplayMessage {
         let mut message = record.to_message(dlq, "", offset, None);
         let attributes = &mut message.attributes;
-        for gone in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
-            attributes.remove(gone);
+        for name in [header::POISON_POLICY, header::DELIVERY_ATTEMPT, header::FAILURE_REASON] {
+            attributes.remove(name);
         }
         let before = attributes.get(header::REPLAY_COUNT).and_then(|count| count.parse().ok());
         let count = before.unwrap_or(0_u32).saturating_add(1);
@@ -628,7 +631,7 @@ mod tests {
             routing_key: Some("k".into()),
             ..StreamMessage::default()
         };
-        Record::parse(record::encode_trusted(ProducerId(1), &message)).expect("our own")
+        Record::parse(record::encode_trusted(ProducerId(1), &message)).expect("a valid record")
     }
 
     #[test]

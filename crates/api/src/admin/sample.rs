@@ -47,9 +47,9 @@ pub(super) async fn schema(
     })
 }
 
-fn count(name: &TopicName, requested: u32, otherwise: u32) -> Result<u32, Fault> {
+fn count(name: &TopicName, requested: u32, default_count: u32) -> Result<u32, Fault> {
     match requested {
-        0 => Ok(otherwise),
+        0 => Ok(default_count),
         1..=MESSAGES_MAX => Ok(requested),
         _ => Err(Fault::invalid(format!(
             "cannot sample the latest `{requested}` messages of topic `{name}`; specify 1 to \

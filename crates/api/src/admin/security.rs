@@ -148,7 +148,7 @@ pub(super) async fn issue_token(
             request.subject
         )));
     }
-    tracing::info!(principal = %issued.claims.principal, by = caller.by(""), "token issued");
+    tracing::info!(principal = %issued.claims.principal, by = caller.attribution(""), "token issued");
     Ok(proto::IssueTokenResponse {
         token: issued.token,
         expires_at: issued.claims.expires_at.0 / SECOND_MS,
@@ -162,7 +162,7 @@ pub(super) async fn revoke_token(
 ) -> Result<proto::RevokeTokenResponse, Fault> {
     let subject = PrincipalName::parse(&request.subject)?;
     let message =
-        format!("all tokens that `{subject}` has are refused from now on; new ones are not");
+        format!("all existing tokens of `{subject}` are revoked; tokens issued later are valid");
     let super_admins = deps.access.security().super_admins.clone();
     deps.access.commit_and_wait_as(RevokeSubject { subject, super_admins }, &caller).await?;
     Ok(proto::RevokeTokenResponse { success: true, message })
@@ -183,13 +183,13 @@ pub(super) async fn who_am_i(
     caller: Caller,
     _: control::WhoAmIRequest,
 ) -> Result<control::WhoAmIResponse, Fault> {
-    let Some(who) = caller.token() else { return Ok(control::WhoAmIResponse::default()) };
+    let Some(claims) = caller.token() else { return Ok(control::WhoAmIResponse::default()) };
     let view = deps.catalog.view();
-    let own = view.bindings().filter(|binding| binding.principal == who.principal);
+    let own = view.bindings().filter(|binding| binding.principal == claims.principal);
     Ok(control::WhoAmIResponse {
-        principal: Some(who.principal.to_string()),
-        expires_at_ms: Some(who.expires_at.0),
-        may_do_everything: deps.access.security().super_admins.contains(&who.subject),
+        principal: Some(claims.principal.to_string()),
+        expires_at_ms: Some(claims.expires_at.0),
+        may_do_everything: deps.access.security().super_admins.contains(&claims.subject),
         grants: own.map(|binding| grant(&view, binding)).collect(),
     })
 }
@@ -198,13 +198,15 @@ pub(super) async fn check_access(
     deps: &AdminDeps,
     request: control::CheckAccessRequest,
 ) -> Result<control::CheckAccessResponse, Fault> {
-    let who = Principal::parse(&request.principal)?;
+    let principal = Principal::parse(&request.principal)?;
     let permission = Permission::parse(&request.permission)?;
     let resource = OwnedTarget::parse(&request.resource)?;
     let view = deps.catalog.view();
-    let by = view.explain(&who, permission, resource.target()).map(|binding| grant(&view, binding));
+    let by = view
+        .explain(&principal, permission, resource.target())
+        .map(|binding| grant(&view, binding));
     let grants: Vec<control::Grant> = by.collect();
-    let by_configuration = deps.access.security().super_admins.contains(&who.name);
+    let by_configuration = deps.access.security().super_admins.contains(&principal.name);
     let roles = view.roles().filter(|role| role.permissions.has(permission));
     Ok(control::CheckAccessResponse {
         allowed: by_configuration || !grants.is_empty(),

@@ -20,7 +20,7 @@ pub(super) async fn call(
     let moves = plan(deps, &name, &subscription, position, request.clamp).await?;
     let mut partitions = Vec::with_capacity(moves.len());
     for CursorMove { partition, old, new } in moves {
-        let mut sought = control::SoughtPartition {
+        let mut result = control::SoughtPartition {
             topic: partition.to_string(),
             old_offset: old.0,
             new_offset: new.0,
@@ -29,13 +29,13 @@ pub(super) async fn call(
         if !request.dry_run {
             match seek(deps, &partition, &subscription, new).await {
                 Ok(old) => {
-                    sought.old_offset = old.0;
-                    tracing::info!(topic = %partition, %subscription, %old, %new, "sought");
+                    result.old_offset = old.0;
+                    tracing::info!(topic = %partition, %subscription, %old, %new, "subscription cursor moved");
                 }
-                Err(fault) => sought.error = Some(fault.message),
+                Err(fault) => result.error = Some(fault.message),
             }
         }
-        partitions.push(sought);
+        partitions.push(result);
     }
     Ok(control::SeekSubscriptionResponse { partitions })
 }
@@ -56,16 +56,16 @@ pub(super) async fn compatible(
             )));
         }
     };
-    let whole = control::SeekSubscriptionRequest {
+    let native = control::SeekSubscriptionRequest {
         name: request.topic.clone(),
         subscription: request.subscription.clone(),
         position: position.to_string(),
         ..control::SeekSubscriptionRequest::default()
     };
-    let partitions = call(deps, whole).await?.partitions;
+    let partitions = call(deps, native).await?.partitions;
     if let Some(why) = partitions.iter().find_map(|partition| partition.error.as_ref()) {
         return Err(Fault::retry(format!(
-            "not every partition of topic `{}` was moved: {why}; seek again",
+            "the seek failed on some partitions of topic `{}`: {why}; seek again",
             request.topic
         )));
     }
@@ -75,7 +75,7 @@ pub(super) async fn compatible(
         topic: request.topic,
         subscription: request.subscription,
         resolved_offset: partitions.first().map_or(0, |partition| partition.new_offset),
-        message: format!("goes on at {}", positions.collect::<Vec<_>>().join(", ")),
+        message: format!("delivery resumes at {}", positions.collect::<Vec<_>>().join(", ")),
     })
 }
 
@@ -106,8 +106,8 @@ async fn plan(
     }
     if moves.is_empty() {
         return Err(Fault::not_found(format!(
-            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics subscriptions \
-             {name}` shows what it has"
+            "topic `{name}` has no subscription `{subscription}`; `danube ctl topics \
+             subscriptions {name}` lists its subscriptions"
         )));
     }
     Ok(moves)
@@ -125,10 +125,10 @@ fn check_bounds(
     if nearest == target || clamp {
         return Ok(nearest);
     }
-    let why = if target < bounds.start { "is not kept any more" } else { "is not there yet" };
+    let why = if target < bounds.start { "is no longer retained" } else { "does not exist yet" };
     Err(Fault::precondition(format!(
-        "offset {target} of topic `{partition}` {why}: it has {} up to {}; choose one of these, or \
-         take the nearest with --clamp",
+        "offset {target} of topic `{partition}` {why}: valid offsets are {} to {}; choose one of \
+         these, or use --clamp for the nearest",
         bounds.start, bounds.next
     )))
 }
@@ -151,12 +151,12 @@ mod tests {
         let topic = TopicName::parse("/n/t").expect("well formed");
         let bounds = TopicBounds { start: Offset(10), next: Offset(20) };
         for (target, nearest, refusal) in [
-            (0, 10, Some("is not kept any more")),
-            (9, 10, Some("is not kept any more")),
+            (0, 10, Some("is no longer retained")),
+            (9, 10, Some("is no longer retained")),
             (10, 10, None),
             (19, 19, None),
             (20, 20, None),
-            (21, 20, Some("is not there yet")),
+            (21, 20, Some("does not exist yet")),
         ] {
             let target = Offset(target);
             assert_eq!(check_bounds(&topic, bounds, target, true), Ok(Offset(nearest)));

@@ -45,11 +45,12 @@ pub(super) async fn configure(
         options: request.options.into_iter().collect(),
     });
     let message = match &storage {
-        None => "messages are kept on the broker's own disk".to_owned(),
+        None => "messages are stored only on the broker's local disk".to_owned(),
         Some(storage) => {
-            let place = verify(storage).await?;
+            let location = verify(storage).await?;
             format!(
-                "the log is stored at {place} as well; danube ctl cluster storage status shows how far it has come"
+                "the log is also stored at {location}; danube ctl cluster storage status shows \
+                 the upload progress"
             )
         }
     };
@@ -67,9 +68,9 @@ pub(super) async fn check_location_change(
     next: Option<&Storage>,
 ) -> Result<(), Fault> {
     let view = deps.catalog.view();
-    let place = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
+    let location = |storage: &Storage| (storage.backend.clone(), storage.root.clone());
     match view.storage() {
-        Some(current) if next.map(place) != Some(place(current)) => {
+        Some(current) if next.map(location) != Some(location(current)) => {
             deps.storage_checks.check_no_offloaded_segments().await
         }
         _ => Ok(()),
@@ -81,22 +82,22 @@ pub(super) async fn check_location_change(
 pub(super) async fn verify(storage: &Storage) -> Result<String, Fault> {
     let invalid = |error: danube_tier::StorageLocationError| Fault::invalid(error.to_string());
     storage.check()?;
-    let place = log_location(storage, danube_core::NodeId::STANDALONE).map_err(invalid)?;
-    place.check_text().map_err(invalid)?;
+    let location = log_location(storage, danube_core::NodeId::STANDALONE).map_err(invalid)?;
+    location.check_text().map_err(invalid)?;
     let redacted = |error: danube_tier::StorageLocationError| storage.redact(&error.to_string());
-    let store = place.open().map_err(|error| Fault::precondition(redacted(error)))?;
+    let store = location.open().map_err(|error| Fault::precondition(redacted(error)))?;
     let report = tokio::time::timeout(PROBE_TIMEOUT, probe(&store)).await.map_err(|_| {
         Fault::precondition(format!(
-            "the store at {place} did not show within {} s that it can be trusted with a \
-             log; is it reachable from the broker?",
+            "the check of remote storage at {location} timed out after {} s; make sure that the \
+             broker can reach it",
             PROBE_TIMEOUT.as_secs()
         ))
     })?;
     match report.fault().map(|fault| storage.redact(&fault)) {
-        None => Ok(place.to_string()),
+        None => Ok(location.to_string()),
         Some(fault) => Err(Fault::precondition(format!(
-            "the store at {place} cannot be trusted with a log: {fault}; danube tier doctor \
-             shows more"
+            "remote storage at {location} cannot safely store a log: {fault}; run danube tier \
+             doctor for details"
         ))),
     }
 }
@@ -108,8 +109,9 @@ pub(super) async fn configure_object_store(
 ) -> Result<proto::ConfigureObjectStoreResponse, Fault> {
     let proto::ConfigureObjectStoreRequest { backend, root, options, force } = request;
     let mode = "object_store".to_owned();
-    let whole = proto::ConfigureClusterStorageRequest { mode, backend, root, options, force };
-    let response = configure(deps, caller, whole).await?;
+    let storage_request =
+        proto::ConfigureClusterStorageRequest { mode, backend, root, options, force };
+    let response = configure(deps, caller, storage_request).await?;
     Ok(proto::ConfigureObjectStoreResponse { success: response.success, message: response.message })
 }
 
@@ -138,13 +140,14 @@ pub(super) async fn describe(
     request: control::DescribeStorageRequest,
 ) -> Result<control::DescribeStorageResponse, Fault> {
     let view = deps.catalog.view();
-    let UploadStatus { phase: word, behind, shipped, requests, why } = deps.storage.status();
+    let UploadStatus { phase, behind, shipped, requests, why } = deps.storage.status();
     let place = view.storage().and_then(|storage| log_location(storage, deps.catalog.node()).ok());
     let topics =
         view.topics().filter(|(_, topic)| topic.persistence().needs_object_store()).count();
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let costs = deps.storage.costs();
-    let dearest = costs.iter().flat_map(|costs| costs.most_expensive(request.costs as usize));
+    let most_expensive =
+        costs.iter().flat_map(|costs| costs.most_expensive(request.costs as usize));
     let cost = |(id, cost): (TopicId, TopicStorageCost)| {
         let (name, _) = view.topic_by_id(id)?;
         Some(control::StorageCost {
@@ -154,7 +157,7 @@ pub(super) async fn describe(
         })
     };
     Ok(control::DescribeStorageResponse {
-        costs: dearest.filter_map(cost).collect(),
+        costs: most_expensive.filter_map(cost).collect(),
         write_buffer: view.write_buffer().map(|buffer| {
             let danube_catalog::WriteBuffer { profile, endpoints, .. } = buffer.redacted();
             control::WriteBuffer { profile, endpoints, why: deps.storage.buffer_failing() }
@@ -162,7 +165,7 @@ pub(super) async fn describe(
         measured_ms: costs.as_ref().map(|costs| ms(costs.age())),
         mode: view.storage().map_or(LOCAL, |storage| storage.mode.as_str()).to_owned(),
         place: place.map(|place| place.to_string()),
-        state: word.to_owned(),
+        state: phase.to_owned(),
         behind_ms: behind.map(ms),
         why: why.map(|why| {
             text::message(&view.storage().map_or(why.clone(), |entry| entry.redact(&why)))

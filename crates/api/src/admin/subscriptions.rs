@@ -41,7 +41,7 @@ pub(super) async fn delete(
         ends: super::end_offsets(deps, &topic).await?,
     });
     deps.access.commit_and_wait_as(change, &caller).await?;
-    tracing::info!(%topic, %subscription, "removed");
+    tracing::info!(%topic, %subscription, "subscription deleted");
     Ok(proto::SubscriptionResponse { success: true })
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn create(
         Outcome::SubscriptionCreated { topics } => topics.clone(),
         _ => Vec::new(),
     };
-    tracing::info!(%topic, %subscription, "created");
+    tracing::info!(%topic, %subscription, "subscription created");
     let topics = topics.into_iter().map(|topic| topic.name.to_string()).collect();
     Ok(control::CreateSubscriptionResponse { topics })
 }

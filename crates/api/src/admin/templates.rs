@@ -48,6 +48,6 @@ pub(super) async fn delete(
 ) -> Result<control::DeleteTemplateResponse, Fault> {
     let pattern = TopicPattern::parse(&request.pattern)?;
     deps.access.commit_and_wait_as(DeleteTemplate { pattern: pattern.clone() }, &caller).await?;
-    tracing::info!(template = %pattern, "deleted");
+    tracing::info!(template = %pattern, "template deleted");
     Ok(control::DeleteTemplateResponse {})
 }

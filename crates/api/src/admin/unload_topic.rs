@@ -23,11 +23,11 @@ pub(super) async fn call(
     };
     let plan = || drain::plan(&deps.catalog.view(), deps.catalog.node(), is_selected).ok();
     if let Some(moves) = deps.catalog.in_cluster().then(plan).flatten()
-        && let Some(stays) =
+        && let Some(unmoved) =
             drain::run(&deps.catalog, moves, drain::MOVES_MAX, CALL_TIMEOUT / 2).await.first()
     {
         return Err(Fault::precondition(format!(
-            "topic `{stays}` has not moved to another broker yet; check progress with danube \
+            "topic `{unmoved}` has not moved to another broker yet; check progress with danube \
              ctl brokers moves"
         )));
     }
@@ -44,6 +44,6 @@ pub(super) async fn call(
             })?;
         }
     }
-    tracing::info!(topic = %name, "unloaded");
+    tracing::info!(topic = %name, "topic unloaded");
     Ok(proto::TopicResponse { success: true })
 }

@@ -17,21 +17,25 @@ pub(super) async fn configure(
     caller: Caller,
     request: proto::ConfigureWriteBufferRequest,
 ) -> Result<proto::ConfigureWriteBufferResponse, Fault> {
-    let keeps = request.max_cached_closed_segments.is_some();
+    let has_segment_limit = request.max_cached_closed_segments.is_some();
     let config = match request.enabled {
         true => Some(merge_request(deps.catalog.view().write_buffer(), request)?),
         false => None,
     };
     let (profile, message) = match &config {
-        None => (String::new(), "there is no write buffer".to_owned()),
+        None => (String::new(), "the write buffer is disabled".to_owned()),
         Some(config) => {
             verify(config).await?;
-            let kept = match keeps {
-                true => "; it keeps what the shared store lacks, however many files that is",
+            let note = match has_segment_limit {
+                true => {
+                    "; max_cached_closed_segments is ignored: the buffer keeps everything that is \
+                     not yet in remote storage"
+                }
                 false => "",
             };
             let message = format!(
-                "topics may have persistence wal_buffered now; {} replicas have each publish{kept}",
+                "topics can now use persistence wal_buffered; each publish waits for {} \
+                 replicas{note}",
                 config.wait_replicas
             );
             (config.profile.clone(), message)

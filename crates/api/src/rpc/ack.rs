@@ -16,7 +16,7 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::AckRequest,
 ) -> Result<proto::AckResponse, Fault> {
-    let settled = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
-    settled.settle(deps, &caller, ClientDisposition::Ack).await?;
+    let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
+    target.settle(deps, &caller, ClientDisposition::Ack).await?;
     Ok(proto::AckResponse { request_id: request.request_id })
 }

@@ -4,7 +4,7 @@
 //! `NonReliable` by default and must still be able to publish to a durable topic. If the topic has
 //! no schema subject, it adopts the producer's.
 
-use super::spread;
+use super::partitioning;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_access::guard::Caller;
 use danube_broker_registry as schema;
@@ -37,7 +37,8 @@ pub(super) async fn call(
         proto::ProducerAccessMode::Shared => AccessMode::Shared,
         proto::ProducerAccessMode::Exclusive => AccessMode::Exclusive,
     };
-    let attached = spread::attach(&deps.catalog.view(), &topic, mode == AccessMode::Exclusive)?;
+    let attached =
+        partitioning::attach(&deps.catalog.view(), &topic, mode == AccessMode::Exclusive)?;
     let handle = deps.topics.get_or_create(&attached, delivery).await?;
     let stored = handle.identity().delivery;
     if stored != delivery {
@@ -47,7 +48,7 @@ pub(super) async fn call(
         schema::adopt(&deps.schemas, &topic, &name, &choice).await?;
     }
     let id = handle.create_producer(name.clone(), mode).await?;
-    caller.peer.iter().for_each(|peer| peer.publishes_as(id));
+    caller.peer.iter().for_each(|peer| peer.add_producer(id));
     Ok(proto::ProducerResponse {
         request_id: request.request_id,
         producer_id: id.0,

@@ -18,7 +18,7 @@ pub(super) async fn call(
     request: proto::HealthCheckRequest,
 ) -> Result<proto::HealthCheckResponse, Fault> {
     let client = ClientType::try_from(request.client)
-        .map_err(|_| Fault::invalid(format!("client type `{}` is not known", request.client)))?;
+        .map_err(|_| Fault::invalid(format!("unknown client type `{}`", request.client)))?;
     if deps.topics.take_closing(request.id) {
         return Ok(proto::HealthCheckResponse { status: ClientStatus::Close.into() });
     }
@@ -31,7 +31,7 @@ pub(super) async fn call(
             let producer = ProducerId(request.id);
             topic(deps, producer.topic(), request.id).await?.producer_health(producer).await?;
             // The producer may have reconnected on a different connection.
-            caller.peer.iter().for_each(|peer| peer.publishes_as(producer));
+            caller.peer.iter().for_each(|peer| peer.add_producer(producer));
         }
     }
     Ok(proto::HealthCheckResponse { status: ClientStatus::Ok.into() })

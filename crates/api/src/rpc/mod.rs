@@ -12,16 +12,16 @@ mod extend_visibility;
 mod health_check;
 mod list_segment_descriptors;
 mod nack;
+mod partitioning;
 mod receive_messages;
 mod report_progress;
 mod send_message;
-mod spread;
 mod subscribe;
 mod topic_lookup;
 mod topic_partitions;
 
-use crate::answer::Dispatcher;
-use crate::answer::{admitted, attributed, method, unary};
+use crate::dispatch::Dispatcher;
+use crate::dispatch::{admitted, method, unary, unary_with_caller};
 use danube_broker_access::guard::Caller;
 use danube_broker_cluster::gateway::relay::{RoutedMessages, relay};
 use danube_broker_topics::topic::{ClientDisposition, ClientSettlement};
@@ -55,7 +55,7 @@ impl Rpc {
 type This = Rpc;
 
 impl ProducerService for Rpc {
-    attributed!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
+    unary_with_caller!("ProducerService", create_producer, create_producer::call, proto::ProducerRequest => proto::ProducerResponse);
     unary!("ProducerService", send_message, send_message::call, proto::StreamMessage => proto::MessageResponse);
 }
 
@@ -69,7 +69,7 @@ impl ConsumerService for Rpc {
         }
         let was_handed_on = was_handed_on(request.metadata());
         let opened = admitted!(this, "ConsumerService", receive_messages, request, |admitted| {
-            let caller = Caller::of(&request, admitted.who.clone());
+            let caller = Caller::of(&request, admitted.claims.clone());
             receive_messages::call(&this.deps, caller, request.into_inner())
         });
         opened.await.map(|stream| stream.map(RoutedMessages::Local)).map_err(|mut status| {
@@ -80,26 +80,26 @@ impl ConsumerService for Rpc {
             status
         })
     }));
-    attributed!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
-    attributed!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
-    attributed!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
-    attributed!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
+    unary_with_caller!("ConsumerService", ack, ack::call, proto::AckRequest => proto::AckResponse);
+    unary_with_caller!("ConsumerService", nack, nack::call, proto::NackRequest => proto::NackResponse);
+    unary_with_caller!("ConsumerService", extend_visibility, extend_visibility::call, proto::ExtendVisibilityRequest => proto::ExtendVisibilityResponse);
+    unary_with_caller!("ConsumerService", report_progress, report_progress::call, proto::ReportProgressRequest => proto::ReportProgressResponse);
     unary!("ConsumerService", cancel_task_tree, cancel_task_tree::call, proto::CancelTaskTreeRequest => proto::CancelTaskTreeResponse);
 }
 
 impl Discovery for Rpc {
     method!(topic_lookup, proto::TopicLookupRequest => proto::TopicLookupResponse, |this, request| {
-        let answer = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
-            let caller = Caller::of(&request, admitted.who.clone());
+        let response = admitted!(this, "Discovery", topic_lookup, request, |admitted| {
+            let caller = Caller::of(&request, admitted.claims.clone());
             topic_lookup::call(&this.deps, caller, request.into_inner())
         });
-        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, answer.await?)) })
+        Box::pin(async move { Ok(topic_lookup::with_brokers(&this.deps, response.await?)) })
     });
     unary!("Discovery", topic_partitions, topic_partitions::call, proto::TopicLookupRequest => proto::TopicPartitionsResponse);
 }
 
 impl HealthCheck for Rpc {
-    attributed!("HealthCheck", health_check, health_check::call, proto::HealthCheckRequest => proto::HealthCheckResponse);
+    unary_with_caller!("HealthCheck", health_check, health_check::call, proto::HealthCheckRequest => proto::HealthCheckResponse);
 }
 
 impl StorageService for Rpc {
@@ -125,14 +125,14 @@ impl SettlementTarget {
         self,
         deps: &RpcDeps,
         caller: &Caller,
-        verdict: ClientDisposition,
+        disposition: ClientDisposition,
     ) -> Result<Option<u64>, Fault> {
-        let claim = ClientSettlement {
+        let settlement = ClientSettlement {
             connection: caller.connection,
-            ..ClientSettlement::of(self.offset, verdict)
+            ..ClientSettlement::of(self.offset, disposition)
         };
         let handle = deps.topics.get(&self.topic).await?;
-        let outcomes = handle.settle(self.subscription, vec![claim]).await?;
+        let outcomes = handle.settle(self.subscription, vec![settlement]).await?;
         Ok(outcomes.first().and_then(|outcome| outcome.held_ms))
     }
 

@@ -15,9 +15,9 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::NackRequest,
 ) -> Result<proto::NackResponse, Fault> {
-    let settled = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
+    let target = SettlementTarget::parse(request.msg_id, &request.subscription_name)?;
     let reason = request.reason.map(|reason| truncate_reason(&reason).to_owned());
-    let verdict = ClientDisposition::Nack { delay_ms: request.delay_ms, reason };
-    settled.settle(deps, &caller, verdict).await?;
+    let disposition = ClientDisposition::Nack { delay_ms: request.delay_ms, reason };
+    target.settle(deps, &caller, disposition).await?;
     Ok(proto::NackResponse { request_id: request.request_id })
 }

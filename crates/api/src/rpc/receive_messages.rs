@@ -43,16 +43,20 @@ async fn open(
     let unknown = || Fault::not_found(format!("consumer {consumer} not found on this broker"));
     let topic = consumer.topic().ok_or_else(unknown)?;
     let handle = deps.topics.get_by_id(topic).await?.ok_or_else(unknown)?;
-    let (peer, wire, pass) =
-        (caller.peer.clone(), ConsumerProtocol::Compatible(caller.connection), caller.pass());
-    pass.allow(&deps.access, Permission::Consume, &handle.identity().name)?;
-    let OpenedStream { reader, subscription, envelope, .. } = handle.open(consumer, wire).await?;
+    let (peer, protocol, auth) = (
+        caller.peer.clone(),
+        ConsumerProtocol::Compatible(caller.connection),
+        caller.into_stream_authorization(),
+    );
+    auth.allow(&deps.access, Permission::Consume, &handle.identity().name)?;
+    let OpenedStream { reader, subscription, envelope, .. } =
+        handle.open(consumer, protocol).await?;
     let role = Arc::new(Role::Consumer { topic, subscription, id: Some(consumer) });
     if let Some(peer) = peer {
-        let server: Weak<Role> = Arc::downgrade(&role);
-        peer.served_by(server);
+        let source: Weak<Role> = Arc::downgrade(&role);
+        peer.add_role_source(source);
     }
     let deps = Arc::clone(deps);
-    let ended = pass.is_checked().then(|| async move { pass.ended(&deps.access).await }.boxed());
+    let ended = auth.is_checked().then(|| async move { auth.ended(&deps.access).await }.boxed());
     Ok(ConsumerStream::new(reader, envelope, role, ended))
 }

@@ -4,7 +4,7 @@
 //! producer name in the message. The response echoes the request ID, which clients return to their
 //! callers.
 
-use super::spread;
+use super::partitioning;
 use crate::rpc::deps::RpcDeps;
 use danube_broker_registry::TaggedPayload;
 use danube_broker_telemetry::traces::SampledTraceContext;
@@ -31,8 +31,9 @@ pub(super) async fn call(
     let topic = TopicName::parse(&id.topic_name)?;
     let name = super::producer_name(&request.producer_name)?;
     let request_id = request.request_id;
-    let turn = (request.routing_key.as_deref(), request_id);
-    let (topic, producer) = spread::route(&deps.catalog.view(), &topic, (producer, &name), turn);
+    let routing = (request.routing_key.as_deref(), request_id);
+    let (topic, producer) =
+        partitioning::route(&deps.catalog.view(), &topic, (producer, &name), routing);
     let handle = deps.topics.get(&topic).await.map_err(retry_if_not_found)?;
     let parent = parent(deps, &request);
     let arrived = deps.clock.elapsed();

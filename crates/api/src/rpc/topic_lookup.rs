@@ -26,16 +26,17 @@ pub(super) async fn call(
     caller: Caller,
     request: proto::TopicLookupRequest,
 ) -> Result<proto::TopicLookupResponse, Fault> {
-    let answer = |response_type: LookupType, broker_url: String, proxy: Option<String>| {
+    let respond = |response_type: LookupType, broker_url: String, proxy: Option<String>| {
         let connect_url = proxy.unwrap_or_else(|| broker_url.clone());
         let (request_id, response_type) = (request.request_id, response_type.into());
         let proxy = connect_url != broker_url;
         proto::TopicLookupResponse { request_id, response_type, connect_url, broker_url, proxy }
     };
-    let here =
-        || answer(LookupType::Connect, deps.broker_url.as_str().to_owned(), deps.proxy_url.clone());
+    let local = || {
+        respond(LookupType::Connect, deps.broker_url.as_str().to_owned(), deps.proxy_url.clone())
+    };
     if caller.is_native && request.topic.contains('*') {
-        return Ok(here());
+        return Ok(local());
     }
     let topic = TopicName::parse(&request.topic)?;
     deps.catalog.catch_up_if_missing(&topic).await;
@@ -48,20 +49,20 @@ pub(super) async fn call(
     if !caller.is_native {
         // Return the address that the client dialled, so that a client behind a load balancer keeps
         // using it and survives the loss of this broker.
-        let stays = deps.catalog.in_cluster() && deps.proxy_url.clone().is_none();
-        let dialled = caller.peer.as_ref().and_then(Peer::dialled).filter(|_| stays);
+        let keeps_address = deps.catalog.in_cluster() && deps.proxy_url.clone().is_none();
+        let dialled = caller.peer.as_ref().and_then(Peer::dialled).filter(|_| keeps_address);
         return Ok(
-            dialled.map_or_else(here, |url| answer(LookupType::Connect, url.to_owned(), None))
+            dialled.map_or_else(local, |url| respond(LookupType::Connect, url.to_owned(), None))
         );
     }
     match TopicRoute::resolve(&deps.gateway, &view, &topic, SESSION_PATH) {
-        TopicRoute::Local => Ok(here()),
+        TopicRoute::Local => Ok(local()),
         TopicRoute::Remote(owner, url) => {
             // A broker that may have been declared dead may have a stale catalog; make the client
             // retry elsewhere.
             deps.availability.why_presumed_dead().map_or(Ok(()), |why| Err(Fault::retry(why)))?;
             let proxy = view.broker(owner).and_then(|owner| owner.at.proxy.clone());
-            Ok(answer(LookupType::Redirect, url, proxy))
+            Ok(respond(LookupType::Redirect, url, proxy))
         }
         TopicRoute::Unavailable(why) => {
             Err(Fault::retry(format!("topic `{topic}` is not served: {why}")))
@@ -71,7 +72,7 @@ pub(super) async fn call(
 
 /// Adds the cluster's broker URLs to the response metadata, so that a native client can fail over
 /// to another broker. A standalone broker sets the `x-danube-alone` header instead.
-pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Response<T> {
+pub(super) fn with_brokers<T>(deps: &RpcDeps, mut response: Response<T>) -> Response<T> {
     let view = deps.catalog.view();
     let urls: Vec<&str> = view
         .brokers()
@@ -79,9 +80,9 @@ pub(super) fn with_brokers<T>(deps: &RpcDeps, mut answer: Response<T>) -> Respon
         .map(|(_, broker)| broker.at.connect_url())
         .collect();
     if let (false, Ok(urls)) = (urls.is_empty(), urls.join(",").parse()) {
-        answer.metadata_mut().insert(BROKERS, urls);
+        response.metadata_mut().insert(BROKERS, urls);
     } else if !deps.catalog.in_cluster() {
-        answer.metadata_mut().insert(ALONE, MetadataValue::from_static("1"));
+        response.metadata_mut().insert(ALONE, MetadataValue::from_static("1"));
     }
-    answer
+    response
 }

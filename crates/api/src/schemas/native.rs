@@ -1,6 +1,6 @@
 //! The service `danube.stream.v1.Schemas`, from which native clients fetch schemas.
 
-use crate::answer::{Dispatcher, unary};
+use crate::dispatch::{Dispatcher, unary};
 use danube_broker_registry::native::get;
 use danube_wire::proto::stream as proto;
 use danube_wire::proto::stream::schemas_server::Schemas;

@@ -30,8 +30,8 @@ const CHANNEL_LEN: usize = 1;
 /// Sends responses to the client.
 type Responses<T> = mpsc::Sender<Result<T, Status>>;
 
-/// An adapter's end of a session. Dropping `frames` ends the session once its frames are answered; dropping
-/// `replies` ends it at once.
+/// An adapter's end of a session. Dropping `frames` ends the session once its frames are answered;
+/// dropping `replies` ends it at once.
 struct Session {
     frames: mpsc::Sender<ClientFrame>,
     replies: BoxStream<BrokerFrame>,
@@ -48,18 +48,19 @@ impl Call {
     /// the client's permissions change.
     fn start(
         deps: &Arc<SessionDeps>,
-        pass: StreamAuthorization,
+        auth: StreamAuthorization,
         request: &Parts,
     ) -> (Call, Session) {
         let (frames, incoming) = mpsc::channel(CHANNEL_LEN);
         let (incoming, peer) = (Incoming::Adapter(incoming), request.extensions.get());
-        let replies = Box::pin(session::serve(Arc::clone(deps), pass, peer, incoming));
+        let replies = Box::pin(session::serve(Arc::clone(deps), auth, peer, incoming));
         let metadata = MetadataMap::from_headers(request.headers.clone());
         let client = ClientCall { metadata, extensions: request.extensions.clone() };
         (Call { deps: Arc::clone(deps), client }, Session { frames, replies })
     }
 
-    /// Opens a session at the broker at `url`. It ends with `UNAVAILABLE` if it breaks or this broker stops.
+    /// Opens a session at the broker at `url`. It ends with `UNAVAILABLE` if it breaks or this
+    /// broker stops.
     async fn open_remote(&self, url: &str) -> Result<Session, Refused> {
         let (frames, outgoing) = mpsc::channel(CHANNEL_LEN);
         let opened =

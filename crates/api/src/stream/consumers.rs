@@ -109,15 +109,15 @@ pub(super) struct JoinedTopic {
 /// The options are invalid, the client is not authorized, or the topic rejects the consumer.
 pub(super) async fn join(
     deps: &Arc<SessionDeps>,
-    pass: &StreamAuthorization,
+    auth: &StreamAuthorization,
     (topic, pattern): (&str, Option<TopicPattern>),
     options: &Result<ConsumerOptions, Fault>,
     start: Option<Position>,
 ) -> Result<JoinedTopic, Fault> {
-    let ConsumerOptions { subscribe, start: wanted, wire } =
+    let ConsumerOptions { subscribe, start: default_start, wire } =
         options.as_ref().map_err(Fault::clone)?;
     let name = TopicName::parse(topic)?;
-    pass.allow(&deps.access, Permission::Consume, &name)?;
+    auth.allow(&deps.access, Permission::Consume, &name)?;
     if let ConsumerProtocol::Native { concurrency: Some(_), .. } = wire {
         deps.catalog.check_tasks()?;
     }
@@ -134,7 +134,7 @@ pub(super) async fn join(
         // Ignore failure: another consumer may have created the subscription first.
         let _ = deps.catalog.commit(create).await;
     }
-    let start = match start.or(*wanted) {
+    let start = match start.or(*default_start) {
         None => None,
         Some(Position::Latest) if !is_durable => None,
         // A pattern's start position does not apply to matching topics that store no messages.
@@ -145,14 +145,14 @@ pub(super) async fn join(
     let (subscription, kind) = (subscribe.subscription.clone(), subscribe.kind);
     let (topic, id) = deps.topics.attach(&name, subscribe, start).await?;
     let OpenedStream { reader, cursor, .. } = topic.open(id, *wire).await?;
-    let is_kept = topic.identity().delivery == Delivery::Reliable;
-    let stay = match kind {
-        SubscriptionType::Shared | SubscriptionType::KeyShared if is_kept => {
+    let is_reliable = topic.identity().delivery == Delivery::Reliable;
+    let client_kind = match kind {
+        SubscriptionType::Shared | SubscriptionType::KeyShared if is_reliable => {
             TopicClientKind::SharedConsumer
         }
         _ => TopicClientKind::Pinning,
     };
-    let topic = topic.for_client(stay);
+    let topic = topic.for_client(client_kind);
     let topics = Arc::clone(&deps.topics);
     Ok(JoinedTopic {
         attachment: ConsumerAttachment { topics, topic, subscription, id, pattern },
@@ -181,14 +181,14 @@ async fn locate(
 /// outbox.
 pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
     let (queue, id) = (request.queue, request.id);
-    let Some((consumer, seat)) = outbox.attachment(queue) else {
+    let Some((consumer, attachment)) = outbox.attachment(queue) else {
         // The consumer is dormant or has left the topic, which the client may not know yet.
         let stale = parse_settlements(request, ConsumerId(0)).0.into_vec();
         let has_left = !outbox.has_queue(queue);
         return outbox.settled(proto::Settled { queue, id, stale, has_left, ..Default::default() });
     };
-    let (ranges, claims) = parse_settlements(request, seat.id);
-    if claims.is_empty() {
+    let (ranges, settlements) = parse_settlements(request, attachment.id);
+    if settlements.is_empty() {
         return outbox.settled(proto::Settled { queue, id, ..Default::default() });
     }
     let pending = PendingSettlement::register(outbox, consumer, queue, id);
@@ -204,7 +204,8 @@ pub(super) async fn settle(outbox: &Arc<Outbox>, request: proto::Settle) {
         }
         pending.complete(settled);
     };
-    let settled = seat.topic.settle_then(seat.subscription.clone(), claims, Box::new(done));
+    let settled =
+        attachment.topic.settle_then(attachment.subscription.clone(), settlements, Box::new(done));
     // If the topic has stopped, the dropped guard has already queued a failure response.
     let _ = settled.await;
 }
@@ -215,8 +216,8 @@ fn parse_settlements(
     request: proto::Settle,
     consumer: ConsumerId,
 ) -> (Few<proto::Range>, Vec<ClientSettlement>) {
-    let (mut ranges, mut claims) = (Few::new(), Vec::with_capacity(request.acks.len()));
-    let mut claim =
+    let (mut ranges, mut settlements) = (Few::new(), Vec::with_capacity(request.acks.len()));
+    let mut add =
         |range: Option<proto::Range>, is_single_message: bool, verdict: ClientDisposition| {
             let Some(mut range) = range else { return };
             if is_single_message {
@@ -226,38 +227,38 @@ fn parse_settlements(
             let attempt = Some(AttemptId { number, consumer, epoch: range.epoch });
             let end = first.plus(range.count.into());
             ranges.push(range);
-            claims.push(ClientSettlement { first, end, attempt, connection: None, verdict });
+            settlements.push(ClientSettlement { first, end, attempt, connection: None, verdict });
         };
     for progress in request.reports {
         let (checkpoint, status) =
             (progress.checkpoint.map(Into::into), progress.status.as_deref().map(shared_reason));
         let report = TaskHeartbeat { checkpoint, status, ..TaskHeartbeat::default() };
-        claim(progress.range, true, ClientDisposition::Report(Box::new(report)));
+        add(progress.range, true, ClientDisposition::Report(Box::new(report)));
     }
     for range in request.acks {
-        claim(Some(range), false, ClientDisposition::Ack);
+        add(Some(range), false, ClientDisposition::Ack);
     }
     for nack in request.nacks {
         let delay_ms = (nack.delay_ms > 0).then_some(nack.delay_ms);
         let reason = Some(truncate_reason(&nack.reason).to_owned()).filter(|text| !text.is_empty());
-        claim(nack.range, false, ClientDisposition::Nack { delay_ms, reason });
+        add(nack.range, false, ClientDisposition::Nack { delay_ms, reason });
     }
     for proto::Extension { range, by_ms } in request.extensions {
-        claim(range, false, ClientDisposition::Extend { by_ms });
+        add(range, false, ClientDisposition::Extend { by_ms });
     }
     for park_request in request.parks {
-        claim(
+        add(
             park_request.range,
             true,
             park(&park_request.reason, park_request.timeout_ms, park_request.default_answer),
         );
     }
-    claim(
+    add(
         request.holds_no_other.then(proto::Range::default),
         true,
         ClientDisposition::Reclaim(consumer),
     );
-    (ranges, claims)
+    (ranges, settlements)
 }
 
 /// Adds the outcome of settling `range` (stale offsets, an extended lease) to the response.

@@ -16,8 +16,8 @@ mod producers;
 mod refusal;
 mod session;
 
-use crate::answer::Dispatcher;
-use crate::answer::answer;
+use crate::dispatch::Dispatcher;
+use crate::dispatch::record_response;
 use danube_broker_access::guard::{self, StreamAuthorization};
 use danube_wire::limit::REQUEST_LEN_MAX;
 use danube_wire::proto::stream::ConsumeRequest;
@@ -50,8 +50,8 @@ impl Sessions {
     /// Authenticates a call and counts it in the metrics. Access to each topic is authorized later,
     /// when it is used.
     fn admit(&self, method: &'static str, request: &Parts) -> Result<StreamAuthorization, Status> {
-        let pass = guard::admit_session(&self.deps.access, request);
-        Ok(answer(&self.dispatcher.metrics, "Stream", method, pass)?.into_inner())
+        let auth = guard::admit_session(&self.deps.access, request);
+        Ok(record_response(&self.dispatcher.metrics, "Stream", method, auth)?.into_inner())
     }
 }
 
@@ -59,8 +59,8 @@ impl StreamHandler for Sessions {
     type Frames = outbox::Frames;
 
     fn session(&self, request: &Parts, incoming: ClientFrames) -> Result<outbox::Frames, Status> {
-        let (pass, incoming) = (self.admit("session", request)?, Incoming::Client(incoming));
-        Ok(session::serve(Arc::clone(&self.deps), pass, request.extensions.get(), incoming))
+        let (auth, incoming) = (self.admit("session", request)?, Incoming::Client(incoming));
+        Ok(session::serve(Arc::clone(&self.deps), auth, request.extensions.get(), incoming))
     }
 
     fn publish(

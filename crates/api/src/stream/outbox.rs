@@ -2,8 +2,8 @@
 //! deliveries.
 //!
 //! Responses come from the log's writer thread, from topics and from the reading half. Deliveries
-//! stay in the consumers' queues until there is credit, and [`Turns`] schedules those queues
-//! fairly.
+//! stay in the consumers' queues until there is credit, and [`FairScheduler`] schedules those
+//! queues fairly.
 //!
 //! Invariant: every batch or settlement passed to a topic gets exactly one response. Deliveries
 //! exceed the client's credit by at most one message that starts within it. The buffer for a client
@@ -61,7 +61,7 @@ struct OutboxState {
     /// The topic of each open producer, by producer number.
     producers: FastMap<u32, TopicId>,
     consumers: FastMap<u32, SessionConsumer>,
-    turns: FairScheduler,
+    scheduler: FairScheduler,
     queues: FastMap<u32, DeliveryQueue>,
     reattach_requests: Vec<ReattachRequest>,
     last_queue: u32,
@@ -118,7 +118,7 @@ struct QueueWaker {
 impl Wake for QueueWaker {
     fn wake(self: Arc<QueueWaker>) {
         if let Some(outbox) = self.outbox.upgrade() {
-            outbox.update_and_wake(|state| state.turns.mark_ready(self.queue));
+            outbox.update_and_wake(|state| state.scheduler.mark_ready(self.queue));
         }
     }
 }
@@ -138,11 +138,11 @@ impl Outbox {
     /// Waits until the outbox has capacity for more responses. This is the session's backpressure.
     pub(super) async fn wait_for_capacity(&self) {
         loop {
-            let taken = self.drained.notified();
+            let notified = self.drained.notified();
             if self.state.lock().has_capacity() {
                 return;
             }
-            taken.await;
+            notified.await;
         }
     }
 
@@ -196,7 +196,7 @@ impl Outbox {
     ) -> bool {
         let entry = SessionConsumer { subscription, ..SessionConsumer::default() };
         let mut state = self.state.lock();
-        state.turns.add_consumer(consumer) && state.consumers.insert(consumer, entry).is_none()
+        state.scheduler.add_consumer(consumer) && state.consumers.insert(consumer, entry).is_none()
     }
 
     /// Queues the result of a consumer's request to join a topic, and on success creates its
@@ -224,7 +224,7 @@ impl Outbox {
     /// Adds flow-control credit that the client granted to a consumer.
     pub(super) fn add_credit(&self, credit: proto::Credit) {
         let proto::Credit { consumer, messages, bytes } = credit;
-        self.update_and_wake(|state| state.turns.add_credit(consumer, messages.into(), bytes));
+        self.update_and_wake(|state| state.scheduler.add_credit(consumer, messages.into(), bytes));
     }
 
     /// Returns whether the session has this delivery queue, attached or dormant.
@@ -235,12 +235,12 @@ impl Outbox {
     /// Prefetches the topic attachments of these queues into the CPU cache.
     pub(super) fn prefetch(&self, queues: impl Iterator<Item = u32> + Clone) {
         let state = self.state.lock();
-        let seats = queues.filter_map(|queue| match &state.queues.get(&queue)?.attachment {
-            QueueAttachment::Attached(seat, _) => Some(seat),
+        let attachments = queues.filter_map(|queue| match &state.queues.get(&queue)?.attachment {
+            QueueAttachment::Attached(attachment, _) => Some(attachment),
             QueueAttachment::Dormant { .. } => None,
         });
-        seats.clone().for_each(|seat| CacheLines::shared(seat).prefetch());
-        seats.for_each(|seat| seat.prefetch());
+        attachments.clone().for_each(|attachment| CacheLines::shared(attachment).prefetch());
+        attachments.for_each(|attachment| attachment.prefetch());
     }
 
     /// Returns a queue's consumer number and topic attachment, or `None` if the queue is unknown or
@@ -249,7 +249,9 @@ impl Outbox {
         let state = self.state.lock();
         let entry = state.queues.get(&queue)?;
         match &entry.attachment {
-            QueueAttachment::Attached(seat, _) => Some((entry.consumer, Arc::clone(seat))),
+            QueueAttachment::Attached(attachment, _) => {
+                Some((entry.consumer, Arc::clone(attachment)))
+            }
             // A dormant consumer has no messages in flight.
             QueueAttachment::Dormant { .. } => None,
         }
@@ -259,12 +261,12 @@ impl Outbox {
     /// requests.
     pub(super) async fn reattach_requests(&self) -> Vec<ReattachRequest> {
         loop {
-            let returning = self.reattach_needed.notified();
-            let returns = mem::take(&mut self.state.lock().reattach_requests);
-            if !returns.is_empty() {
-                return returns;
+            let notified = self.reattach_needed.notified();
+            let requests = mem::take(&mut self.state.lock().reattach_requests);
+            if !requests.is_empty() {
+                return requests;
             }
-            returning.await;
+            notified.await;
         }
     }
 
@@ -272,19 +274,19 @@ impl Outbox {
     /// the client.
     pub(super) fn reattached(self: &Arc<Outbox>, queue: u32, joined: Result<JoinedTopic, Refused>) {
         self.update_and_wake(|state| match joined {
-            Ok(JoinedTopic { attachment: seat, reader, .. }) => {
+            Ok(JoinedTopic { attachment, reader, .. }) => {
                 match state.queues.get_mut(&queue) {
                     Some(entry) => {
                         report_revocations(&reader, Arc::downgrade(self), queue);
-                        entry.attachment = QueueAttachment::Attached(Arc::new(seat), reader);
-                        state.turns.mark_ready(queue);
+                        entry.attachment = QueueAttachment::Attached(Arc::new(attachment), reader);
+                        state.scheduler.mark_ready(queue);
                     }
                     // The consumer has closed meanwhile.
                     None => reader.close(),
                 }
             }
             Err(refused) => {
-                state.turns.remove_queue(queue);
+                state.scheduler.remove_queue(queue);
                 if let Some(DeliveryQueue { consumer, topic, .. }) = state.queues.remove(&queue) {
                     state.ready.left.push(left(consumer, queue, topic, refused));
                 }
@@ -313,7 +315,9 @@ impl RoleSource for Outbox {
         roles.extend(state.queues.values().filter_map(|queue| {
             let subscription = state.consumers.get(&queue.consumer)?.subscription.clone()?;
             let (topic, id) = match &queue.attachment {
-                QueueAttachment::Attached(seat, _) => (seat.topic().0, Some(seat.id)),
+                QueueAttachment::Attached(attachment, _) => {
+                    (attachment.topic().0, Some(attachment.id))
+                }
                 QueueAttachment::Dormant { topic, .. } => (topic.0, None),
             };
             Some(Role::Consumer { topic, subscription, id })
@@ -387,9 +391,9 @@ impl OutboxState {
             && last.producer == producer
             && last.first_sequence + u64::from(last.count) == first_sequence
             && last.first_offset + u64::from(last.count) == first.0
-            && let Some(together) = last.count.checked_add(count)
+            && let Some(merged) = last.count.checked_add(count)
         {
-            last.count = together;
+            last.count = merged;
             return;
         }
         let first_offset = first.0;
@@ -397,20 +401,20 @@ impl OutboxState {
     }
 
     fn join(&mut self, consumer: u32, topic: String, joined: JoinedTopic, outbox: Weak<Outbox>) {
-        let JoinedTopic { attachment: seat, reader, cursor } = joined;
+        let JoinedTopic { attachment, reader, cursor } = joined;
         let queue = self.last_queue + 1;
-        if self.end.is_some() || !self.turns.add_queue(consumer, queue) {
+        if self.end.is_some() || !self.scheduler.add_queue(consumer, queue) {
             // The consumer has closed meanwhile.
             return reader.close();
         }
         self.last_queue = queue;
-        let (consumer_id, cursor) = (seat.id.0, cursor.0);
+        let (consumer_id, cursor) = (attachment.id.0, cursor.0);
         let response = proto::Joined { consumer, queue, topic: topic.clone(), consumer_id, cursor };
         self.ready.joined.push(response);
         report_revocations(&reader, outbox.clone(), queue);
         let waker = Waker::from(Arc::new(QueueWaker { outbox, queue }));
-        let place = QueueAttachment::Attached(Arc::new(seat), reader);
-        self.queues.insert(queue, DeliveryQueue { consumer, topic, attachment: place, waker });
+        let attachment = QueueAttachment::Attached(Arc::new(attachment), reader);
+        self.queues.insert(queue, DeliveryQueue { consumer, topic, attachment, waker });
     }
 
     fn settled(&mut self, settled: proto::Settled) {
@@ -421,7 +425,7 @@ impl OutboxState {
     }
 
     fn close_consumer(&mut self, consumer: u32) {
-        for queue in self.turns.remove_consumer(consumer) {
+        for queue in self.scheduler.remove_consumer(consumer) {
             if let Some(QueueAttachment::Attached(_, reader)) =
                 self.queues.remove(&queue).map(|entry| entry.attachment)
             {
@@ -438,7 +442,7 @@ impl OutboxState {
         let (mut len, mut bytes) = (0, 0);
         while len < FRAME_LEN_MAX
             && bytes < FRAME_BYTES_MAX
-            && let Some(share) = self.turns.next(FRAME_LEN_MAX - len)
+            && let Some(share) = self.scheduler.next(FRAME_LEN_MAX - len)
         {
             let Some(queue) = self.queues.get_mut(&share.queue) else { continue };
             let QueueAttachment::Attached(_, reader) = &mut queue.attachment else {
@@ -452,14 +456,14 @@ impl OutboxState {
             match polled {
                 Poll::Ready(Some(Ok(DeliveryTerms { epoch, lease_ms }))) => {
                     out.push(Deliveries { queue: share.queue, epoch, lease_ms, messages });
-                    self.turns.finish_turn(share.queue, count, size, has_more);
+                    self.scheduler.finish_turn(share.queue, count, size, has_more);
                 }
                 Poll::Ready(Some(Err(StreamEndReason::UnloadedIdle(_)))) => {
                     self.make_dormant(share.queue)
                 }
                 Poll::Ready(Some(Err(ended))) => self.leave(share.queue, Some(ended)),
                 Poll::Ready(None) => self.leave(share.queue, None),
-                Poll::Pending => self.turns.finish_turn(share.queue, 0, 0, false),
+                Poll::Pending => self.scheduler.finish_turn(share.queue, 0, 0, false),
             }
         }
         out
@@ -467,13 +471,13 @@ impl OutboxState {
 
     /// Makes a queue dormant after its idle topic was unloaded.
     fn make_dormant(&mut self, queue: u32) {
-        self.turns.finish_turn(queue, 0, 0, false);
+        self.scheduler.finish_turn(queue, 0, 0, false);
         let Some(entry) = self.queues.get_mut(&queue) else { return };
-        if let QueueAttachment::Attached(seat, _) = &entry.attachment {
-            let (rest, is_needed) = seat.register_dormant(entry.waker.clone());
+        if let QueueAttachment::Attached(attachment, _) = &entry.attachment {
+            let (registration, is_needed) = attachment.register_dormant(entry.waker.clone());
             entry.attachment = QueueAttachment::Dormant {
-                topic: seat.topic(),
-                _registration: rest,
+                topic: attachment.topic(),
+                _registration: registration,
                 is_reattaching: false,
             };
             if is_needed {
@@ -484,11 +488,10 @@ impl OutboxState {
 
     /// Requests the reattachment of a dormant queue whose topic is needed again or was deleted.
     fn request_reattach(&mut self, queue: u32) {
-        self.turns.finish_turn(queue, 0, 0, false);
+        self.scheduler.finish_turn(queue, 0, 0, false);
         let Some(entry) = self.queues.get_mut(&queue) else { return };
-        if let QueueAttachment::Dormant { topic, is_reattaching: is_returning, .. } =
-            &mut entry.attachment
-            && !mem::replace(is_returning, true)
+        if let QueueAttachment::Dormant { topic, is_reattaching, .. } = &mut entry.attachment
+            && !mem::replace(is_reattaching, true)
         {
             self.reattach_requests.push(ReattachRequest {
                 queue,
@@ -499,7 +502,7 @@ impl OutboxState {
     }
 
     fn leave(&mut self, queue: u32, ended: Option<StreamEndReason>) {
-        self.turns.remove_queue(queue);
+        self.scheduler.remove_queue(queue);
         if let (Some(DeliveryQueue { consumer, topic, .. }), Some(ended)) =
             (self.queues.remove(&queue), ended)
         {
@@ -531,9 +534,9 @@ fn take_deliveries(
 ) -> TakenDeliveries {
     let (mut messages, mut has_more) = (Vec::new(), false);
     let (mut count, mut bytes) = (0, 0);
-    let most = share.bytes.min(frame_bytes_left);
+    let bytes_max = share.bytes.min(frame_bytes_left);
     let fits = |next: &Delivered| {
-        let fits = count < share.messages && bytes < most;
+        let fits = count < share.messages && bytes < bytes_max;
         if fits {
             (count, bytes) = (count + 1, bytes + next.encoded_len() as u64);
         }
@@ -543,9 +546,9 @@ fn take_deliveries(
         reader.poll_take(&mut task::Context::from_waker(waker), fits, |delivery, behind| {
             if messages.is_empty() {
                 // Allocate once, assuming that the remaining deliveries are as large as the first.
-                let alike = 1 + FRAME_BYTES_MAX / delivery.encoded_len() as u64;
-                let wanted = (1 + behind as u64).min(share.messages).min(alike);
-                messages.reserve_exact(usize::try_from(wanted).unwrap_or_default());
+                let fit_in_frame = 1 + FRAME_BYTES_MAX / delivery.encoded_len() as u64;
+                let capacity = (1 + behind as u64).min(share.messages).min(fit_in_frame);
+                messages.reserve_exact(usize::try_from(capacity).unwrap_or_default());
             }
             has_more = behind > 0;
             messages.push(delivery);
@@ -702,7 +705,7 @@ impl Drop for PendingSettlement {
     fn drop(&mut self) {
         let settled = self.settled.take().unwrap_or_else(|| {
             let failure =
-                "the topic stopped before it processed this request; ask again".to_owned();
+                "the topic stopped before it processed this request; try again".to_owned();
             proto::Settled {
                 queue: self.request.0,
                 id: self.request.1,
@@ -745,14 +748,14 @@ mod tests {
     #[test]
     fn producer_closes_after_its_pending_batches() {
         let (outbox, pending) = (Arc::new(Outbox::default()), Arc::default());
-        let answer = PendingPublish::register(&outbox, &pending, (3, 7, 2));
+        let publish = PendingPublish::register(&outbox, &pending, (3, 7, 2));
         outbox.close_producer(3, Arc::clone(&pending));
         outbox.close_producer(4, Arc::default());
         let closed = |frame: proto::BrokerFrame| -> Vec<u32> {
             frame.producers_closed.iter().map(|closed| closed.producer).collect()
         };
         assert_eq!(closed(take_responses(&outbox)), [4]);
-        answer.complete(Ok(Appended { first: Offset(9), count: 2 }));
+        publish.complete(Ok(Appended { first: Offset(9), count: 2 }));
         let frame = take_responses(&outbox);
         assert_eq!(frame.acks.len(), 1);
         assert_eq!(closed(frame), [3]);
@@ -762,15 +765,18 @@ mod tests {
     fn consumer_closes_after_its_pending_settlements() {
         let outbox = Arc::new(Outbox::default());
         assert!(outbox.open_consumer(3, None) && !outbox.open_consumer(3, None));
-        let answers = [1, 2].map(|id| PendingSettlement::register(&outbox, 3, 9, id));
+        let settlements = [1, 2].map(|id| PendingSettlement::register(&outbox, 3, 9, id));
         outbox.close_consumer(3);
-        let [first, second] = answers;
+        let [first, second] = settlements;
         first.complete(proto::Settled { queue: 9, id: 1, ..Default::default() });
         assert_eq!(take_responses(&outbox).consumers_closed, []);
         drop(second);
         let frame = take_responses(&outbox);
         assert_eq!(frame.consumers_closed, [proto::ConsumerClosed { consumer: 3 }]);
-        assert!(frame.settled[0].failure.contains("ask again"), "it got lost on its way");
+        assert!(
+            frame.settled[0].failure.contains("try again"),
+            "a dropped settlement gets a failure response"
+        );
     }
 
     #[tokio::test]
@@ -781,10 +787,10 @@ mod tests {
         let mut frames = Frames::new(Arc::clone(&outbox), reading.abort_handle());
         for producer in [3, 4] {
             outbox.close_producer(producer, Arc::default());
-            assert!(frames.next().now_or_never().is_none(), "others first");
+            assert!(frames.next().now_or_never().is_none(), "the stream yields once");
             outbox.close_producer(producer + 10, Arc::default());
-            let response = frames.next().await.expect("an answer").expect("no status");
-            assert_eq!(response.rest.producers_closed.len(), 2, "with what came meanwhile");
+            let response = frames.next().await.expect("a frame").expect("no status");
+            assert_eq!(response.rest.producers_closed.len(), 2, "later responses share the frame");
         }
         outbox.end(None);
         assert!(frames.next().await.is_none());
@@ -798,8 +804,8 @@ mod tests {
             let refused = Refused::new(proto::Refusal::Invalid, "no");
             outbox.refuse(3, sequence, 1, refused);
         }
-        let room = outbox.wait_for_capacity();
-        assert!(futures::FutureExt::now_or_never(room).is_none());
+        let capacity = outbox.wait_for_capacity();
+        assert!(futures::FutureExt::now_or_never(capacity).is_none());
         take_responses(&outbox);
         outbox.drained.notify_one();
         outbox.wait_for_capacity().await;

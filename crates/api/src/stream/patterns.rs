@@ -15,7 +15,7 @@ const PATTERNS_MAX: usize = 1_000;
 /// The topic patterns that a session's consumers subscribe to.
 #[derive(Default)]
 pub(super) struct Patterns {
-    followed: Vec<PatternSubscription>,
+    subscriptions: Vec<PatternSubscription>,
 }
 
 struct PatternSubscription {
@@ -53,7 +53,7 @@ impl Patterns {
         consumer: u32,
         pattern: TopicPattern,
     ) -> Result<(), Fault> {
-        if self.followed.len() >= PATTERNS_MAX {
+        if self.subscriptions.len() >= PATTERNS_MAX {
             return Err(Fault::exhausted(format!(
                 "one session can have {PATTERNS_MAX} patterns; open another, or use a wider one than \
                  `{pattern}`"
@@ -61,32 +61,32 @@ impl Patterns {
         }
         // A client repeats a pattern after it has lost the pattern's topics, so match from the
         // start.
-        self.followed.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
-        let (next, later) = (TopicId(0), view.next_topic());
+        self.subscriptions.retain(|entry| (entry.consumer, &entry.pattern) != (consumer, &pattern));
+        let (next, first_new_topic) = (TopicId(0), view.next_topic());
         let new = PatternSubscription {
             consumer,
             pattern,
             next,
-            first_new_topic: later,
+            first_new_topic,
             joining: 0,
             is_confirmed: false,
         };
-        self.followed.push(new);
+        self.subscriptions.push(new);
         Ok(())
     }
 
     pub(super) fn close(&mut self, consumer: u32) {
-        self.followed.retain(|entry| entry.consumer != consumer);
+        self.subscriptions.retain(|entry| entry.consumer != consumer);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.followed.is_empty()
+        self.subscriptions.is_empty()
     }
 
     /// Returns the next topic that matches a pattern and has not been returned for that consumer.
     pub(super) fn next(&mut self, view: &Catalog) -> Option<PatternMatch> {
-        for at in 0..self.followed.len() {
-            let (earlier, rest) = self.followed.split_at_mut(at);
+        for at in 0..self.subscriptions.len() {
+            let (earlier, rest) = self.subscriptions.split_at_mut(at);
             let entry = &mut rest[0];
             for (id, topic) in view.topics_from(entry.next) {
                 entry.next = TopicId(id.0 + 1);
@@ -121,7 +121,7 @@ impl Patterns {
     /// not.
     pub(super) fn joined(&mut self, consumer: u32, pattern: &TopicPattern) {
         let entry = self
-            .followed
+            .subscriptions
             .iter_mut()
             .find(|entry| entry.consumer == consumer && entry.pattern == *pattern);
         if let Some(entry) = entry {
@@ -132,7 +132,7 @@ impl Patterns {
     /// Returns the patterns whose initial matches have all been joined. Each pattern is returned
     /// once.
     pub(super) fn complete(&mut self) -> impl Iterator<Item = (u32, &TopicPattern)> {
-        let complete = self.followed.iter_mut().filter(|entry| {
+        let complete = self.subscriptions.iter_mut().filter(|entry| {
             entry.joining == 0 && entry.next >= entry.first_new_topic && !entry.is_confirmed
         });
         complete.map(|entry| {
@@ -176,11 +176,11 @@ mod tests {
 
     fn follow(patterns: &mut Patterns, catalog: &Catalog, consumer: u32, text: &str) {
         let pattern = TopicPattern::parse(text).expect("well formed");
-        patterns.follow(catalog, consumer, pattern).expect("there is room");
+        patterns.follow(catalog, consumer, pattern).expect("below the pattern limit");
     }
 
     #[test]
-    fn each_topic_is_found_once_by_each_consumer_also_when_it_is_made_later() {
+    fn each_existing_or_new_topic_matches_once_per_consumer() {
         let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
         create(&mut catalog, "/default/a/jobs", None);
         create(&mut catalog, "/default/a/jobs-dlq", None);
@@ -214,25 +214,22 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_is_complete_once_what_was_there_is_joined() {
+    fn a_pattern_is_complete_once_its_initial_matches_are_joined() {
         let (mut catalog, mut patterns) = (Catalog::default(), Patterns::default());
         let complete =
             |patterns: &mut Patterns| patterns.complete().map(|(of, _)| of).collect::<Vec<_>>();
         create(&mut catalog, "/default/a", None);
         follow(&mut patterns, &catalog, 1, "/default/*");
-        assert_eq!(complete(&mut patterns), [0; 0], "nobody has looked yet");
-        let first = patterns
-            .next(&catalog)
-            .expect("it is there")
-            .initial_match_of
-            .expect("it was there before");
+        assert_eq!(complete(&mut patterns), [0; 0], "no topic has been matched yet");
+        let first =
+            patterns.next(&catalog).expect("a match").initial_match_of.expect("an initial match");
         create(&mut catalog, "/default/b", None);
-        let later = patterns.next(&catalog).expect("it is there");
-        assert!(later.initial_match_of.is_none(), "nobody waits for a later one");
+        let later = patterns.next(&catalog).expect("a match");
+        assert!(later.initial_match_of.is_none(), "a later topic is not an initial match");
         assert!(patterns.next(&catalog).is_none());
         assert_eq!(complete(&mut patterns), [0; 0]);
         patterns.joined(1, &first);
         assert_eq!(complete(&mut patterns), [1]);
-        assert_eq!(complete(&mut patterns), [0; 0], "once");
+        assert_eq!(complete(&mut patterns), [0; 0], "completion is reported once");
     }
 }

@@ -52,7 +52,7 @@ const REJECTED_RANGES_MAX: usize = RUNS_MAX;
 pub(super) struct SessionProducer {
     topic: ClientHandle,
     name: ProducerName,
-    wrapping: RecordFraming,
+    framing: RecordFraming,
     origin: BatchOrigin,
     /// Number of this producer's batches that await a response.
     pending: Arc<AtomicU32>,
@@ -123,20 +123,20 @@ impl Producers {
 
     /// Passes the batches of a frame to their topics. The log receives them as one group of
     /// appends.
-    pub(super) async fn publish(&mut self, pass: &StreamAuthorization, batches: Vec<Batch>) {
+    pub(super) async fn publish(&mut self, auth: &StreamAuthorization, batches: Vec<Batch>) {
         let producers = || batches.iter().filter_map(|batch| self.open.get(&batch.producer));
         producers().for_each(|producer| CacheLines::of(producer).prefetch());
         producers().for_each(|producer| producer.footprints.0.prefetch());
         let mut appends = PendingAppends::default();
         for batch in batches {
-            self.publish_batch(pass, batch, &mut appends).await;
+            self.publish_batch(auth, batch, &mut appends).await;
         }
     }
 
     /// Passes the valid messages of a batch to its topic and rejects the others.
     async fn publish_batch(
         &mut self,
-        pass: &StreamAuthorization,
+        auth: &StreamAuthorization,
         batch: Batch,
         appends: &mut PendingAppends,
     ) {
@@ -149,7 +149,7 @@ impl Producers {
             return self.outbox.refuse(number, first_sequence, count, refused);
         };
         let admitted = admit(producer, first_sequence, count)
-            .and_then(|()| pass.publish(&self.deps.access, count.into()).map_err(Refused::from));
+            .and_then(|()| auth.publish(&self.deps.access, count.into()).map_err(Refused::from));
         if let Err(refused) = admitted {
             return self.outbox.refuse(number, first_sequence, count, refused);
         }
@@ -174,7 +174,7 @@ impl Producers {
         let Ok(permit) = permit else { return };
         let count = u32::try_from(batch.len()).unwrap_or(u32::MAX);
         let batch_id = (number, first_sequence, count);
-        let answer = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
+        let pending_publish = PendingPublish::register(&self.outbox, &producer.pending, batch_id);
         let topic = TopicHandle::clone(&producer.topic);
         let traced = (!traced.is_empty()).then(|| {
             let (deps, topic) = (Arc::clone(&self.deps), producer.topic.clone());
@@ -193,7 +193,7 @@ impl Producers {
                 if let Some(traced) = traced {
                     traced.end(arrived, &result);
                 }
-                answer.complete(result);
+                pending_publish.complete(result);
             },
         };
         if let Err(unsent) = producer.topic.publish_batch(&producer.name, publish, appends).await {
@@ -255,7 +255,7 @@ impl MessageRun {
     /// for.
     fn new(producer: &SessionProducer, first_sequence: u64, left: (usize, usize)) -> MessageRun {
         let (count, bytes) = left;
-        let bytes = bytes + count * producer.wrapping.record_len_max(0);
+        let bytes = bytes + count * producer.framing.record_len_max(0);
         let after = producer.rejected.predecessor(first_sequence);
         let origin = BatchOrigin { after, first_sequence, ..producer.origin };
         MessageRun {
@@ -270,8 +270,8 @@ impl MessageRun {
 fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<(), Refused> {
     let topic = &producer.topic.identity().name;
     // The upper bound keeps the batch's sequence numbers from overflowing.
-    let is_number = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
-    if !is_number || count == 0 || count > MESSAGES_MAX {
+    let is_valid_sequence = (1..u64::MAX - u64::from(MESSAGES_MAX)).contains(&first_sequence);
+    if !is_valid_sequence || count == 0 || count > MESSAGES_MAX {
         let reason = format!(
             "topic `{topic}`: invalid batch of {count} messages starting at sequence number \
              {first_sequence}; a batch has 1 to {MESSAGES_MAX} messages, and sequence numbers \
@@ -281,8 +281,8 @@ fn admit(producer: &SessionProducer, first_sequence: u64, count: u32) -> Result<
     }
     if producer.pending.load(Ordering::Acquire) as usize >= RUNS_MAX {
         let reason = format!(
-            "topic `{topic}`: more than {RUNS_MAX} batches of producer `{}` are under way; wait \
-             for answers",
+            "topic `{topic}`: more than {RUNS_MAX} batches of producer `{}` are in flight; wait \
+             for their responses",
             producer.name
         );
         return Err(Refused::new(proto::Refusal::Overloaded, reason));
@@ -301,7 +301,7 @@ fn encode_batch(
     let topic = &producer.topic;
     let (bytes, count) = (messages.bytes(), messages.count() as usize);
     // Look up the topic's limits and schema settings once per batch.
-    let rules = MessageValidator {
+    let validator = MessageValidator {
         deps,
         handle: topic,
         len_max: topic.limit(Limit::MaxMessageSize),
@@ -311,7 +311,7 @@ fn encode_batch(
     let (mut runs, mut refused): (Few<MessageRun>, _) = (Few::new(), Vec::new());
     let mut is_run_open = false;
     for (sequence, range) in (first_sequence..).zip(messages.ranges()) {
-        match rules.check(bytes, range.clone()) {
+        match validator.check(bytes, range.clone()) {
             Ok(checked) => {
                 if !is_run_open {
                     runs.push(MessageRun::new(
@@ -324,8 +324,8 @@ fn encode_batch(
                 if traces && let Some(parent) = parent(bytes, &checked) {
                     run.traced.push((run.records.len() as u64, parent));
                 }
-                let wrapping = &producer.wrapping;
-                run.records.push(|out| wrapping.write(bytes, range, &checked, out));
+                let framing = &producer.framing;
+                run.records.push(|out| framing.write(bytes, range, &checked, out));
                 is_run_open = true;
             }
             Err(fault) => {
@@ -350,17 +350,19 @@ struct MessageValidator<'a> {
 impl MessageValidator<'_> {
     /// Checks that the encoded message at `range` may be stored in the topic.
     fn check(&self, bytes: &Bytes, range: Range<usize>) -> Result<ValidatedMessage, Fault> {
-        let MessageValidator { deps, handle, len_max, schema_validator: gate } = self;
+        let MessageValidator { deps, handle, len_max, schema_validator } = self;
         let topic = &handle.identity().name;
         if range.len() > *len_max as usize {
             return Err(too_long(topic, range.len(), *len_max));
         }
-        let checked = native::check(bytes, range.clone())
-            .map_err(|error| Fault::invalid(format!("topic `{topic}`: {error}; encode it anew")))?;
+        let checked = native::check(bytes, range.clone()).map_err(|error| {
+            Fault::invalid(format!("topic `{topic}`: {error}; encode the message again"))
+        })?;
         check_encoded_fields(topic, bytes, range.clone(), &checked)?;
         let (schema_id, schema_version) = (checked.schema_id, checked.schema_version);
         let payload = &bytes[checked.payload.clone()];
-        gate.check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
+        schema_validator
+            .check(&deps.schemas, TaggedPayload { schema_id, schema_version, payload })?;
         if checked.is_task
             && let Ok(record) = Record::parse_body(bytes.slice(range))
         {
@@ -386,17 +388,17 @@ fn requested_version(version: Option<&proto::schema_reference::Version>) -> Requ
 /// The request is invalid or not authorized, or the topic or its schema rejects the producer.
 pub(super) async fn open(
     deps: &Arc<SessionDeps>,
-    pass: &StreamAuthorization,
+    auth: &StreamAuthorization,
     request: &proto::OpenProducer,
 ) -> Result<(SessionProducer, proto::ProducerOpened), Fault> {
     let topic = TopicName::parse(&request.topic)?;
-    pass.allow(&deps.access, Permission::Produce, &topic)?;
+    auth.allow(&deps.access, Permission::Produce, &topic)?;
     let name = ProducerName::parse(&request.producer_name)?;
     // Resolve the schema first, so that a rejected producer does not create the topic.
     let choice = match &request.schema {
         Some(reference) => {
             let version = requested_version(reference.version.as_ref());
-            Some(schema::choose(&deps.schemas, pass.token(), &topic, &reference.subject, version)?)
+            Some(schema::choose(&deps.schemas, auth.token(), &topic, &reference.subject, version)?)
         }
         None => None,
     };
@@ -420,18 +422,18 @@ pub(super) async fn open(
         warning: deps.catalog.view().no_subscription_warning(&topic),
     };
     // A shared producer does not keep the topic loaded; the client reopens it after an unload.
-    let stay = match mode {
+    let client_kind = match mode {
         AccessMode::Exclusive => TopicClientKind::Pinning,
         AccessMode::Shared => TopicClientKind::SharedProducer,
     };
-    let topic = handle.for_client(stay);
-    let (wrapping, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
+    let topic = handle.for_client(client_kind);
+    let (framing, pending, lines) = (RecordFraming::new(id, &name), Arc::default(), topic.lines());
     let own = CacheLines::shared(&pending);
-    let publish_footprint = lines.0.into_iter().chain([own, wrapping.lines()]).collect();
+    let publish_footprint = lines.0.into_iter().chain([own, framing.lines()]).collect();
     let producer = SessionProducer {
         footprints: (publish_footprint, lines.1.into_iter().chain([own]).collect()),
         topic,
-        wrapping,
+        framing,
         name,
         origin: BatchOrigin { producer: id, epoch: opened.epoch, after: 0, first_sequence: 0 },
         pending,

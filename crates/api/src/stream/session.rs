@@ -58,19 +58,19 @@ impl Incoming {
 /// client.
 pub(super) fn serve(
     deps: Arc<SessionDeps>,
-    pass: StreamAuthorization,
+    auth: StreamAuthorization,
     peer: Option<&Peer>,
     incoming: Incoming,
 ) -> Frames {
     let outbox = Arc::new(Outbox::default());
     if let Some(peer) = peer {
-        let server: Weak<Outbox> = Arc::downgrade(&outbox);
-        peer.served_by(server);
+        let source: Weak<Outbox> = Arc::downgrade(&outbox);
+        peer.add_role_source(source);
     }
     let stopping = deps.stopping.clone();
-    let (node, pass) = (Arc::clone(&deps), Arc::new(pass));
+    let (node, auth) = (Arc::clone(&deps), Arc::new(auth));
     let reader = SessionReader {
-        pass: Arc::clone(&pass),
+        auth: Arc::clone(&auth),
         producers: Producers::new(&deps, &outbox),
         consumers: HashMap::new(),
         patterns: Patterns::default(),
@@ -92,7 +92,7 @@ pub(super) fn serve(
         outbox.abandon();
         Some(Status::unavailable(STALLED))
         }
-                            why = pass.ended(&node.access) => Some(to_status(&why)),
+                            why = auth.ended(&node.access) => Some(to_status(&why)),
                         };
         outbox.end(end);
     });
@@ -121,7 +121,7 @@ enum BackgroundResult {
 
 struct SessionReader {
     deps: Arc<SessionDeps>,
-    pass: Arc<StreamAuthorization>,
+    auth: Arc<StreamAuthorization>,
     outbox: Arc<Outbox>,
     producers: Producers,
     /// The parsed options of each open consumer, or the error from parsing them.
@@ -144,7 +144,7 @@ impl SessionReader {
                 biased;
                 // A task that panicked has been logged; the client's request times out.
                 Some(done) = self.background.join_next() => done.into_iter().for_each(|done| self.handle_result(done)),
-                returns = self.outbox.reattach_requests() => returns.into_iter().for_each(|queue| self.reattach(queue)),
+                requests = self.outbox.reattach_requests() => requests.into_iter().for_each(|queue| self.reattach(queue)),
                 Ok(()) = self.topic_created.changed(), if !self.patterns.is_empty() => {}
                 frame = incoming.next() => match frame? {
                     Some(frame) => self.handle_frame(frame).await?,
@@ -163,7 +163,7 @@ impl SessionReader {
         for request in rest.open_producers {
             self.open_producer(request).await;
         }
-        self.producers.publish(&self.pass, batches).await;
+        self.producers.publish(&self.auth, batches).await;
         for proto::CloseProducer { producer } in rest.close_producers {
             self.producers.close(producer);
         }
@@ -214,9 +214,11 @@ impl SessionReader {
             BackgroundResult::Opened { number, opened: Err(refused) } => {
                 self.outbox.refuse(number, 0, 0, refused);
             }
-            BackgroundResult::Joined { consumer, topic, initial_match_of: of, joined } => {
+            BackgroundResult::Joined { consumer, topic, initial_match_of, joined } => {
                 self.outbox.joined(consumer, topic, joined);
-                of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
+                initial_match_of
+                    .into_iter()
+                    .for_each(|pattern| self.patterns.joined(consumer, &pattern));
             }
             BackgroundResult::Reattached { queue, joined } => self.outbox.reattached(queue, joined),
         }
@@ -234,10 +236,10 @@ impl SessionReader {
             return self.outbox.reattached(queue, Err(gone));
         };
         let (deps, options) = (Arc::clone(&self.deps), Arc::clone(options));
-        let pass = Arc::clone(&self.pass);
+        let auth = Arc::clone(&self.auth);
         // Not subject to the task limit: the number of queues in the session bounds these tasks.
         self.background.spawn(async move {
-            let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, None).await;
+            let joined = consumers::join(&deps, &auth, (&topic, pattern), &options, None).await;
             BackgroundResult::Reattached { queue, joined: joined.map_err(Refused::from) }
         });
     }
@@ -248,9 +250,9 @@ impl SessionReader {
             let refused = Refused::new(proto::Refusal::Precondition, reason);
             return self.outbox.refuse(request.producer, 0, 0, refused);
         }
-        let (deps, pass) = (Arc::clone(&self.deps), Arc::clone(&self.pass));
+        let (deps, auth) = (Arc::clone(&self.deps), Arc::clone(&self.auth));
         self.spawn_background(async move {
-            let opened = producers::open(&deps, &pass, &request).await;
+            let opened = producers::open(&deps, &auth, &request).await;
             BackgroundResult::Opened {
                 number: request.producer,
                 opened: opened.map(Box::new).map_err(Refused::from),
@@ -296,7 +298,7 @@ impl SessionReader {
             }
             return;
         }
-        let client = (&self.deps, &self.pass);
+        let client = (&self.deps, &self.auth);
         let joining = join_task(client, options, (consumer, topic, None), None, None);
         self.spawn_background(joining).await;
     }
@@ -309,20 +311,22 @@ impl SessionReader {
         }
         let view = self.deps.catalog.view();
         while self.background.len() < PATTERN_JOINS_MAX
-            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of: of }) =
+            && let Some(PatternMatch { consumer, topic, pattern, initial_match_of }) =
                 self.patterns.next(&view)
         {
             let Some(options) = self.consumers.get(&consumer) else { continue };
             // Silently skip matches that the client is not authorized to consume.
-            if !self.pass.may(&self.deps.access, Permission::Consume, &topic) {
-                of.into_iter().for_each(|pattern| self.patterns.joined(consumer, &pattern));
+            if !self.auth.may(&self.deps.access, Permission::Consume, &topic) {
+                initial_match_of
+                    .into_iter()
+                    .for_each(|pattern| self.patterns.joined(consumer, &pattern));
                 continue;
             }
             // Read a topic that is newer than the pattern from its start, so that no message is
             // missed.
-            let start = of.is_none().then_some(Position::Earliest);
-            let found = (consumer, topic.to_string(), of);
-            let client = (&self.deps, &self.pass);
+            let start = initial_match_of.is_none().then_some(Position::Earliest);
+            let found = (consumer, topic.to_string(), initial_match_of);
+            let client = (&self.deps, &self.auth);
             let joining = join_task(client, options, found, Some(pattern), start);
             self.background.spawn(joining);
         }
@@ -333,15 +337,15 @@ impl SessionReader {
 }
 
 fn join_task(
-    (deps, pass): (&Arc<SessionDeps>, &Arc<StreamAuthorization>),
+    (deps, auth): (&Arc<SessionDeps>, &Arc<StreamAuthorization>),
     options: &Arc<Result<ConsumerOptions, Fault>>,
     (consumer, topic, initial_match_of): (u32, String, Option<TopicPattern>),
     pattern: Option<TopicPattern>,
     start: Option<Position>,
 ) -> impl Future<Output = BackgroundResult> + Send + 'static {
-    let (deps, pass, options) = (Arc::clone(deps), Arc::clone(pass), Arc::clone(options));
+    let (deps, auth, options) = (Arc::clone(deps), Arc::clone(auth), Arc::clone(options));
     async move {
-        let joined = consumers::join(&deps, &pass, (&topic, pattern), &options, start).await;
+        let joined = consumers::join(&deps, &auth, (&topic, pattern), &options, start).await;
         BackgroundResult::Joined {
             consumer,
             topic,

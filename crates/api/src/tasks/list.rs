@@ -41,11 +41,11 @@ pub(super) async fn call(
             "unknown task state `{state}`; expected one of {valid}"
         )));
     }
-    let one: Option<TaskId> = Some(&request.task)
+    let task_id: Option<TaskId> = Some(&request.task)
         .filter(|entry| !entry.is_empty())
         .map(|entry| entry.parse())
         .transpose()?;
-    let named = one.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
+    let named = task_id.as_ref().map_or(request.topic.as_str(), |id| id.topic.as_str());
     let pattern =
         Some(named).filter(|entry| !entry.is_empty()).map(TopicPattern::parse).transpose()?;
     if let Some(only) = pattern.as_ref().and_then(TopicPattern::as_literal) {
@@ -54,15 +54,16 @@ pub(super) async fn call(
     }
     let (view, mut response) = (deps.catalog.view(), ListTasksResponse::default());
     let root = request.root.parse::<TaskId>().ok();
-    let silent = caller.answers_for.iter().flat_map(|entry| entry.0.iter());
-    response
-        .gaps
-        .extend(silent.map(|broker| format!("broker {broker} does not answer for its topics")));
+    let unresponsive = caller.unresponsive_brokers.iter().flat_map(|entry| entry.0.iter());
+    response.gaps.extend(
+        unresponsive
+            .map(|broker| format!("broker {broker} did not respond, so its topics are omitted")),
+    );
     for (name, topic) in view.topics().filter(|(_, entry)| {
         entry.owner == deps.catalog.node() && entry.delivery == Delivery::Reliable
     }) {
         let log = deps.topics.log_of(name, topic)?;
-        let is_selected = match (&one, &pattern) {
+        let is_selected = match (&task_id, &pattern) {
             (Some(id), _) => id.topic == *name && id.offset < log.bounds().next,
             (None, Some(pattern)) => pattern.matches(name) || pattern.matches(&name.base()),
             (None, None) => {
@@ -72,7 +73,7 @@ pub(super) async fn call(
         };
         if is_selected && caller.check(&deps.access, ReadPayload, name).is_ok() {
             let search = PartitionTaskQuery { deps, name, topic, log, request: &request };
-            if let Err(fault) = search.add_to(&mut response, one.as_ref()).await {
+            if let Err(fault) = search.add_to(&mut response, task_id.as_ref()).await {
                 response.gaps.push(fault.message);
             }
             sort_and_truncate(&request, &mut response);
@@ -117,21 +118,21 @@ impl PartitionTaskQuery<'_> {
     async fn add_to(
         &self,
         response: &mut ListTasksResponse,
-        one: Option<&TaskId>,
+        task_id: Option<&TaskId>,
     ) -> Result<(), Fault> {
         let PartitionTaskQuery { deps, name, topic, request, .. } = *self;
         let mut messages = BTreeMap::new();
-        let selection = match one {
+        let selection = match task_id {
             Some(id) => TaskSelector::At(vec![id.offset]),
             None if !request.root.is_empty() => {
                 messages = self.scan_tree(&mut response.gaps).await?;
-                let itself = request
+                let root_id = request
                     .root
                     .parse::<TaskId>()
                     .ok()
                     .filter(|id| id.topic == *name && id.offset < self.log.bounds().next);
                 TaskSelector::At(
-                    messages.keys().copied().chain(itself.map(|id| id.offset)).collect(),
+                    messages.keys().copied().chain(root_id.map(|id| id.offset)).collect(),
                 )
             }
             None if topic.subscriptions.is_empty() || deps.topics.has_backlog(name, topic) => {
@@ -148,15 +149,15 @@ impl PartitionTaskQuery<'_> {
             TaskSelector::At(offsets) if offsets.is_empty() => return Ok(()),
             selection => matches!(selection, TaskSelector::Unfinished(_)),
         };
-        let seen = deps.topics.get(name).await?.inspect_tasks(selection).await?;
-        if wants_unfinished && seen.backlog > seen.tasks.len() as u64 {
+        let inspected = deps.topics.get(name).await?.inspect_tasks(selection).await?;
+        if wants_unfinished && inspected.backlog > inspected.tasks.len() as u64 {
             response.gaps.push(format!(
-                "`{name}` has {} unfinished tasks; {} were looked at",
-                seen.backlog,
-                seen.tasks.len()
+                "`{name}` has {} unfinished tasks; only {} were inspected",
+                inspected.backlog,
+                inspected.tasks.len()
             ));
         }
-        let unread = seen
+        let unread = inspected
             .tasks
             .iter()
             .map(|entry| entry.offset)
@@ -164,7 +165,7 @@ impl PartitionTaskQuery<'_> {
             .collect();
         messages.extend(self.read(unread).await?);
         let now = Clock::wall();
-        for task in seen.tasks {
+        for task in inspected.tasks {
             let message = messages.get(&task.offset).cloned().unwrap_or_default();
             let task = row::with_state(name, &topic.cancelled, now, message, task);
             if wants_unfinished && has_ended(&task.state) {
@@ -197,7 +198,7 @@ impl PartitionTaskQuery<'_> {
             }
         }
         if bounds.start < first || next < bounds.next {
-            gaps.push(format!("of `{}` only offsets {first} to {next} were searched", self.name));
+            gaps.push(format!("only offsets {first} to {next} of `{}` were searched", self.name));
         }
         Ok(found)
     }
@@ -206,11 +207,14 @@ impl PartitionTaskQuery<'_> {
     async fn read(&self, mut offsets: BTreeSet<Offset>) -> Result<Vec<(Offset, Task)>, Fault> {
         let mut found = Vec::new();
         while let Some(&from) = offsets.first() {
-            let in_a_row =
+            let consecutive =
                 offsets.iter().zip(from.0..).take_while(|(offset, next)| offset.0 == *next).count();
-            let batch =
-                scan::read(&self.log, from, ReadLimit { records_max: in_a_row, ..SCAN_READ_LIMIT })
-                    .await?;
+            let batch = scan::read(
+                &self.log,
+                from,
+                ReadLimit { records_max: consecutive, ..SCAN_READ_LIMIT },
+            )
+            .await?;
             offsets = offsets.split_off(&batch.next.max(from.next()));
             let parse_task =
                 |(offset, stored)| Some((offset, row::from_message(&Record::parse(stored).ok()?)));
@@ -233,7 +237,7 @@ fn sort_and_truncate(request: &ListTasksRequest, response: &mut ListTasksRespons
 }
 
 /// Leaves the request unchanged, because every broker receives the same query.
-pub(super) fn as_it_is(_: &mut ListTasksRequest) {}
+pub(super) fn keep_request(_: &mut ListTasksRequest) {}
 
 pub(super) fn merge(
     request: &ListTasksRequest,

@@ -10,8 +10,8 @@ mod probe;
 mod row;
 mod schedule;
 
-use crate::answer::Dispatcher;
-use crate::answer::{attributed, gathered, unary};
+use crate::dispatch::Dispatcher;
+use crate::dispatch::{scatter_gather, unary, unary_with_caller};
 use danube_wire::proto::task as proto;
 use danube_wire::proto::task::tasks_server::{Tasks, TasksServer};
 pub use deps::TaskDeps;
@@ -32,11 +32,11 @@ type This = TaskService;
 
 impl Tasks for TaskService {
     unary!("Tasks", create_queue, create_queue::call, proto::CreateQueueRequest => proto::CreateQueueResponse);
-    gathered!("Tasks", list_tasks, list::call, proto::ListTasksRequest => proto::ListTasksResponse, list::as_it_is, list::merge);
+    scatter_gather!("Tasks", list_tasks, list::call, proto::ListTasksRequest => proto::ListTasksResponse, list::keep_request, list::merge);
     unary!("Tasks", cancel_tasks, cancel::call, proto::CancelTasksRequest => proto::CancelTasksResponse);
     unary!("Tasks", park_task, park::park, proto::ParkTaskRequest => proto::Changed);
     unary!("Tasks", resume_task, park::resume, proto::ResumeTaskRequest => proto::Changed);
     unary!("Tasks", probe_task, probe::call, proto::ProbeTaskRequest => proto::ProbeTaskResponse);
-    attributed!("Tasks", set_schedule, schedule::set, proto::SetScheduleRequest => proto::SetScheduleResponse);
+    unary_with_caller!("Tasks", set_schedule, schedule::set, proto::SetScheduleRequest => proto::SetScheduleResponse);
     unary!("Tasks", list_schedules, schedule::list, proto::ListSchedulesRequest => proto::ListSchedulesResponse);
 }

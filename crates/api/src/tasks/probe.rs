@@ -18,12 +18,12 @@ pub(super) async fn call(
     // Count dormant consumers first, because they reattach when the topic is loaded.
     let dormant = deps.topics.dormant_count(deps.topics.id_of(&first)?);
     let selection = TaskSelector::At(request.offset.map(Offset).into_iter().collect());
-    let seen = deps.topics.get(&first).await?.inspect_tasks(selection).await?;
+    let inspected = deps.topics.get(&first).await?.inspect_tasks(selection).await?;
     let is_lost = |task: &InspectedTask| {
         task.status.failure.is_some() || matches!(task.status.phase, TaskPhase::Finished(_))
     };
     Ok(proto::ProbeTaskResponse {
-        has_consumers: dormant + seen.consumers > 0,
-        is_lost: !seen.tasks.is_empty() && seen.tasks.iter().all(is_lost),
+        has_consumers: dormant + inspected.consumers > 0,
+        is_lost: !inspected.tasks.is_empty() && inspected.tasks.iter().all(is_lost),
     })
 }

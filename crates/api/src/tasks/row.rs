@@ -30,10 +30,10 @@ pub(super) fn with_state(
     cancelled: &Tombstones,
     now: WallMs,
     message: proto::Task,
-    seen: InspectedTask,
+    inspected: InspectedTask,
 ) -> proto::Task {
-    let TaskDeliveryStatus { phase, attempts, failure, saved } = seen.status;
-    let id = TaskId { topic: topic.clone(), offset: seen.offset }.to_string();
+    let TaskDeliveryStatus { phase, attempts, failure, saved } = inspected.status;
+    let id = TaskId { topic: topic.clone(), offset: inspected.offset }.to_string();
     let (published, due, never) = (WallMs(message.published), WallMs(message.until), WallMs(0));
     let failed = failure.map(|why| format!("failed: {why}")).unwrap_or_default();
     let waiting = |what: String| ("waiting", format!("for {what}"), published, never);
@@ -51,7 +51,7 @@ pub(super) fn with_state(
                 ("running", failed, since, until)
             }
             (TaskPhase::Running { lease: None, .. }, _) => {
-                waiting("its worker to take it".to_owned())
+                waiting("its worker to receive it".to_owned())
             }
             (TaskPhase::Parked(value), _) => {
                 ("parked", value.reason.to_string(), value.since, value.until.unwrap_or(never))
@@ -60,17 +60,17 @@ pub(super) fn with_state(
             (TaskPhase::Retrying(at), _) => ("retrying", failed, never, at),
             (TaskPhase::Limited(limit), _) => waiting(limit.to_string()),
             (TaskPhase::Following(offset), _) => {
-                waiting(format!("{topic}@{offset}, the same job, to end"))
+                waiting(format!("its duplicate {topic}@{offset} to finish"))
             }
             (TaskPhase::Waiting, _) if now < due => ("delayed", String::new(), published, due),
             (TaskPhase::Waiting, _) => waiting("a worker".to_owned()),
         };
     proto::Task {
         id,
-        subscription: seen.subscription.map(|value| value.to_string()).unwrap_or_default(),
+        subscription: inspected.subscription.map(|value| value.to_string()).unwrap_or_default(),
         state: state.to_owned(),
         detail,
-        worker: seen.worker.unwrap_or_default(),
+        worker: inspected.worker.unwrap_or_default(),
         since: since.0,
         until: until.0,
         attempts,

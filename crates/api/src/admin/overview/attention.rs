@@ -21,42 +21,42 @@ pub(super) async fn collect(
     deps: &Arc<AdminDeps>,
     parts: &[PartitionSnapshot<'_>],
 ) -> (Vec<Attention>, u64) {
-    let mut lines: Vec<Attention> = log_attention(deps).into_iter().collect();
+    let mut items: Vec<Attention> = log_attention(deps).into_iter().collect();
     let mut suspects: Vec<&PartitionSnapshot<'_>> = Vec::new();
     for part in parts {
         if let Some(damage) = part.log.as_ref().and_then(danube_store::TopicLog::damage) {
-            lines.push(attention_item(
+            items.push(attention_item(
                 "damaged",
                 part,
                 &damage.to_string(),
-                part.vital.sums.backlog,
+                part.gauges.sums.backlog,
             ));
         }
         match part.pending_dead_letters() {
             0 => {}
             count => {
-                lines.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
+                items.push(attention_item("dead_letters", part, &dead_letters_text(count), count))
             }
         }
-        if problem_score(&part.vital) > 0 {
+        if problem_score(&part.gauges) > 0 {
             suspects.push(part);
         }
     }
     suspects.sort_by_key(|part| {
-        std::cmp::Reverse((problem_score(&part.vital), part.vital.sums.backlog))
+        std::cmp::Reverse((problem_score(&part.gauges), part.gauges.sums.backlog))
     });
     let rest = suspects.split_off(suspects.len().min(ATTENTION_ITEMS_MAX));
-    let certain = rest.iter().filter(|part| problem_score(&part.vital) > 1).count();
+    let certain = rest.iter().filter(|part| problem_score(&part.gauges) > 1).count();
     for found in join_all(suspects.into_iter().map(|part| inspect_subscriptions(deps, part))).await
     {
-        lines.extend(found);
+        items.extend(found);
     }
-    let total = (lines.len() + certain) as u64;
-    lines.sort_by(|a, b| {
+    let total = (items.len() + certain) as u64;
+    items.sort_by(|a, b| {
         (rank(&a.code), b.backlog, &a.topic).cmp(&(rank(&b.code), a.backlog, &b.topic))
     });
-    lines.truncate(ATTENTION_ITEMS_MAX);
-    (lines, total)
+    items.truncate(ATTENTION_ITEMS_MAX);
+    (items, total)
 }
 
 /// Returns an attention item if the local log is failing or the disk is full, which affects every
@@ -65,7 +65,8 @@ fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
     let (code, why) = match deps.status.log_failing() {
         Some(why) => ("log_failing", why),
         None if deps.store.is_full() => {
-            let why = "the disk is full: large messages are refused, what is small is still taken";
+            let why =
+                "the disk is full: large messages are rejected; small ones are still accepted";
             ("disk_full", why.to_owned())
         }
         None => return None,
@@ -75,20 +76,20 @@ fn log_attention(deps: &Arc<AdminDeps>) -> Option<Attention> {
 
 fn dead_letters_text(count: u64) -> String {
     match count {
-        1 => "1 dead letter waits to be fixed and replayed, or left".to_owned(),
-        _ => format!("{count} dead letters wait to be fixed and replayed, or left"),
+        1 => "1 dead letter has not been replayed or discarded".to_owned(),
+        _ => format!("{count} dead letters have not been replayed or discarded"),
     }
 }
 
 /// Scores how strongly a topic's gauges indicate a problem: 0 is none, 1 is possible, and higher is
 /// certain.
-fn problem_score(vital: &TopicGaugeSnapshot) -> u8 {
-    let sums = &vital.sums;
+fn problem_score(gauges: &TopicGaugeSnapshot) -> u8 {
+    let sums = &gauges.sums;
     match () {
         () if sums.blocked > 0 => 4,
         () if sums.unattended > 0 => 3,
         () if sums.dead_lettering > 0 || sums.waiting > 0 => 1,
-        () if sums.backlog > 0 && vital.finished_rate == 0 => 1,
+        () if sums.backlog > 0 && gauges.finished_rate == 0 => 1,
         () => 0,
     }
 }
@@ -124,7 +125,7 @@ async fn inspect_subscriptions(
     deps: &Arc<AdminDeps>,
     part: &PartitionSnapshot<'_>,
 ) -> Vec<Attention> {
-    let of = |name: &str, (code, why): (&'static str, String), backlog| Attention {
+    let subscription_item = |name: &str, (code, why): (&'static str, String), backlog| Attention {
         subscription: Some(name.to_owned()),
         ..attention_item(code, part, &why, backlog)
     };
@@ -136,11 +137,16 @@ async fn inspect_subscriptions(
                 (0, _) => return None,
                 (_, Some((offset, attempts))) => {
                     let (count, reason) = (attempts.count, &attempts.reason);
-                    ("blocked", format!("offset {offset} blocks after {count} attempts: {reason}"))
+                    (
+                        "blocked",
+                        format!("offset {offset} blocks delivery after {count} attempts: {reason}"),
+                    )
                 }
-                (_, None) => ("no_consumer", "no consumer came since the broker started".into()),
+                (_, None) => {
+                    ("no_consumer", "no consumer has connected since the broker started".into())
+                }
             };
-            Some(of(name.as_str(), why, progress.backlog(part.bounds.next)))
+            Some(subscription_item(name.as_str(), why, progress.backlog(part.bounds.next)))
         });
         return items.collect();
     }
@@ -149,7 +155,7 @@ async fn inspect_subscriptions(
     let Ok(described) = handle.describe().await else { return Vec::new() };
     let items = described.subscriptions.into_iter().filter_map(|subscription| {
         let why = reason(&subscription)?;
-        Some(of(subscription.name.as_str(), why, subscription.backlog))
+        Some(subscription_item(subscription.name.as_str(), why, subscription.backlog))
     });
     items.collect()
 }
@@ -171,15 +177,15 @@ fn reason(subscription: &SubscriptionDescription) -> Option<(&'static str, Strin
     };
     match subscription.failing.first() {
         Some(first) if first.blocked => {
-            Some(("blocked", format!("{}; it blocks", describe_failure(first))))
+            Some(("blocked", format!("{}; it blocks delivery", describe_failure(first))))
         }
         _ if subscription.why_code == "no_consumer" => {
             Some(("no_consumer", subscription.why.clone()))
         }
         _ => {
-            let again =
+            let repeated =
                 subscription.failing.iter().find(|failing| failing.attempts >= ATTEMPTS_MIN);
-            again.map(|failing| ("failing", describe_failure(failing)))
+            repeated.map(|failing| ("failing", describe_failure(failing)))
         }
     }
 }
@@ -212,7 +218,7 @@ mod tests {
             window_max: 1,
             unmatched: 0,
             dropped: 0,
-            why: "as it says".into(),
+            why: "reason from the subscription".into(),
             why_code,
             failing: failing.collect(),
         }
@@ -220,11 +226,11 @@ mod tests {
 
     #[test]
     fn subscription_without_consumers_scores_even_if_another_has_consumers() {
-        let mut vital = TopicGaugeSnapshot { finished_rate: 9, ..TopicGaugeSnapshot::default() };
-        (vital.sums.backlog, vital.sums.consumers) = (5, 1);
-        assert_eq!(problem_score(&vital), 0, "it is being worked on");
-        vital.sums.unattended = 1;
-        assert_eq!(problem_score(&vital), 3);
+        let mut gauges = TopicGaugeSnapshot { finished_rate: 9, ..TopicGaugeSnapshot::default() };
+        (gauges.sums.backlog, gauges.sums.consumers) = (5, 1);
+        assert_eq!(problem_score(&gauges), 0, "consumers are making progress");
+        gauges.sums.unattended = 1;
+        assert_eq!(problem_score(&gauges), 3);
     }
 
     #[test]
@@ -234,12 +240,12 @@ mod tests {
             assert_eq!(
                 reason(&description(code, &[(2, false)])),
                 None,
-                "{code}: it may yet succeed"
+                "{code}: a retry may still succeed"
             );
         }
-        let again = reason(&description("awaiting_retry", &[(1, false), (3, false)]));
+        let repeated = reason(&description("awaiting_retry", &[(1, false), (3, false)]));
         let expected = "offset 1 with key `k\\n` failed 3 times: no number".to_owned();
-        assert_eq!(again, Some(("failing", expected)));
+        assert_eq!(repeated, Some(("failing", expected)));
     }
 
     #[test]
@@ -249,15 +255,19 @@ mod tests {
             Some("no_consumer")
         );
         let blocked = reason(&description("no_consumer", &[(4, true)]));
-        let (code, why) = blocked.expect("it needs attention");
+        let (code, why) = blocked.expect("the subscription needs attention");
         assert_eq!(code, "blocked");
-        assert!(why.contains("failed 4 times") && why.ends_with("it blocks"), "{why}");
+        assert!(why.contains("failed 4 times") && why.ends_with("it blocks delivery"), "{why}");
         let own = reason(&description("key_blocked", &[(4, true)]));
-        assert_eq!(own, Some(("key_blocked", "as it says".to_owned())), "its own words are better");
+        assert_eq!(
+            own,
+            Some(("key_blocked", "reason from the subscription".to_owned())),
+            "the subscription's own reason takes precedence"
+        );
     }
 
     #[test]
-    fn the_most_urgent_comes_first() {
+    fn reason_codes_are_ranked_by_urgency() {
         let codes =
             ["damaged", "dead_letter_failing", "key_blocked", "no_consumer", "dead_letters"];
         assert!(codes.is_sorted_by_key(|code| rank(code)));

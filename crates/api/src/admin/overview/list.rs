@@ -21,7 +21,7 @@ pub(in crate::admin) async fn call(
         name => Some(NamespaceName::parse(name)?),
     };
     // Another tenant's namespace is empty to this caller, whether or not it exists.
-    if namespace.as_ref().is_some_and(|name| caller.sees_namespace(&deps.access, &view, name)) {
+    if namespace.as_ref().is_some_and(|name| caller.may_see_namespace(&deps.access, &view, name)) {
         crate::admin::existing_namespace(deps, &request.namespace)?;
     }
     let broker = match request.broker_id.as_str() {
@@ -33,22 +33,22 @@ pub(in crate::admin) async fn call(
     let mut topics = view.topics().filter(|(name, topic)| {
         name.as_str() > request.after.as_str()
             && broker.is_none_or(|broker| topic.owner == broker)
-            && (caller.answers_for.is_some() || is_reported(topic))
+            && (caller.unresponsive_brokers.is_some() || is_reported(topic))
             && in_namespace(&name.namespace())
-            && caller.sees(&deps.access, &view, name)
+            && caller.may_see_topic(&deps.access, &view, name)
     });
     let page = topics.by_ref().take(PAGE_MAX).map(|(name, topic)| {
-        let vital =
-            is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).vital);
-        let vital = vital.unwrap_or_default();
+        let gauges =
+            is_reported(topic).then(|| PartitionSnapshot::capture(deps, &view, name, topic).gauges);
+        let gauges = gauges.unwrap_or_default();
         ListedTopic {
             name: name.to_string(),
             broker_id: topic.owner.to_string(),
             delivery: topic.delivery.as_str().to_owned(),
             intent: topic.settings.as_ref().map(|settings| settings.intent.as_str().to_owned()),
-            backlog: vital.sums.backlog,
-            consumers: vital.sums.consumers,
-            in_per_s: vital.published_rate as f64 / 1_000.0,
+            backlog: gauges.sums.backlog,
+            consumers: gauges.sums.consumers,
+            in_per_s: gauges.published_rate as f64 / 1_000.0,
         }
     });
     let page = page.collect();

@@ -25,11 +25,11 @@ pub(super) fn is_reported_here(deps: &AdminDeps, caller: &Caller, topic: &Topic)
     let owner = topic.owner;
     !deps.catalog.in_cluster()
         || owner == deps.catalog.node()
-        || caller.answers_for.as_ref().is_some_and(|brokers| brokers.0.contains(&owner))
+        || caller.unresponsive_brokers.as_ref().is_some_and(|brokers| brokers.0.contains(&owner))
 }
 
 /// Leaves the request unchanged, because every broker is queried for the same page.
-pub(in crate::admin) fn as_it_is(_: &mut ListTopicsRequest) {}
+pub(in crate::admin) fn keep_request(_: &mut ListTopicsRequest) {}
 
 /// Merges topic list pages, ending at the last name up to which every broker's list is complete.
 /// The first response decides each topic's owner, because brokers may disagree during a move.
@@ -38,9 +38,11 @@ pub(in crate::admin) fn topics(
     _: &ListTopicsRequest,
     responses: Vec<ListTopicsResponse>,
 ) -> ListTopicsResponse {
-    let cut_off = responses.iter().filter(|response| response.has_more);
-    let end =
-        cut_off.filter_map(|response| response.topics.last()).map(|topic| topic.name.clone()).min();
+    let truncated = responses.iter().filter(|response| response.has_more);
+    let end = truncated
+        .filter_map(|response| response.topics.last())
+        .map(|topic| topic.name.clone())
+        .min();
     let has_more = end.is_some();
     let mut rows: BTreeMap<String, ListedTopic> = BTreeMap::new();
     for row in responses.into_iter().flat_map(|response| response.topics) {
@@ -113,9 +115,9 @@ pub(in crate::admin) fn overviews(
     }
     all.attention.truncate(ATTENTION_MAX);
     let mut rows: Vec<TopicFigures> = rows.into_values().collect();
-    if let OverviewOrder::Statistic(of) = order {
-        let figure = |row: &TopicFigures| row.figures.as_ref().map_or(0.0, of);
-        rows.sort_by(|a, b| figure(b).total_cmp(&figure(a)));
+    if let OverviewOrder::Statistic(statistic) = order {
+        let sort_key = |row: &TopicFigures| row.figures.as_ref().map_or(0.0, statistic);
+        rows.sort_by(|a, b| sort_key(b).total_cmp(&sort_key(a)));
     }
     let page = rows.into_iter().skip(request.skip as usize);
     all.rows = page.take(request.limit.min(ROWS_MAX) as usize).collect();

@@ -46,11 +46,12 @@ pub(super) async fn call(
         )));
     }
     let view = deps.catalog.view();
-    let seen = view.topics().filter(|(name, topic)| {
-        merge::is_reported_here(deps, &caller, topic) && caller.sees(&deps.access, &view, name)
+    let visible = view.topics().filter(|(name, topic)| {
+        merge::is_reported_here(deps, &caller, topic)
+            && caller.may_see_topic(&deps.access, &view, name)
     });
     let parts: Vec<PartitionSnapshot<'_>> =
-        seen.map(|(name, topic)| PartitionSnapshot::capture(deps, &view, name, topic)).collect();
+        visible.map(|(name, topic)| PartitionSnapshot::capture(deps, &view, name, topic)).collect();
     let search = TopicSearch::parse(&request.search)?;
     let found: Vec<&PartitionSnapshot<'_>> = parts
         .iter()
@@ -106,7 +107,7 @@ struct PartitionSnapshot<'a> {
     /// The partition's log, or `None` for a `NonReliable` topic.
     log: Option<TopicLog>,
     bounds: TopicBounds,
-    vital: TopicGaugeSnapshot,
+    gauges: TopicGaugeSnapshot,
     is_loaded: bool,
 }
 
@@ -117,17 +118,18 @@ impl<'a> PartitionSnapshot<'a> {
         name: &'a TopicName,
         topic: &'a catalog::Topic,
     ) -> PartitionSnapshot<'a> {
-        let of = name.partition().and_then(|(base, _)| Some((view.partition_count(&base)?, base)));
-        let (partitions, base) = of.unwrap_or_else(|| (0, name.clone()));
+        let parent =
+            name.partition().and_then(|(base, _)| Some((view.partition_count(&base)?, base)));
+        let (partitions, base) = parent.unwrap_or_else(|| (0, name.clone()));
         let exists =
             |name: &TopicName| view.topic(name).is_some() || view.partition_count(name).is_some();
         let source = base.source_of_dead_letters().filter(exists);
         let log =
             (topic.delivery == Delivery::Reliable).then(|| deps.store.topic(topic.id, topic.epoch));
-        let nothing = TopicBounds { start: Offset(0), next: Offset(0) };
-        let bounds = log.as_ref().map_or(nothing, TopicLog::bounds);
+        let empty = TopicBounds { start: Offset(0), next: Offset(0) };
+        let bounds = log.as_ref().map_or(empty, TopicLog::bounds);
         let loaded = deps.topics.if_loaded(topic.id);
-        let vital = match (&loaded, &log) {
+        let gauges = match (&loaded, &log) {
             (Some(handle), _) => handle.vitals().read(deps.clock.now()),
             (None, Some(log)) => {
                 unloaded_gauges(log, bounds, topic, deps.topics.dormant_count(topic.id))
@@ -135,7 +137,7 @@ impl<'a> PartitionSnapshot<'a> {
             (None, None) => TopicGaugeSnapshot::default(),
         };
         let is_loaded = loaded.is_some();
-        PartitionSnapshot { name, base, partitions, source, topic, log, bounds, vital, is_loaded }
+        PartitionSnapshot { name, base, partitions, source, topic, log, bounds, gauges, is_loaded }
     }
 
     /// Returns the number of dead letters that have not been replayed.
@@ -154,31 +156,31 @@ fn unloaded_gauges(
     topic: &catalog::Topic,
     consumers: u64,
 ) -> TopicGaugeSnapshot {
-    let mut vital = TopicGaugeSnapshot::default();
-    vital.sums.consumers = consumers;
+    let mut gauges = TopicGaugeSnapshot::default();
+    gauges.sums.consumers = consumers;
     for subscription in topic.subscriptions.values() {
         let progress = log.subscription(subscription.id, subscription.start);
-        vital.sums.subscriptions += 1;
+        gauges.sums.subscriptions += 1;
         let backlog = progress.backlog(bounds.next);
-        vital.sums.backlog += backlog;
-        vital.sums.unattended += u64::from(backlog > 0);
-        vital.sums.blocked += progress.failures().filter(|(_, a)| a.blocked).count() as u64;
+        gauges.sums.backlog += backlog;
+        gauges.sums.unattended += u64::from(backlog > 0);
+        gauges.sums.blocked += progress.failures().filter(|(_, a)| a.blocked).count() as u64;
     }
-    vital
+    gauges
 }
 
 fn sum<'a, 'b: 'a>(parts: impl Iterator<Item = &'a PartitionSnapshot<'b>>) -> Figures {
     let mut figures = Figures::default();
-    for PartitionSnapshot { log, vital, .. } in parts {
-        figures.in_per_s += vital.published_rate as f64 / 1_000.0;
-        figures.out_per_s += vital.finished_rate as f64 / 1_000.0;
-        figures.backlog += vital.sums.backlog;
-        figures.in_flight += vital.sums.in_flight;
-        figures.waiting += vital.sums.waiting;
-        figures.blocked += vital.sums.blocked;
-        figures.subscriptions += vital.sums.subscriptions;
-        figures.consumers += vital.sums.consumers;
-        figures.producers += vital.producers;
+    for PartitionSnapshot { log, gauges, .. } in parts {
+        figures.in_per_s += gauges.published_rate as f64 / 1_000.0;
+        figures.out_per_s += gauges.finished_rate as f64 / 1_000.0;
+        figures.backlog += gauges.sums.backlog;
+        figures.in_flight += gauges.sums.in_flight;
+        figures.waiting += gauges.sums.waiting;
+        figures.blocked += gauges.sums.blocked;
+        figures.subscriptions += gauges.sums.subscriptions;
+        figures.consumers += gauges.sums.consumers;
+        figures.producers += gauges.producers;
         figures.messages += log.as_ref().map_or(0, TopicLog::count);
     }
     figures
@@ -204,21 +206,22 @@ struct OverviewRow<'a> {
 /// Builds one row per topic, including its dead-letter count. Without a search, all topics created
 /// from one template share a row. A partition search gives one row per partition.
 fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<OverviewRow<'a>> {
-    let (is_all, apart) =
+    let (is_all, by_partition) =
         (matches!(search, TopicSearch::All), matches!(search, TopicSearch::Partition(_)));
     let shown: HashSet<&TopicName> = parts.iter().map(|part| &part.base).collect();
     let mut rows = Vec::with_capacity(parts.len());
-    let mut made: BTreeMap<&TopicPattern, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
+    let mut by_template: BTreeMap<&TopicPattern, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
     let mut partitioned: BTreeMap<&TopicName, Vec<&PartitionSnapshot<'_>>> = BTreeMap::new();
-    let mut letters: HashMap<&str, u64> = HashMap::new();
+    let mut dead_letter_counts: HashMap<&str, u64> = HashMap::new();
     for part in parts {
         let source = part.source.as_ref().filter(|source| shown.contains(source));
         match (&part.topic.template, source) {
-            (Some(template), _) if is_all => made.entry(template).or_default().push(part),
+            (Some(template), _) if is_all => by_template.entry(template).or_default().push(part),
             (_, Some(source)) => {
-                *letters.entry(source.as_str()).or_default() += part.pending_dead_letters()
+                *dead_letter_counts.entry(source.as_str()).or_default() +=
+                    part.pending_dead_letters()
             }
-            _ if part.partitions > 0 && !apart => {
+            _ if part.partitions > 0 && !by_partition => {
                 partitioned.entry(&part.base).or_default().push(part);
             }
             _ => rows.extend(row(part.name.to_string(), &[part])),
@@ -226,9 +229,11 @@ fn rows<'a>(parts: &[&'a PartitionSnapshot<'a>], search: &TopicSearch) -> Vec<Ov
     }
     rows.extend(partitioned.into_iter().filter_map(|(name, parts)| row(name.to_string(), &parts)));
     for row in &mut rows {
-        row.dead_letters += letters.get(row.name.as_str()).copied().unwrap_or(0);
+        row.dead_letters += dead_letter_counts.get(row.name.as_str()).copied().unwrap_or(0);
     }
-    rows.extend(made.into_iter().filter_map(|(name, parts)| group_row(name.to_string(), &parts)));
+    rows.extend(
+        by_template.into_iter().filter_map(|(name, parts)| group_row(name.to_string(), &parts)),
+    );
     rows
 }
 
@@ -243,20 +248,14 @@ fn group_row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<Ov
 fn row<'a>(name: String, parts: &[&'a PartitionSnapshot<'a>]) -> Option<OverviewRow<'a>> {
     let mut figures = sum(parts.iter().copied());
     // Each partition has every subscription, and a producer and a consumer attach to each.
-    let most = |of: fn(&TopicGaugeSnapshot) -> u64| parts.iter().map(|part| of(&part.vital)).max();
-    figures.subscriptions = most(|vital| vital.sums.subscriptions).unwrap_or(0);
-    figures.consumers = most(|vital| vital.sums.consumers).unwrap_or(0);
-    figures.producers = most(|vital| vital.producers).unwrap_or(0);
-    let letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
+    let max_of =
+        |of: fn(&TopicGaugeSnapshot) -> u64| parts.iter().map(|part| of(&part.gauges)).max();
+    figures.subscriptions = max_of(|gauges| gauges.sums.subscriptions).unwrap_or(0);
+    figures.consumers = max_of(|gauges| gauges.sums.consumers).unwrap_or(0);
+    figures.producers = max_of(|gauges| gauges.producers).unwrap_or(0);
+    let dead_letters = parts.iter().map(|part| part.pending_dead_letters()).sum();
     let PartitionSnapshot { topic, partitions, .. } = parts.first()?;
-    Some(OverviewRow {
-        name,
-        topic,
-        topics: 0,
-        partitions: *partitions,
-        figures,
-        dead_letters: letters,
-    })
+    Some(OverviewRow { name, topic, topics: 0, partitions: *partitions, figures, dead_letters })
 }
 
 /// The overview's filter on topic names.
@@ -341,11 +340,11 @@ impl OverviewOrder {
 
     fn sort(self, rows: &mut [OverviewRow<'_>]) {
         rows.sort_unstable_by(|a, b| {
-            let by_figure = match self {
+            let by_statistic = match self {
                 OverviewOrder::Name => std::cmp::Ordering::Equal,
                 OverviewOrder::Statistic(of) => of(&b.figures).total_cmp(&of(&a.figures)),
             };
-            by_figure.then_with(|| a.name.cmp(&b.name))
+            by_statistic.then_with(|| a.name.cmp(&b.name))
         });
     }
 }

@@ -26,8 +26,8 @@ pub(super) async fn find(
     parts: &[PartitionSnapshot<'_>],
 ) -> Option<Unfinished> {
     let mut behind: Vec<&PartitionSnapshot<'_>> =
-        parts.iter().filter(|part| part.vital.sums.backlog > 0).collect();
-    behind.sort_unstable_by_key(|part| std::cmp::Reverse(part.vital.sums.backlog));
+        parts.iter().filter(|part| part.gauges.sums.backlog > 0).collect();
+    behind.sort_unstable_by_key(|part| std::cmp::Reverse(part.gauges.sums.backlog));
     let mut oldest: Option<Unfinished> = None;
     for part in behind.into_iter().take(PARTS_MAX) {
         let Some(log) = &part.log else { continue };

@@ -56,11 +56,11 @@ impl From<Fault> for ConsumeEnd {
 /// Serves an authenticated `Consume` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
-    pass: StreamAuthorization,
+    auth: StreamAuthorization,
     request: &Parts,
     requests: Streaming<proto::ConsumeRequest>,
 ) -> BoxStream<ConsumeResponse> {
-    let (call, local) = Call::start(deps, pass, request);
+    let (call, local) = Call::start(deps, auth, request);
     spawn(|responses| async move {
         match run(call, local, requests, &responses).await {
             Ok(()) => Ok(()),
@@ -131,8 +131,8 @@ fn credits(credit: Option<proto::Credit>) -> Vec<proto::Credit> {
     credit.map(|credit| proto::Credit { consumer: CONSUMER, ..credit }).into_iter().collect()
 }
 
-/// Translates requests, from when the consumer has joined until one has `close`. Settlements are numbered
-/// from 1, so that the session answers each; the client's own ids go to `ids`.
+/// Translates requests, from when the consumer has joined until one has `close`. Settlements are
+/// numbered from 1, so that the session answers each; the client's own ids go to `ids`.
 async fn forward_requests(
     mut request: proto::ConsumeRequest,
     mut requests: Streaming<proto::ConsumeRequest>,
@@ -228,8 +228,8 @@ async fn respond(responses: &Responses<ConsumeResponse>, rest: proto::ConsumeRes
     send(responses, Ok(ConsumeResponse { deliveries: Vec::new(), rest })).await;
 }
 
-/// Puts settlement responses into request order. A session answers in any order, but a response of `Consume`
-/// says that all requests up to its id are done.
+/// Puts settlement responses into request order. A session responds in any order, but a `Consume`
+/// response confirms all requests up to its id.
 struct ReorderBuffer {
     /// The client's ids of the unanswered settlements, in order.
     ids: mpsc::Receiver<u64>,
@@ -248,15 +248,15 @@ impl ReorderBuffer {
     /// request order.
     fn release(&mut self, settled: Vec<proto::Settled>) -> Vec<proto::Settled> {
         // Id 0 reports deliveries that were revoked, and answers no request.
-        let (mut ready, answers): (Vec<_>, Vec<_>) =
+        let (mut ready, responses): (Vec<_>, Vec<_>) =
             settled.into_iter().partition(|one| one.id == 0);
-        self.early.extend(answers.into_iter().map(|answer| (answer.id, answer)));
-        while let Some(answer) = self.early.remove(&(self.released + 1)) {
+        self.early.extend(responses.into_iter().map(|response| (response.id, response)));
+        while let Some(response) = self.early.remove(&(self.released + 1)) {
             self.released += 1;
             let id = self.ids.try_recv().unwrap_or_default();
-            let proto::Settled { stale, extended, failure, .. } = &answer;
+            let proto::Settled { stale, extended, failure, .. } = &response;
             if id > 0 || !stale.is_empty() || !extended.is_empty() || !failure.is_empty() {
-                ready.push(proto::Settled { id, ..answer });
+                ready.push(proto::Settled { id, ..response });
             }
         }
         ready

@@ -1,4 +1,5 @@
-//! `Stream/Publish`: the producer half of a session, with one session for each broker that serves a producer.
+//! `Stream/Publish`: the producer half of a session, with one session for each broker that serves a
+//! producer.
 
 use super::{Call, Responses, Session, send, spawn};
 use crate::stream::deps::SessionDeps;
@@ -25,11 +26,11 @@ type Owner = Option<Arc<str>>;
 /// Serves an authenticated `Publish` call and returns its response stream.
 pub(in crate::stream) fn serve(
     deps: &Arc<SessionDeps>,
-    pass: StreamAuthorization,
+    auth: StreamAuthorization,
     request: &Parts,
     requests: ClientFrames,
 ) -> BoxStream<BrokerFrame> {
-    let (call, local) = Call::start(deps, pass, request);
+    let (call, local) = Call::start(deps, auth, request);
     spawn(|responses| async move {
         let (sessions, routes, replies) = Default::default();
         let mut router = PublishRouter { call, responses, sessions, routes, replies };
@@ -91,7 +92,8 @@ impl PublishRouter {
         ended
     }
 
-    /// Splits a request by broker. Consumer fields, which `PublishRequest` does not have, are dropped.
+    /// Splits a request by broker. Consumer fields, which `PublishRequest` does not have, are
+    /// dropped.
     async fn dispatch(&mut self, request: ClientFrame) -> Result<(), Status> {
         let mut frames = HashMap::<Owner, ClientFrame>::new();
         let mut unreachable = HashMap::new();
@@ -123,8 +125,8 @@ impl PublishRouter {
         Ok(())
     }
 
-    /// Finds the session for `topic`, and opens it if there is none. A broker in `unreachable` is not tried
-    /// again, so that one request waits for one timeout at most.
+    /// Finds the session for `topic`, and opens it if there is none. A broker in `unreachable` is
+    /// not tried again, so that one request waits for one timeout at most.
     async fn route(
         &mut self,
         topic: &str,

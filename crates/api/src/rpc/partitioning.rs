@@ -36,7 +36,7 @@ pub(super) fn route(
     view: &Catalog,
     topic: &TopicName,
     (producer, name): (ProducerId, &ProducerName),
-    (key, turn): (Option<&str>, u64),
+    (key, round_robin): (Option<&str>, u64),
 ) -> (TopicName, ProducerId) {
     let unchanged = (topic.clone(), producer);
     if view.topic(topic).is_some() {
@@ -49,8 +49,8 @@ pub(super) fn route(
         return partitions.into_iter().next().map_or(unchanged, |first| (first, producer));
     }
     let count = partitions.len();
-    let turn = usize::try_from(turn % count as u64).unwrap_or(0);
-    let partition = &partitions[key.map_or(turn, |key| partition_of(key, count))];
+    let round_robin = usize::try_from(round_robin % count as u64).unwrap_or(0);
+    let partition = &partitions[key.map_or(round_robin, |key| partition_of(key, count))];
     match view.topic(partition) {
         Some(entry) => (partition.clone(), ProducerId::derive(entry.id, name.as_str())),
         None => unchanged,
@@ -83,13 +83,13 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_spread_over_the_partitions_and_a_key_stays_in_its_own() {
+    fn routes_round_robin_without_a_key_and_by_hash_with_one() {
         let (view, base) = (catalog_with_topic("/default/t", Some(3)), topic("/default/t"));
         let name = ProducerName::parse("p").expect("well formed");
         let id = |index: usize| {
             let partition = topic(&format!("/default/t-part-{index}"));
-            let known = view.topic(&partition).expect("created").id;
-            (partition, ProducerId::derive(known, "p"))
+            let topic_id = view.topic(&partition).expect("created").id;
+            (partition, ProducerId::derive(topic_id, "p"))
         };
         assert_eq!(attach(&view, &base, false), Ok(id(0).0));
         assert!(
@@ -103,13 +103,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_topic_and_an_unknown_one_are_left_alone() {
+    fn unpartitioned_and_unknown_topics_are_not_rerouted() {
         let view = catalog_with_topic("/default/t", None);
         let name = ProducerName::parse("p").expect("well formed");
-        for known in ["/default/t", "/default/new"].map(topic) {
-            assert_eq!(attach(&view, &known, true), Ok(known.clone()));
-            let routed = route(&view, &known, (ProducerId(5), &name), (Some("a"), 1));
-            assert_eq!(routed, (known, ProducerId(5)));
+        for requested in ["/default/t", "/default/new"].map(topic) {
+            assert_eq!(attach(&view, &requested, true), Ok(requested.clone()));
+            let routed = route(&view, &requested, (ProducerId(5), &name), (Some("a"), 1));
+            assert_eq!(routed, (requested, ProducerId(5)));
         }
     }
 }

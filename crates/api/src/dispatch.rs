@@ -9,7 +9,8 @@ use danube_wire::status::{code_name, to_status};
 use std::sync::Arc;
 use tonic::{Response, Status};
 
-/// What every RPC passes through: routing to the topic's owner, access control, and the call counter.
+/// The steps that every RPC passes through: routing to the topic's owner, access control and
+/// metrics.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub gateway: Arc<Gateway>,
@@ -18,7 +19,7 @@ pub struct Dispatcher {
 }
 
 /// Counts an RPC in the metrics and converts its error, if any, into a gRPC status.
-pub(crate) fn answer<T>(
+pub(crate) fn record_response<T>(
     metrics: &Metrics,
     service: &'static str,
     method: &'static str,
@@ -30,7 +31,7 @@ pub(crate) fn answer<T>(
             Ok(Response::new(reply))
         }
         Err(fault) => {
-            tracing::debug!(service, method, %fault, kind = ?fault.kind, "refused");
+            tracing::debug!(service, method, %fault, kind = ?fault.kind, "RPC failed");
             let status = to_status(&fault);
             metrics.call(service, method, code_name(status.code()));
             Err(status)
@@ -44,16 +45,16 @@ pub(crate) fn answer<T>(
 macro_rules! unary {
     // The handler takes only the field `$part` of the service's dependencies.
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::answer::method!($method, $request => $reply, |this, request| {
-            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+        crate::dispatch::method!($method, $request => $reply, |this, request| {
+            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
                 let _ = &admitted;
                 $call(&this.deps.$part, request.into_inner())
             })
         });
     };
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::answer::method!($method, $request => $reply, |this, request| {
-            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
+        crate::dispatch::method!($method, $request => $reply, |this, request| {
+            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
                 let _ = &admitted;
                 $call(&this.deps, request.into_inner())
             })
@@ -64,46 +65,46 @@ pub(crate) use unary;
 
 /// Like [`unary`], but also passes the caller's identity to the handler, for auditing or for
 /// filtering the response.
-macro_rules! attributed {
+macro_rules! unary_with_caller {
     // The handler takes only the field `$part` of the service's dependencies.
     ($service:literal, $method:ident, $part:ident: $call:path, $request:ty => $reply:ty) => {
-        crate::answer::method!($method, $request => $reply, |this, request| {
-            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
-                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+        crate::dispatch::method!($method, $request => $reply, |this, request| {
+            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
                 $call(&this.deps.$part, caller, request.into_inner())
             })
         });
     };
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty) => {
-        crate::answer::method!($method, $request => $reply, |this, request| {
-            crate::answer::routed!(this, $service, $method, request, |admitted, request| {
-                let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+        crate::dispatch::method!($method, $request => $reply, |this, request| {
+            crate::dispatch::routed!(this, $service, $method, request, |admitted, request| {
+                let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
                 $call(&this.deps, caller, request.into_inner())
             })
         });
     };
 }
-pub(crate) use attributed;
+pub(crate) use unary_with_caller;
 
-/// Like [`attributed`], for an RPC that covers all topics. `$widen` adjusts the request, each
-/// broker responds for the topics that it owns, and `$merge` combines the responses.
-macro_rules! gathered {
+/// Like [`unary_with_caller`], for an RPC that covers all topics. `$widen` adjusts the request,
+/// each broker responds for the topics that it owns, and `$merge` combines the responses.
+macro_rules! scatter_gather {
     ($service:literal, $method:ident, $call:path, $request:ty => $reply:ty, $widen:expr, $merge:expr) => {
-        crate::answer::method!($method, $request => $reply, |this, request| Box::pin(async move {
+        crate::dispatch::method!($method, $request => $reply, |this, request| Box::pin(async move {
             const ACCESS: danube_catalog::access::Access =
                 danube_catalog::access::of_method($service, stringify!($method));
-            let here = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
-                crate::answer::admitted!(this, $service, $method, request, |admitted| {
-                    let caller = danube_broker_access::guard::Caller::of(&request, admitted.who.clone());
+            let handle_locally = |request: tonic::Request<$request>| -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
+                crate::dispatch::admitted!(this, $service, $method, request, |admitted| {
+                    let caller = danube_broker_access::guard::Caller::of(&request, admitted.claims.clone());
                     $call(&this.deps, caller, request.into_inner())
                 })
             };
-            let how = (&ACCESS, $widen, $merge);
-            danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, how, request, here).await
+            let fan_out = (&ACCESS, $widen, $merge);
+            danube_broker_cluster::gateway::gather(&this.dispatcher.gateway, fan_out, request, handle_locally).await
         }));
     };
 }
-pub(crate) use gathered;
+pub(crate) use scatter_gather;
 
 /// Defines a method of the service that is aliased as `This` at the call site, in the form that
 /// `async_trait` expands to, because that attribute cannot see into macros.
@@ -120,13 +121,13 @@ macro_rules! method {
             'a: 'b,
             Self: 'b,
         {
-            fn answer(
+            fn handle(
                 $this: &This,
                 $given: tonic::Request<$request>,
             ) -> danube_broker_cluster::gateway::ResponseFuture<'_, $reply> {
                 $body
             }
-            answer(self, given)
+            handle(self, given)
         }
     };
 }
@@ -142,7 +143,7 @@ macro_rules! routed {
             &ACCESS,
             $given,
             move |$request| {
-                crate::answer::admitted!($this, $service, $method, $request, |$admitted| $call)
+                crate::dispatch::admitted!($this, $service, $method, $request, |$admitted| $call)
             },
         )
     }};
@@ -155,23 +156,32 @@ macro_rules! admitted {
         Box::pin(async move {
             const ACCESS: danube_catalog::access::Access =
                 danube_catalog::access::of_method($service, stringify!($method));
-            let question =
-                danube_broker_access::guard::Question::of(&$this.dispatcher.access, &$request);
+            let auth_request =
+                danube_broker_access::guard::AuthRequest::of(&$this.dispatcher.access, &$request);
             let result = match danube_broker_access::guard::admit(
                 &$this.dispatcher.access,
                 &ACCESS,
-                question,
+                auth_request,
             )
             .await
             {
                 Ok($admitted) => {
                     let call = $call;
-                    danube_broker_access::guard::noted(&$this.dispatcher.access, $admitted, call)
-                        .await
+                    danube_broker_access::guard::run_audited(
+                        &$this.dispatcher.access,
+                        $admitted,
+                        call,
+                    )
+                    .await
                 }
                 Err(fault) => Err(fault),
             };
-            crate::answer::answer(&$this.dispatcher.metrics, $service, stringify!($method), result)
+            crate::dispatch::record_response(
+                &$this.dispatcher.metrics,
+                $service,
+                stringify!($method),
+                result,
+            )
         })
     };
 }

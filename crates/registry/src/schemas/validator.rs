@@ -13,7 +13,7 @@
 //! this module. The `warn` policy never rejects a message.
 
 use super::Schemas;
-use crate::compiled::SchemaCache;
+use crate::cache::SchemaCache;
 use arc_swap::{ArcSwapOption, Guard};
 use danube_broker_telemetry::metrics::{SchemaViolationKind, TopicMetrics};
 use danube_catalog::{self as catalog, Catalog, Subject};
@@ -54,7 +54,7 @@ pub struct TopicValidator {
 
 /// A topic's validator with a fixed snapshot of its rules, for validating a batch of messages.
 pub struct ValidatorSnapshot<'a> {
-    gate: &'a TopicValidator,
+    validator: &'a TopicValidator,
     rules: Guard<Option<Arc<ValidationRules>>>,
 }
 
@@ -65,10 +65,10 @@ impl ValidatorSnapshot<'_> {
     /// As [`TopicValidator::check`].
     pub fn check(&self, schemas: &Schemas, message: TaggedPayload<'_>) -> Result<(), Fault> {
         let Some(rules) = self.rules.as_deref() else { return Ok(()) };
-        self.gate.metrics.schema_validated(rules.policy);
+        self.validator.metrics.schema_validated(rules.policy);
         match rules.validate(schemas, message) {
             Ok(()) => Ok(()),
-            Err(misfit) => self.gate.handle_failure(schemas, rules, &misfit),
+            Err(failure) => self.validator.handle_failure(schemas, rules, &failure),
         }
     }
 }
@@ -80,7 +80,7 @@ struct ValidationRules {
     payload: bool,
     subject: String,
     /// `None` if the topic's schema subject is not registered.
-    gate: Option<Arc<SubjectValidator>>,
+    validator: Option<Arc<SubjectValidator>>,
 }
 
 /// The versions and parsed schemas of a subject, shared by the validators of all topics that use
@@ -132,7 +132,7 @@ impl TopicValidator {
                 policy,
                 payload: topic.schema.enable_payload_validation,
                 subject: subject.clone(),
-                gate: schemas.subject_gate(catalog, subject),
+                validator: schemas.subject_validator(catalog, subject),
             })),
             _ => None,
         };
@@ -149,7 +149,7 @@ impl TopicValidator {
 
     /// Takes a snapshot of the current rules, to validate a batch of messages consistently.
     pub fn snapshot(&self) -> ValidatorSnapshot<'_> {
-        ValidatorSnapshot { gate: self, rules: self.rules.load() }
+        ValidatorSnapshot { validator: self, rules: self.rules.load() }
     }
 
     /// Counts an invalid message, then rejects it under `enforce` or logs a rate-limited warning
@@ -159,14 +159,14 @@ impl TopicValidator {
         &self,
         schemas: &Schemas,
         rules: &ValidationRules,
-        misfit: &ValidationFailure,
+        failure: &ValidationFailure,
     ) -> Result<(), Fault> {
-        self.metrics.schema_violation(misfit.kind());
+        self.metrics.schema_violation(failure.kind());
         if rules.policy == ValidationPolicy::Enforce {
-            return Err(misfit.fault(schemas, &self.topic, rules));
+            return Err(failure.fault(schemas, &self.topic, rules));
         }
         if let Some(count) = self.count_for_warning(schemas.clock.now()) {
-            let fault = misfit.fault(schemas, &self.topic, rules);
+            let fault = failure.fault(schemas, &self.topic, rules);
             tracing::warn!(topic = %self.topic, policy = %rules.policy, count, "{fault}; accepted anyway");
         }
         Ok(())
@@ -180,9 +180,9 @@ impl TopicValidator {
         if before != 0 && now.0 < (before - 1).saturating_add(WARN_INTERVAL_MS) {
             return None;
         }
-        let mine = now.0.saturating_add(1);
+        let stamp = now.0.saturating_add(1);
         self.warned_at
-            .compare_exchange(before, mine, Ordering::Relaxed, Ordering::Relaxed)
+            .compare_exchange(before, stamp, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
             .then(|| self.unreported.swap(0, Ordering::Relaxed))
     }
@@ -194,24 +194,24 @@ impl ValidationRules {
         schemas: &Schemas,
         message: TaggedPayload<'_>,
     ) -> Result<(), ValidationFailure> {
-        let gate = self.gate.as_deref().ok_or(ValidationFailure::NoSubject)?;
+        let validator = self.validator.as_deref().ok_or(ValidationFailure::NoSubject)?;
         let id = message.schema_id.ok_or(ValidationFailure::NoId)?;
-        if id != gate.id.0 {
+        if id != validator.id.0 {
             return Err(ValidationFailure::OtherId(id));
         }
         let version = match message.schema_version {
-            Some(number) => gate
+            Some(number) => validator
                 .versions
                 .binary_search_by_key(&number, |version| version.number)
-                .map(|at| &gate.versions[at])
+                .map(|at| &validator.versions[at])
                 .map_err(|_| ValidationFailure::NoVersion(number))?,
             // The version is optional in the protocol and defaults to the latest.
-            None => gate.versions.last().ok_or(ValidationFailure::NoSubject)?,
+            None => validator.versions.last().ok_or(ValidationFailure::NoSubject)?,
         };
         if !self.payload {
             return Ok(());
         }
-        let schema = version.schema.get_or_init(|| gate.parse(schemas, version.number));
+        let schema = version.schema.get_or_init(|| validator.parse(schemas, version.number));
         let schema = schema.as_ref().map_err(|fault| ValidationFailure::Schema(fault.clone()))?;
         schema.validate(message.payload, &PAYLOAD_LIMITS).map_err(|faults| {
             let faults: Vec<String> = faults.iter().map(ToString::to_string).collect();
@@ -280,7 +280,7 @@ impl ValidationFailure {
                 format!("its schema subject `{subject}` is not registered; register it first")
             }
             ValidationFailure::NoId => format!(
-                "the message has no schema_id and the topic wants schema subject `{subject}`; \
+                "the message has no schema_id and the topic requires schema subject `{subject}`; \
                  create the producer with a schema reference to it"
             ),
             // The id may be that of another tenant's subject.
@@ -294,12 +294,12 @@ impl ValidationFailure {
                 let view = schemas.catalog.view();
                 match view.subject_by_id(SchemaId(*id)) {
                     Some((other, _)) => format!(
-                        "the message has schema_id {id}, which is subject `{other}`, and the topic \
-                         wants `{subject}`"
+                        "the message has schema_id {id}, which is subject `{other}`, but the \
+                         topic requires `{subject}`"
                     ),
                     None => format!(
-                        "the message has schema_id {id}, which no subject of the registry has; the \
-                         topic wants `{subject}`"
+                        "the message has schema_id {id}, which is not registered; the topic \
+                         requires `{subject}`"
                     ),
                 }
             }
@@ -308,13 +308,13 @@ impl ValidationFailure {
                  producer again to get the latest"
             ),
             ValidationFailure::Payload(why) => {
-                format!("it does not fit schema subject `{subject}`, {why}")
+                format!("the payload does not match schema subject `{subject}`, {why}")
             }
             ValidationFailure::Schema(fault) => {
                 return Fault::new(fault.kind, format!("message for topic `{topic}`: {fault}"));
             }
         };
-        Fault::invalid(format!("message for topic `{topic}` does not fit its schema: {why}"))
+        Fault::invalid(format!("message for topic `{topic}` failed schema validation: {why}"))
     }
 }
 
@@ -326,19 +326,19 @@ mod tests {
 
     #[test]
     fn warnings_are_rate_limited_and_report_a_count() {
-        let (told_at, untold) = (AtomicU64::new(0), AtomicU64::new(0));
-        let gate = TopicValidator {
+        let (warned_at, unreported) = (AtomicU64::new(0), AtomicU64::new(0));
+        let validator = TopicValidator {
             topic: TopicName::parse("/default/t").expect("well formed"),
             rules: ArcSwapOption::empty(),
             metrics: Metrics::new(&MetricsOptions::default())
                 .topic(&TopicName::parse("/default/t").expect("well formed")),
-            warned_at: told_at,
-            unreported: untold,
+            warned_at,
+            unreported,
         };
-        assert_eq!(gate.count_for_warning(Tick(0)), Some(1));
-        assert_eq!(gate.count_for_warning(Tick(1)), None);
-        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS - 1)), None);
-        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS)), Some(3));
-        assert_eq!(gate.count_for_warning(Tick(WARN_INTERVAL_MS + 1)), None);
+        assert_eq!(validator.count_for_warning(Tick(0)), Some(1));
+        assert_eq!(validator.count_for_warning(Tick(1)), None);
+        assert_eq!(validator.count_for_warning(Tick(WARN_INTERVAL_MS - 1)), None);
+        assert_eq!(validator.count_for_warning(Tick(WARN_INTERVAL_MS)), Some(3));
+        assert_eq!(validator.count_for_warning(Tick(WARN_INTERVAL_MS + 1)), None);
     }
 }

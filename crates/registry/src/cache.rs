@@ -72,9 +72,9 @@ impl SchemaCache {
 impl SchemaLru {
     fn take(&mut self, key: (SchemaId, u32)) -> Option<Arc<Schema>> {
         self.access_count += 1;
-        let asked = self.access_count;
+        let now = self.access_count;
         self.entries.get_mut(&key).map(|entry| {
-            entry.last_access = asked;
+            entry.last_access = now;
             Arc::clone(&entry.schema)
         })
     }
@@ -89,8 +89,8 @@ impl SchemaLru {
         while self.entries.len() > ENTRIES_MAX || self.definitions_len > DEFINITIONS_LEN_MAX {
             let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.last_access);
             let Some(key) = oldest.map(|(key, _)| *key) else { break };
-            if let Some(gone) = self.entries.remove(&key) {
-                self.definitions_len -= gone.len;
+            if let Some(evicted) = self.entries.remove(&key) {
+                self.definitions_len -= evicted.len;
             }
         }
     }
@@ -105,20 +105,20 @@ mod tests {
     fn the_least_recently_used_schema_is_evicted() {
         let schema =
             Arc::new(Schema::parse(SchemaType::Bytes, b"", &NoReferences).expect("a plain type"));
-        let mut kept = SchemaLru::default();
+        let mut lru = SchemaLru::default();
         let key = |version| (SchemaId(1), version);
         for version in 1..=4 {
-            kept.put(key(version), Arc::clone(&schema), DEFINITIONS_LEN_MAX / 4);
+            lru.put(key(version), Arc::clone(&schema), DEFINITIONS_LEN_MAX / 4);
         }
-        assert!(kept.take(key(1)).is_some());
-        kept.put(key(5), Arc::clone(&schema), 1);
-        assert!(kept.take(key(2)).is_none() && kept.take(key(1)).is_some());
-        kept.put(key(5), Arc::clone(&schema), 2);
-        assert_eq!(kept.definitions_len, 3 * (DEFINITIONS_LEN_MAX / 4) + 2);
+        assert!(lru.take(key(1)).is_some());
+        lru.put(key(5), Arc::clone(&schema), 1);
+        assert!(lru.take(key(2)).is_none() && lru.take(key(1)).is_some());
+        lru.put(key(5), Arc::clone(&schema), 2);
+        assert_eq!(lru.definitions_len, 3 * (DEFINITIONS_LEN_MAX / 4) + 2);
         for version in 10..10 + 2 * ENTRIES_MAX as u32 {
-            kept.put(key(version), Arc::clone(&schema), 0);
+            lru.put(key(version), Arc::clone(&schema), 0);
         }
-        assert_eq!(kept.entries.len(), ENTRIES_MAX);
-        assert!(kept.definitions_len <= 2);
+        assert_eq!(lru.entries.len(), ENTRIES_MAX);
+        assert!(lru.definitions_len <= 2);
     }
 }

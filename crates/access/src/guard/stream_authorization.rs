@@ -5,7 +5,7 @@
 //! then reconnects and is authorized again.
 
 use super::AccessControl;
-use super::{About, SESSION};
+use super::{AuthResource, SESSION};
 use crate::peer::Peer;
 use danube_broker_telemetry::Clock;
 use danube_catalog::access::Permission;
@@ -21,34 +21,39 @@ const EXPIRY_CHECK_INTERVAL_MS: u64 = 60_000;
 /// The token of an open stream and the authorization decisions made for it.
 #[derive(Debug, Default)]
 pub struct StreamAuthorization {
-    who: Option<TokenClaims>,
+    claims: Option<TokenClaims>,
     peer: Option<Peer>,
     /// Whether each permission checked so far was granted on its topic.
     decisions: Mutex<BTreeMap<(Permission, TopicName), bool>>,
 }
 
 impl StreamAuthorization {
-    /// Creates the authorization state of a stream that was admitted with the token `who`.
-    pub(crate) fn new(who: Option<TokenClaims>, peer: Option<Peer>) -> StreamAuthorization {
-        StreamAuthorization { who, peer, decisions: Mutex::default() }
+    /// Creates the authorization state of a stream that was admitted with `claims`.
+    pub(crate) fn new(claims: Option<TokenClaims>, peer: Option<Peer>) -> StreamAuthorization {
+        StreamAuthorization { claims, peer, decisions: Mutex::default() }
     }
 
     /// Queues a denial for the audit log without blocking the stream, and returns `fault`.
-    pub(super) fn refused(&self, control: &AccessControl, on: &About, fault: Fault) -> Fault {
+    pub(super) fn refused(
+        &self,
+        control: &AccessControl,
+        resource: &AuthResource,
+        fault: Fault,
+    ) -> Fault {
         let from = self.peer.as_ref().map(|peer| peer.address().ip().to_string());
-        let entry = super::entry(control, SESSION.call, self.who.as_ref(), from, on);
+        let entry = super::entry(control, SESSION.call, self.claims.as_ref(), from, resource);
         control.audit.denied_without_waiting(super::ended(entry, Some(&fault)));
         fault
     }
 
     /// Returns the token of the stream; `None` on a broker without authentication.
     pub fn token(&self) -> Option<&TokenClaims> {
-        self.who.as_ref()
+        self.claims.as_ref()
     }
 
     /// Returns whether the stream is subject to authorization, which is so if authentication is on.
     pub fn is_checked(&self) -> bool {
-        self.who.is_some()
+        self.claims.is_some()
     }
 
     /// Checks that the stream has `permission` on `topic`, and remembers the grant.
@@ -61,13 +66,13 @@ impl StreamAuthorization {
         permission: Permission,
         topic: &TopicName,
     ) -> Result<(), Fault> {
-        let Some(who) = &self.who else { return Ok(()) };
-        let on = About::Topic(topic.clone());
+        let Some(claims) = &self.claims else { return Ok(()) };
+        let resource = AuthResource::Topic(topic.clone());
         // Hold the lock while reading the catalog, so that the recheck after a later change sees
         // this decision.
         let mut decisions = self.decisions.lock();
-        let allowed = control.authorize(&control.catalog.view(), who, permission, &on);
-        allowed.map_err(|fault| self.refused(control, &on, fault))?;
+        let allowed = control.authorize(&control.catalog.view(), claims, permission, &resource);
+        allowed.map_err(|fault| self.refused(control, &resource, fault))?;
         decisions.insert((permission, topic.clone()), true);
         Ok(())
     }
@@ -75,10 +80,14 @@ impl StreamAuthorization {
     /// Returns whether the stream has `permission` on a topic that the client did not name itself.
     /// A denial is not audited.
     pub fn may(&self, control: &AccessControl, permission: Permission, topic: &TopicName) -> bool {
-        let Some(who) = &self.who else { return true };
+        let Some(claims) = &self.claims else { return true };
         let mut decisions = self.decisions.lock();
-        let may =
-            control.may(&control.catalog.view(), who, permission, &About::Topic(topic.clone()));
+        let may = control.may(
+            &control.catalog.view(),
+            claims,
+            permission,
+            &AuthResource::Topic(topic.clone()),
+        );
         decisions.insert((permission, topic.clone()), may);
         may
     }
@@ -88,36 +97,36 @@ impl StreamAuthorization {
     /// # Errors
     /// As [`Quotas::publish`](crate::quota::Quotas::publish).
     pub fn publish(&self, control: &AccessControl, count: u64) -> Result<(), Fault> {
-        let Some(who) = &self.who else { return Ok(()) };
-        control.quotas.publish(&who.principal, control.clock.now(), count)
+        let Some(claims) = &self.claims else { return Ok(()) };
+        control.quotas.publish(&claims.principal, control.clock.now(), count)
     }
 
     /// Waits until the stream's token becomes invalid or its permissions change, and returns the
     /// error to end the stream with.
     pub async fn ended(&self, control: &AccessControl) -> Fault {
-        let Some(who) = &self.who else { return std::future::pending().await };
+        let Some(claims) = &self.claims else { return std::future::pending().await };
         let mut changes = control.catalog.meta().watch_security();
         loop {
-            if let Err(fault) = self.check(control, who) {
+            if let Err(fault) = self.check(control, claims) {
                 return Fault::retry(format!("{}; connect again", fault.message));
             }
-            let left =
-                who.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
+            let wait_ms =
+                claims.expires_at.0.saturating_sub(Clock::wall().0).min(EXPIRY_CHECK_INTERVAL_MS);
             tokio::select! {
                 Ok(()) = changes.changed() => {}
-                () = tokio::time::sleep(Duration::from_millis(left)) => {}
+                () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
             }
         }
     }
 
-    fn check(&self, control: &AccessControl, who: &TokenClaims) -> Result<(), Fault> {
+    fn check(&self, control: &AccessControl, claims: &TokenClaims) -> Result<(), Fault> {
         let decisions = self.decisions.lock();
         let view = control.catalog.view();
-        control.check_token_valid(&view, who)?;
-        let is_other = |((permission, topic), may): (&(Permission, TopicName), &bool)| {
-            control.may(&view, who, *permission, &About::Topic(topic.clone())) != *may
+        control.check_token_valid(&view, claims)?;
+        let has_changed = |((permission, topic), may): (&(Permission, TopicName), &bool)| {
+            control.may(&view, claims, *permission, &AuthResource::Topic(topic.clone())) != *may
         };
-        if decisions.iter().any(is_other) {
+        if decisions.iter().any(has_changed) {
             return Err(Fault::retry("this client's permissions have changed"));
         }
         Ok(())
