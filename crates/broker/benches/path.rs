@@ -1,12 +1,12 @@
-//! What a message costs in a broker alone: time and allocations, without a network.
+//! Measures the broker's time and allocations per message, without a network.
 //!
-//! `cargo bench -p danube-broker --bench path` prints a line per path; `danube_broker::measured` says
-//! what each of them runs. A message that goes to several subscriptions counts once for each. Times
-//! are of one serving thread and one batch under way; they are the best of several rounds, since
-//! whatever else runs on a machine only ever makes them longer. Allocations are those of the whole
-//! process in the median round. One that grows counts with what it grows by, and a buffer that is used
-//! again does not count: so one copy of every payload that is kept shows as 1, and one that goes
-//! through a buffer of the connection hardly shows.
+//! `cargo bench -p danube-broker --bench path` prints one row per scenario; the scenarios are in
+//! `danube_broker::measured`. A message delivered to several subscriptions counts once for each.
+//! Times are for one serving thread and one batch in flight. The fastest round is reported, because
+//! other load on the machine can only slow a round down. Allocations are those of the whole process
+//! in the median round. A reallocation counts only its growth, and a reused buffer counts nothing.
+//! A retained copy of every payload therefore shows as 1 byte per payload byte, while a copy into a
+//! connection buffer barely shows.
 
 use danube_broker::measured::{Delivering, FanningOut, Load, Publishing, Round, Stand};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// Rounds that are measured.
+/// Number of measured rounds per scenario.
 const ROUNDS: u32 = 9;
 
 fn main() {
@@ -25,7 +25,7 @@ fn main() {
          bytes allocated/payload byte |"
     );
     println!("|---|---|---|---|---|---|---|");
-    // A round is small, so that all of them fit the first file of a log: nothing is copied beside.
+    // Rounds are small, so that all fit in the first journal file and no background copying starts.
     for (batch, len, messages) in [(1, 1024, 2_000), (100, 1024, 2_000), (1_000, 100, 20_000)] {
         let load = Load { batch, len, messages };
         measure("publish", &load, 0, |stand| Box::new(Publishing::new(stand, &load)));
@@ -69,14 +69,14 @@ fn measure(
     let Load { len, messages, batch } = *load;
     let messages = f64::from(messages) * f64::from(subscriptions.max(1));
     let ns = best.as_secs_f64() * 1e9 / messages;
-    let each = median(allocations) / messages;
+    let per_message = median(allocations) / messages;
     let per_byte = median(bytes) / (messages * len as f64);
     println!(
-        "| {path} | {batch} | {len} | {subscriptions} | {ns:.0} | {each:.3} | {per_byte:.3} |"
+        "| {path} | {batch} | {len} | {subscriptions} | {ns:.0} | {per_message:.3} | {per_byte:.3} |"
     );
 }
 
-fn median(mut of_rounds: Vec<usize>) -> f64 {
-    of_rounds.sort_unstable();
-    of_rounds[of_rounds.len() / 2] as f64
+fn median(mut samples: Vec<usize>) -> f64 {
+    samples.sort_unstable();
+    samples[samples.len() / 2] as f64
 }

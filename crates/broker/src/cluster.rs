@@ -17,8 +17,8 @@ pub(crate) struct Membership {
     pub(crate) raft_address: String,
 }
 
-/// Opens the catalog as a cluster member. Until it is open, the `public` listeners respond with
-/// what the broker is waiting for.
+/// Opens the catalog as a cluster member. Until it is open, requests to the `public` listeners get
+/// a response that says what the broker is waiting for.
 pub(crate) async fn join(
     options: &BrokerOptions,
     cluster: &ClusterOptions,
@@ -34,7 +34,7 @@ pub(crate) async fn join(
     let links =
         Arc::new(PeerConnections::new(&options.security, host).map_err(StartError::Options)?);
     let guard = PeerGuard::new(Arc::clone(links.auth()));
-    let joining = ClusterJoin {
+    let join_request = ClusterJoin {
         cluster,
         security: &options.security,
         catalog_dir: options.data_dir.join("raft"),
@@ -45,7 +45,7 @@ pub(crate) async fn join(
         listener,
         client_listeners: public,
     };
-    let meta = joining.open(progress).await.map_err(|error| match error {
+    let meta = join_request.open(progress).await.map_err(|error| match error {
         JoinError::Catalog(error) => StartError::Catalog(error),
         JoinError::Listener(error) => StartError::Options(error.to_string()),
     })?;
@@ -55,7 +55,7 @@ pub(crate) async fn join(
 /// Returns the addresses under which the other brokers and their clients reach this broker.
 pub(crate) fn advertised_addresses(
     options: &BrokerOptions,
-    at: Addresses,
+    addresses: Addresses,
     broker: &str,
     raft: String,
 ) -> BrokerAddresses {
@@ -63,13 +63,13 @@ pub(crate) fn advertised_addresses(
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
     let url = |port| format!("{scheme}://{host}:{port}");
     let admin = match options.admin_addr {
-        Some(_) => url(at.admin.port()),
+        Some(_) => url(addresses.admin.port()),
         None => broker.to_owned(),
     };
     BrokerAddresses {
         broker: broker.to_owned(),
         admin,
-        http: url(at.http.port()),
+        http: url(addresses.http.port()),
         raft,
         proxy: options.proxy(),
     }

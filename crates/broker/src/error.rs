@@ -16,7 +16,7 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub enum StartError {
     /// A listen address could not be bound, for example because the port is in use.
     #[error(
-        "cannot listen on {address} (the {what} address): {error}; stop what uses it, or choose another with --{what}-addr (port 0 takes a free one)"
+        "cannot listen on {address} (the {what} address): {error}; stop the process that uses it, or choose another with --{what}-addr (port 0 picks a free port)"
     )]
     Listen {
         /// Name of the listener: `broker`, `admin`, `http` or `raft`.

@@ -33,12 +33,12 @@ pub(crate) type InProcessIncoming = ReceiverStream<io::Result<DuplexStream>>;
 /// Creates an in-process gRPC channel and the stream of connections that the server accepts from
 /// it.
 pub(crate) fn pair() -> (Channel, InProcessIncoming) {
-    let (callers, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
+    let (connections, incoming) = mpsc::channel(ACCEPT_QUEUE_MAX);
     let connect = service_fn(move |_: Uri| {
-        let callers = callers.clone();
+        let connections = connections.clone();
         async move {
             let (client_end, server_end) = tokio::io::duplex(PIPE_LEN);
-            let sent = callers.send(Ok(server_end)).await;
+            let sent = connections.send(Ok(server_end)).await;
             sent.map_err(|_| io::Error::from(ErrorKind::ConnectionRefused))?;
             io::Result::Ok(TokioIo::new(client_end))
         }

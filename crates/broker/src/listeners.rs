@@ -41,7 +41,8 @@ impl Listeners {
     }
 }
 
-/// Binds the extra administration address. Failing is no error: another broker may have it.
+/// Binds the extra admin address. Returns `None` if that fails, which is not fatal because another
+/// broker on this host may be using the port.
 async fn bind_extra_admin(address: SocketAddr) -> Option<(TcpListener, SocketAddr)> {
     match bind("extra-admin", address).await {
         Ok((listener, address)) => {
@@ -59,8 +60,8 @@ async fn bind(
     what: &'static str,
     address: SocketAddr,
 ) -> Result<(TcpListener, SocketAddr), StartError> {
-    let refused = |error| StartError::Listen { what, address, error };
-    let listener = TcpListener::bind(address).await.map_err(refused)?;
-    let bound = listener.local_addr().map_err(refused)?;
+    let listen_error = |error| StartError::Listen { what, address, error };
+    let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+    let bound = listener.local_addr().map_err(listen_error)?;
     Ok((listener, bound))
 }

@@ -94,13 +94,13 @@ impl Stand {
     /// Panics if the journal rotated to a new file, because that work would distort the
     /// measurement.
     pub fn stop(self) {
-        assert_eq!(self.broker.parts().store.stats().rotations, 0, "the first file holds all");
+        assert_eq!(self.broker.parts().store.stats().rotations, 0, "the journal must not rotate");
         self.runtime.block_on(self.broker.stop()).expect("stops");
     }
 
     fn wait<T>(&self, work: impl Future<Output = T>) -> T {
         let work = async { tokio::time::timeout(STEP_TIMEOUT, work).await };
-        self.runtime.block_on(work).expect("what is waited for comes")
+        self.runtime.block_on(work).expect("the benchmark step timed out")
     }
 
     /// Returns an unused topic name.
@@ -125,16 +125,16 @@ struct RequestFeed(Arc<Mutex<RequestFeedState>>);
 
 #[derive(Default)]
 struct RequestFeedState {
-    pieces: VecDeque<Bytes>,
+    chunks: VecDeque<Bytes>,
     waker: Option<Waker>,
 }
 
 impl RequestFeed {
-    fn push(&self, piece: Bytes) {
-        let mut fed = self.0.lock();
-        fed.pieces.push_back(piece);
-        let waker = fed.waker.take();
-        drop(fed);
+    fn push(&self, chunk: Bytes) {
+        let mut state = self.0.lock();
+        state.chunks.push_back(chunk);
+        let waker = state.waker.take();
+        drop(state);
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -145,11 +145,11 @@ impl Stream for RequestFeed {
     type Item = Result<Bytes, Infallible>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let mut fed = self.0.lock();
-        if let Some(piece) = fed.pieces.pop_front() {
-            return Poll::Ready(Some(Ok(piece)));
+        let mut state = self.0.lock();
+        if let Some(chunk) = state.chunks.pop_front() {
+            return Poll::Ready(Some(Ok(chunk)));
         }
-        fed.waker = Some(cx.waker().clone());
+        state.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 }
@@ -161,12 +161,12 @@ impl Replies {
     /// Reads the next response chunk and calls `each` with the number of every field in its frames.
     /// The deliveries field is reported once per delivered message.
     async fn next(&mut self, mut each: impl FnMut(u64)) {
-        let piece = self.0.next().await.expect("goes on").expect("well");
-        let mut rest = &piece[..];
+        let chunk = self.0.next().await.expect("the session is open").expect("no error");
+        let mut rest = &chunk[..];
         while !rest.is_empty() {
             rest.advance(1);
             let len = rest.get_u32() as usize;
-            let (frame, behind) = rest.split_at(len);
+            let (frame, remaining) = rest.split_at(len);
             for_each_field(frame, |field, content| match field {
                 DELIVERIES => for_each_field(content, |field, _| {
                     if field == MESSAGES {
@@ -175,7 +175,7 @@ impl Replies {
                 }),
                 other => each(other),
             });
-            rest = behind;
+            rest = remaining;
         }
     }
 }
@@ -188,11 +188,11 @@ fn for_each_field(mut message: &[u8], mut each: impl FnMut(u64, &[u8])) {
         let len = match tag & 7 {
             0 => 0,
             2 => usize::try_from(value).expect("within the message"),
-            other => panic!("the contract has no wire type {other}"),
+            other => panic!("unexpected protobuf wire type {other}"),
         };
-        let (content, behind) = message.split_at(len);
+        let (content, remaining) = message.split_at(len);
         each(tag >> 3, content);
-        message = behind;
+        message = remaining;
     }
 }
 
@@ -210,7 +210,7 @@ fn varint(bytes: &mut &[u8]) -> u64 {
 
 /// Encodes a client frame in its wire format.
 fn framed(batches: Vec<Batch>, rest: proto::ClientFrame) -> Bytes {
-    wire::encode(&ClientFrame { batches, rest }).expect("small")
+    wire::encode(&ClientFrame { batches, rest }).expect("the frame is within the size limit")
 }
 
 /// A simulated producer with one unacknowledged batch at a time.
@@ -334,29 +334,29 @@ impl BenchConsumer {
         while seen < messages {
             self.replies.next(|field| seen += u32::from(field == DELIVERIES)).await;
         }
-        assert_eq!(seen, messages, "as many as were published");
+        assert_eq!(seen, messages, "every published message is delivered");
     }
 
     /// Grants one round's credit, receives and acknowledges the messages, and waits for the broker
     /// to confirm the acks.
     async fn take_and_ack(&mut self, messages: u32) {
-        self.feed.push(self.frames.pop_front().expect("the credit was made"));
+        self.feed.push(self.frames.pop_front().expect("a credit frame was prepared"));
         let (mut seen, mut settled) = (0, 0);
         while settled < messages / ACK_LEN {
             let each = |field| match field {
                 DELIVERIES => seen += 1,
                 SETTLED => settled += 1,
-                LEFT => panic!("the consumer was sent away"),
+                LEFT => panic!("the broker detached the consumer"),
                 _ => {}
             };
             self.replies.next(each).await;
-            let made = self.frames.len() as u32 * ACK_LEN;
-            let acks_sent = messages - made;
+            let unsent = self.frames.len() as u32 * ACK_LEN;
+            let acks_sent = messages - unsent;
             (0..(seen - acks_sent) / ACK_LEN).for_each(|_| {
-                self.feed.push(self.frames.pop_front().expect("an ack was made for each"));
+                self.feed.push(self.frames.pop_front().expect("an ack frame was prepared"));
             });
         }
-        assert_eq!(seen, messages, "as many as there was credit for");
+        assert_eq!(seen, messages, "the deliveries match the credit");
     }
 }
 
@@ -396,7 +396,7 @@ impl Round for Publishing<'_> {
 pub struct Delivering<'a> {
     stand: &'a Stand,
     publisher: Publisher,
-    takers: Vec<BenchConsumer>,
+    consumers: Vec<BenchConsumer>,
 }
 
 impl Delivering<'_> {
@@ -404,8 +404,8 @@ impl Delivering<'_> {
     /// backlog.
     pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> Delivering<'a> {
         let reliable = proto::Delivery::Reliable;
-        let (publisher, takers) = stand.wait(open(stand, reliable, load, subscriptions, 0));
-        let mut delivering = Delivering { stand, publisher, takers };
+        let (publisher, consumers) = stand.wait(open(stand, reliable, load, subscriptions, 0));
+        let mut delivering = Delivering { stand, publisher, consumers };
         (0..ROUNDS_AHEAD).for_each(|_| delivering.publish());
         delivering
     }
@@ -420,15 +420,15 @@ impl Round for Delivering<'_> {
     fn prepare(&mut self) {
         self.publish();
         let messages = self.publisher.load.messages;
-        self.takers.iter_mut().for_each(|taker| taker.prepare(messages));
+        self.consumers.iter_mut().for_each(|consumer| consumer.prepare(messages));
     }
 
     fn run(&mut self) {
         let messages = self.publisher.load.messages;
         let from_disk = || self.stand.broker.parts().store.stats().reads_disk;
         let before = from_disk();
-        let takers = self.takers.iter_mut().map(|taker| taker.take_and_ack(messages));
-        self.stand.wait(futures::future::join_all(takers));
+        let consumers = self.consumers.iter_mut().map(|consumer| consumer.take_and_ack(messages));
+        self.stand.wait(futures::future::join_all(consumers));
         assert_eq!(from_disk(), before, "everything is in the cache");
     }
 }
@@ -438,7 +438,7 @@ impl Round for Delivering<'_> {
 pub struct FanningOut<'a> {
     stand: &'a Stand,
     publisher: Publisher,
-    takers: Vec<BenchConsumer>,
+    consumers: Vec<BenchConsumer>,
 }
 
 impl FanningOut<'_> {
@@ -446,8 +446,8 @@ impl FanningOut<'_> {
     pub fn new<'a>(stand: &'a Stand, load: &Load, subscriptions: u32) -> FanningOut<'a> {
         let volatile = proto::Delivery::NonReliable;
         let opened = open(stand, volatile, load, subscriptions, u32::MAX);
-        let (publisher, takers) = stand.wait(opened);
-        FanningOut { stand, publisher, takers }
+        let (publisher, consumers) = stand.wait(opened);
+        FanningOut { stand, publisher, consumers }
     }
 }
 
@@ -459,8 +459,8 @@ impl Round for FanningOut<'_> {
     fn run(&mut self) {
         self.stand.wait(async {
             while self.publisher.publish().await {
-                for taker in &mut self.takers {
-                    taker.take(self.publisher.load.batch).await;
+                for consumer in &mut self.consumers {
+                    consumer.take(self.publisher.load.batch).await;
                 }
             }
         });
@@ -476,9 +476,9 @@ async fn open(
 ) -> (Publisher, Vec<BenchConsumer>) {
     let topic = stand.topic();
     let publisher = Publisher::open(stand, &topic, delivery, load).await;
-    let mut takers = Vec::new();
+    let mut consumers = Vec::new();
     for number in 0..subscriptions {
-        takers.push(BenchConsumer::open(stand, &topic, format!("s{number}"), credit).await);
+        consumers.push(BenchConsumer::open(stand, &topic, format!("s{number}"), credit).await);
     }
-    (publisher, takers)
+    (publisher, consumers)
 }

@@ -29,8 +29,8 @@ pub struct BrokerOptions {
     /// A separate gRPC listen address for administration, used instead of `broker_addr`. Port 0
     /// picks a free port.
     pub admin_addr: Option<SocketAddr>,
-    /// A second address that serves everything `broker_addr` does, for administration tools that expect
-    /// port 50051. It is skipped if it is taken, or if `admin_addr` is given.
+    /// A second listen address with the same services as `broker_addr`, for admin tools that expect
+    /// port 50051. It is not used if the port is taken or `admin_addr` is set.
     pub extra_admin_addr: Option<SocketAddr>,
     /// The HTTP listen address for the console and metrics. Port 0 picks a free port.
     pub http_addr: SocketAddr,
@@ -44,7 +44,8 @@ pub struct BrokerOptions {
     /// Whether a producer creates a missing topic on first use. Topics that match a template are
     /// created regardless.
     pub auto_create_topics: bool,
-    /// The intent for topics that are created without one; `None` leaves them without an intent.
+    /// The intent (a preset of delivery, durability and retention settings) for topics that are
+    /// created without one; `None` applies no preset.
     pub default_intent: Option<Intent>,
     /// Namespaces to create at startup, in addition to `default` and `system`.
     pub bootstrap_namespaces: Vec<String>,
@@ -104,7 +105,7 @@ impl BrokerOptions {
     /// Returns `connect_url` with its scheme, if clients connect through a proxy.
     pub(crate) fn proxy(&self) -> Option<String> {
         let scheme = if self.security.tls.is_some() { "https" } else { "http" };
-        self.connect_url.as_ref().map(|at| format!("{scheme}://{at}"))
+        self.connect_url.as_ref().map(|address| format!("{scheme}://{address}"))
     }
 
     /// Returns the guard against cross-origin browser requests for a listener at `address`.

@@ -1,6 +1,6 @@
-//! Builds the parts of a broker in dependency order and hands each the handles that it needs.
+//! Builds the components of a broker in dependency order and gives each its dependencies.
 //!
-//! Only this crate sees [`Parts`]; no part can reach another through it.
+//! [`Parts`] is private to this crate, so one component cannot reach another through it.
 
 use crate::cluster::Membership;
 use crate::options::BrokerOptions;
@@ -51,7 +51,8 @@ pub(crate) struct Opened {
     pub(crate) broker_url: String,
 }
 
-/// Owns the parts of one broker. Their background tasks hold weak references, and end with it.
+/// Owns the components of one broker. Their background tasks hold weak references, and end when
+/// this value is dropped.
 pub(crate) struct Parts {
     pub(crate) catalog: CatalogClient,
     pub(crate) store: Arc<Store>,
@@ -70,7 +71,7 @@ pub(crate) struct Parts {
     pub(crate) dispatcher: Dispatcher,
     pub(crate) task_deps: Arc<TaskDeps>,
     pub(crate) session_deps: Arc<SessionDeps>,
-    /// Cancelled when the broker begins to stop; streams then end by themselves.
+    /// Cancelled when shutdown begins, which ends all open client streams.
     pub(crate) stopping: CancellationToken,
     rpc_deps: Arc<RpcDeps>,
     admin_deps: Arc<AdminDeps>,
@@ -81,7 +82,8 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Builds the parts and starts the background tasks that a standalone broker has too.
+    /// Builds the components and starts the background tasks that every broker runs, whether it is
+    /// standalone or a cluster member.
     pub(crate) fn start(options: &BrokerOptions, opened: Opened) -> Arc<Parts> {
         let Opened { meta, store, disk, incarnation, membership, addresses, broker_url } = opened;
         let (clock, stopping) = (Clock::start(), CancellationToken::new());
@@ -283,7 +285,8 @@ impl Parts {
     fn start_uploading(&self, options: &BrokerOptions, disk: Option<Arc<TieredDisk>>) {
         let retention = tuning::start(&self.tuner, disk.clone());
         if let Some(disk) = disk {
-            // Older messages may exist only in remote storage, and a consumer may read them at once.
+            // Older messages may exist only in remote storage, and a consumer may read them at
+            // once.
             let view = self.catalog.view();
             let remote = view.storage().and_then(|storage| {
                 storage::log_location(storage, self.catalog.node()).ok()?.open().ok()
@@ -293,7 +296,7 @@ impl Parts {
         }
         let (store, buffered) = (Arc::downgrade(&self.store), Arc::downgrade(&self.store));
         let topics = Arc::downgrade(&self.topics);
-        let shipper = UploadSupervisor {
+        let uploader = UploadSupervisor {
             open_buffer_reader: Box::new(move |from| {
                 Some(buffered.upgrade()?.buffer_wal_reader(from))
             }),
@@ -304,7 +307,7 @@ impl Parts {
             has_successors: self.catalog.in_cluster(),
             retention,
         };
-        let task = tokio::spawn(shipper.run(move || {
+        let task = tokio::spawn(uploader.run(move || {
             let store = store.upgrade()?;
             Some((store.wal_reader(), store.snapshotter()))
         }));

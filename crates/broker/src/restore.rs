@@ -27,8 +27,8 @@ use danube_tier::{
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Start record that marks an incomplete restore. No catalog reaches this incarnation, so startup
-/// rejects it.
+/// Start marker that identifies an incomplete restore. No catalog ever reaches its incarnation
+/// number, so startup rejects the log.
 const UNFINISHED: StartMarker = StartMarker { incarnation: Incarnation(u32::MAX), accepted: false };
 
 /// Name of an empty marker file that stays in a restored log's directory until its first remote
@@ -42,14 +42,14 @@ const NO_BUFFER: &str = "none";
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreFailed {
     /// The target directory contains files but no log that a broker has opened.
-    #[error("{} has files already, but no log that this broker has opened; restore requires an empty \
+    #[error("{} is not empty and contains no log of this broker; restore requires an empty \
          directory", .0.display())]
     NotEmpty(PathBuf),
     /// Remote storage holds a cluster's logs, and this broker is not configured to restore a
     /// cluster.
     #[error(
-        "{0} has the logs of a cluster. Restore all of them on one broker: start it with \
-         --mode cluster, without --seed-nodes, --join and --restore-owner stays; other \
+        "{0} contains the logs of a cluster. Restore all of them on one broker: start it with \
+         --mode cluster, and without --seed-nodes, --join or `--restore-owner stays`; other \
          brokers join it afterwards"
     )]
     Cluster(String),
@@ -78,8 +78,8 @@ pub enum RestoreFailed {
     },
 }
 
-/// Restores the data directory named in `options` from the remote storage at `place`. Returns the
-/// number of bytes read, or `None` if a log already exists.
+/// Restores the data directory named in `options` from the remote storage at `location`. Returns
+/// the number of bytes read, or `None` if a log already exists.
 ///
 /// Writes missing from remote storage are read from the write buffer named in the catalog. `buffer`
 /// overrides its URL; the value `none` discards those writes. `progress` receives the number of
@@ -90,8 +90,8 @@ pub enum RestoreFailed {
 /// retried.
 pub async fn restore(
     options: &BrokerOptions,
-    place: &StorageLocation,
-    owner: RestoreMode,
+    location: &StorageLocation,
+    mode: RestoreMode,
     buffer: Option<&str>,
     progress: impl FnMut(u64),
 ) -> Result<Option<u64>, RestoreFailed> {
@@ -109,12 +109,12 @@ pub async fn restore(
             }
         }
     }
-    let store = place.open_with_unlimited_retries()?;
+    let store = location.open_with_unlimited_retries()?;
     let brokers = storage::brokers(&danube_tier::prefixes(&store).await?);
     let is_first =
         options.cluster.as_ref().is_some_and(|cluster| cluster.seeds.is_empty() && !cluster.join);
-    if !brokers.is_empty() && (!is_first || owner == RestoreMode::Copy) {
-        return Err(RestoreFailed::Cluster(place.to_string()));
+    if !brokers.is_empty() && (!is_first || mode == RestoreMode::Copy) {
+        return Err(RestoreFailed::Cluster(location.to_string()));
     }
     data_dir::prepare(&options.data_dir)
         .map_err(|error| RestoreFailed::Disk { path: options.data_dir.clone(), error })?;
@@ -126,25 +126,26 @@ pub async fn restore(
         let configured = catalog.write_buffer().filter(|_| buffer != Some(NO_BUFFER))?;
         Some(storage::buffer(&with_endpoint_override(configured, buffer)))
     };
-    let url = place.to_string();
-    let (node, found) = match brokers.is_empty() {
+    let url = location.to_string();
+    let (node, restored) = match brokers.is_empty() {
         true => {
-            let found = danube_tier::restore(&store, &url, &log, owner, buffered, progress);
-            (NodeId::STANDALONE, found.await?)
+            let restored = danube_tier::restore(&store, &url, &log, mode, buffered, progress);
+            (NodeId::STANDALONE, restored.await?)
         }
-        false => {
-            (danube_broker_cluster::new_node_id(), catalog_of_cluster(place, brokers, owner).await?)
-        }
+        false => (
+            danube_broker_cluster::new_node_id(),
+            catalog_of_cluster(location, brokers, mode).await?,
+        ),
     };
-    let mut catalog = Catalog::decode(&found.catalog_snapshot)?;
+    let mut catalog = Catalog::decode(&restored.catalog_snapshot)?;
     let configured =
         catalog.write_buffer().map(|configured| with_endpoint_override(configured, buffer));
     let mut configure = |storage| {
         let change = ConfigureStorage { storage, force: true };
         catalog.apply(&Command::new(change.into(), Clock::wall()))
     };
-    configure(Some(storage_at(place)))?;
-    if owner == RestoreMode::Copy {
+    configure(Some(storage_at(location)))?;
+    if mode == RestoreMode::Copy {
         // The copy has no remote storage of its own yet, so no topic can rely on remote durability.
         configure(None)?;
     } else if let Some(configured) = configured {
@@ -152,16 +153,16 @@ pub async fn restore(
         catalog.apply(&Command::new(change.into(), Clock::wall()))?;
     }
     danube_meta::restore(&raft, &catalog, node)?;
-    if owner != RestoreMode::Copy {
-        // Writing the start record below syncs the directory, which makes this marker durable.
+    if mode != RestoreMode::Copy {
+        // Writing the start marker below syncs the directory, which makes this marker durable.
         let path = log.join(RESTORED_FILE);
         std::fs::write(&path, []).map_err(|error| RestoreFailed::Disk { path, error })?;
     }
     // The next start skips offsets that were reserved but not uploaded. In a cluster, each failover
     // does so.
-    StartMarker { incarnation: found.last_start, accepted: node.is_alone() }
+    StartMarker { incarnation: restored.last_start, accepted: node.is_alone() }
         .write(&OsDisk, &log)?;
-    Ok(Some(found.bytes))
+    Ok(Some(restored.bytes))
 }
 
 /// Returns the newest catalog snapshot uploaded under `root` by any of `brokers` or by an earlier
@@ -169,14 +170,14 @@ pub async fn restore(
 async fn catalog_of_cluster(
     root: &StorageLocation,
     brokers: Vec<NodeId>,
-    owner: RestoreMode,
+    mode: RestoreMode,
 ) -> Result<RestoredLog, RestoreFailed> {
     let mut logs = Vec::new();
     for node in brokers.into_iter().chain([NodeId::STANDALONE]) {
-        let place = storage::log_location(&storage_at(root), node)?;
-        logs.push((place.open_with_unlimited_retries()?, place.to_string()));
+        let location = storage::log_location(&storage_at(root), node)?;
+        logs.push((location.open_with_unlimited_retries()?, location.to_string()));
     }
-    let snapshot = danube_tier::newest_catalog_snapshot(&logs, owner).await?;
+    let snapshot = danube_tier::newest_catalog_snapshot(&logs, mode).await?;
     let snapshot = snapshot.ok_or_else(|| RestoreError::NoLog(root.to_string()))?;
     Ok(RestoredLog {
         bytes: snapshot.len() as u64,
@@ -195,7 +196,7 @@ pub(crate) async fn wait_for_first_upload(
 ) {
     let path = log_dir.join(RESTORED_FILE);
     if path.exists() && catalog.view().storage().is_some() {
-        progress("the restored log waits for the shared store to know of it".to_owned());
+        progress("waiting for the restored log to be uploaded to remote storage".to_owned());
         if storage.wait_for_initial_upload().await {
             // If the removal fails, the next start merely waits again.
             let _ = std::fs::remove_file(path);
@@ -211,20 +212,20 @@ fn with_endpoint_override(configured: &WriteBuffer, buffer: Option<&str>) -> Wri
     WriteBuffer { endpoints, ..configured.clone() }
 }
 
-fn storage_at(place: &StorageLocation) -> Storage {
-    let backend = place.backend();
+fn storage_at(location: &StorageLocation) -> Storage {
+    let backend = location.backend();
     Storage {
         mode: match backend {
             RemoteBackend::Filesystem => StorageMode::SharedFs,
             _ => StorageMode::ObjectStore,
         },
         backend: backend.as_str().to_owned(),
-        root: place.root().to_owned(),
-        options: place.options().clone(),
+        root: location.root().to_owned(),
+        options: location.options().clone(),
     }
 }
 
-/// Returns whether `dir` contains anything other than `lost+found`.
+/// Returns whether `dir` contains anything other than `lost+restored`.
 fn has_files(dir: &Path) -> bool {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.into_iter().any(|entry| entry.file_name() != "lost+found")

@@ -41,7 +41,7 @@ pub(crate) struct Servers<'a> {
     pub(crate) parts: &'a Parts,
     pub(crate) addresses: Addresses,
     pub(crate) tasks: &'a mut JoinSet<()>,
-    /// Ends the servers once their connections have drained.
+    /// Cancelled to shut the servers down gracefully: each exits once its connections have drained.
     pub(crate) stop: &'a CancellationToken,
 }
 
@@ -72,12 +72,14 @@ impl Servers<'_> {
             Some(peers) => clients.merge_unlisted(peers),
             None => clients,
         };
-        let at = listeners.addresses;
+        let addresses = listeners.addresses;
         let all = self.administration(clients.clone());
         let stop = self.stop.clone().cancelled_owned();
-        let inside = Server::builder().add_routes(all.clone().into_internal_routes());
+        let in_process_server = Server::builder().add_routes(all.clone().into_internal_routes());
         self.tasks.spawn(async move {
-            if let Err(error) = inside.serve_with_incoming_shutdown(in_process, stop).await {
+            if let Err(error) =
+                in_process_server.serve_with_incoming_shutdown(in_process, stop).await
+            {
                 tracing::error!(%error, "the console server has stopped");
             }
         });
@@ -85,19 +87,19 @@ impl Servers<'_> {
             self.serve_grpc(all.clone(), listener, for_clients, address);
         }
         match listeners.admin {
-            None => self.serve_grpc(all, listeners.broker, for_clients, at.broker),
+            None => self.serve_grpc(all, listeners.broker, for_clients, addresses.broker),
             Some(listener) => {
-                self.serve_grpc(clients, listeners.broker, for_clients, at.broker);
+                self.serve_grpc(clients, listeners.broker, for_clients, addresses.broker);
                 let admins = self.administration(
                     Services::default().add_service(registry).add_service(task_server()),
                 );
-                self.serve_grpc(admins, listener, for_admins, at.admin);
+                self.serve_grpc(admins, listener, for_admins, addresses.admin);
             }
         }
         let router = http::router(parts.status.clone(), parts.access.clone()).merge(pages);
-        let router = self.options.browser_guard(at.http).protect(router);
+        let router = self.options.browser_guard(addresses.http).protect(router);
         self.serve_at(
-            doors::reject_grpc(router, at),
+            doors::reject_grpc(router, addresses),
             doors::plaintext_exemptions(self.options.security.open_metrics),
             // Do not request a client certificate: a browser would prompt its user for one.
             TlsServer::config,
@@ -160,12 +162,12 @@ impl Servers<'_> {
             }
             None => router,
         };
-        let door = LimitedListener::new(listener, slots, tls);
+        let limited = LimitedListener::new(listener, slots, tls);
         let stop = self.stop.clone().cancelled_owned();
         self.tasks.spawn(async move {
             let mut server = server().layer(MapRequestLayer::new(peer::observe_request));
             let router = server.add_routes(Routes::from(router));
-            if let Err(error) = router.serve_with_incoming_shutdown(door.stream(), stop).await {
+            if let Err(error) = router.serve_with_incoming_shutdown(limited.stream(), stop).await {
                 tracing::error!(%error, "a listener has stopped");
             }
         });

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Error text for clients while this broker's disk is stalled.
-pub const STALLED: &str = "the disk of this broker does not answer; connect to another one";
+pub const STALLED: &str = "this broker's disk is not responding; connect to another broker";
 
-/// The local evidence that other brokers may have taken over this broker's topics.
+/// Detects, from this broker's own state (a stalled disk, or a fenced log with no connection to the
+/// catalog leader), that other brokers may have taken over its topics.
 pub struct Availability {
     storage: Arc<RemoteStorage>,
-    /// Never set on a standalone broker.
+    /// Whether this broker's disk has stopped responding. Always `false` on a standalone broker.
     is_stalled: watch::Sender<bool>,
 }
 

@@ -30,7 +30,7 @@ struct Inner {
 }
 
 impl CatalogClient {
-    /// `defaults` are the topic settings that this broker's own configuration supplies.
+    /// Creates the client. `defaults` are the topic settings from this broker's own configuration.
     pub fn new(meta: Meta, in_cluster: bool, defaults: BrokerDefaults) -> CatalogClient {
         let (reconciled, last_settings) = (watch::Sender::new(0), Mutex::default());
         CatalogClient(Arc::new(Inner { meta, in_cluster, defaults, reconciled, last_settings }))
@@ -51,12 +51,12 @@ impl CatalogClient {
         self.0.meta.node()
     }
 
-    /// Subscribes to the revision of the local replica.
+    /// Returns a channel that reports each new revision of the local catalog replica.
     pub fn watch(&self) -> watch::Receiver<u64> {
         self.0.meta.watch()
     }
 
-    /// Returns `false` for a standalone broker.
+    /// Returns whether this broker is a cluster member, as opposed to a standalone broker.
     pub fn in_cluster(&self) -> bool {
         self.0.in_cluster
     }
@@ -83,7 +83,8 @@ impl CatalogClient {
         self.commit_command_and_wait(Command::new(change.into(), Clock::wall())).await
     }
 
-    /// Like [`commit_and_wait`](Self::commit_and_wait), for a command that names its author.
+    /// Commits a command, which can record who made the change, then waits until the reconciler has
+    /// applied it to this broker's topics.
     ///
     /// # Errors
     /// As [`Meta::propose`].
@@ -113,7 +114,7 @@ impl CatalogClient {
             return Ok(());
         }
         Err(Fault::precondition(format!(
-            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the cluster to it: \
+            "tasks need format level {TASKS_LEVEL}; once all brokers run this version, raise the level: \
              danube ctl cluster finalize-upgrade"
         )))
     }
@@ -127,10 +128,10 @@ impl CatalogClient {
         }
     }
 
-    /// Waits until the predicate `holds` is true of the local replica.
-    pub async fn until(&self, holds: impl Fn(&Catalog) -> bool) {
+    /// Waits until the local catalog replica satisfies `predicate`.
+    pub async fn until(&self, predicate: impl Fn(&Catalog) -> bool) {
         let mut revisions = self.watch();
-        while !holds(&self.view()) {
+        while !predicate(&self.view()) {
             if revisions.changed().await.is_err() {
                 return std::future::pending().await;
             }
@@ -159,7 +160,7 @@ impl CatalogClient {
         let partitions = self.view().partitions(name);
         if partitions.is_empty() {
             return Err(Fault::not_found(format!(
-                "topic `{name}` not found; `danube ctl topics list --namespace {}` shows what is there",
+                "topic `{name}` not found; `danube ctl topics list --namespace {}` lists the existing topics",
                 name.namespace()
             )));
         }

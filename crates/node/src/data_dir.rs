@@ -8,13 +8,15 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// What a broker and a new file system create in a data directory.
+/// The entries that a broker or a new file system creates in a data directory.
 const OWN_ENTRIES: [&str; 6] = ["raft", "wal", TLS, "failover", "history.cache", "lost+found"];
-/// Holds `ca.pem`, which other users read. The secrets beside it have modes of their own.
+/// Name of the TLS subdirectory. Other users must be able to read its `ca.pem`; the secret files in
+/// it are protected by their own permissions.
 const TLS: &str = "tls";
 
 const OWNER: u32 = 0o700;
-/// Lets the group and others open a file whose name they know.
+/// Execute (search) permission for group and others: they can open a file in the directory by name,
+/// but cannot list it.
 const SEARCH: u32 = 0o011;
 const STICKY: u32 = 0o1000;
 
@@ -58,8 +60,8 @@ fn has_only_own_entries(dir: &Path) -> bool {
     })
 }
 
-/// Removes the permissions outside `allowed`. The set-group-ID bit goes too: systemd's
-/// `RestrictSUIDSGID` refuses a `chmod` that includes it.
+/// Removes the permissions of `dir` that are not in `allowed`. Also clears the set-group-ID bit,
+/// because systemd's `RestrictSUIDSGID` rejects a `chmod` that includes it.
 fn restrict(dir: &Path, metadata: &Metadata, allowed: u32) -> io::Result<()> {
     let mode = metadata.mode();
     if mode & 0o777 & !allowed == 0 {
@@ -76,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_directory_is_restricted_only_where_it_is_the_brokers_alone() {
+    fn a_data_directory_is_restricted_only_if_it_is_not_shared() {
         for (before, entry, after) in [
             (0o755, "wal", 0o700),
             (0o2775, "lost+found", 0o700),
@@ -88,7 +90,8 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().expect("a directory");
             fs::create_dir(dir.path().join(entry)).expect("created");
-            fs::set_permissions(dir.path(), Permissions::from_mode(before)).expect("our own");
+            fs::set_permissions(dir.path(), Permissions::from_mode(before))
+                .expect("the test owns the directory");
             prepare(dir.path()).expect("prepared");
             let mode = |path: &Path| fs::metadata(path).expect("it exists").mode();
             assert_eq!(mode(dir.path()) & 0o7777, after, "{before:o} with {entry}");

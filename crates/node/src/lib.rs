@@ -1,5 +1,5 @@
 //! Broker-local services that the other parts of the broker build on: the catalog client, remote
-//! storage of the log, and this broker's availability. Nothing here knows a loaded topic or a client.
+//! storage of the log, and this broker's availability. None of them depends on topics or clients.
 
 // The print macros panic if stdout or stderr cannot be written.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]

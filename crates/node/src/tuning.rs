@@ -17,7 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What the task that applies the catalog's WAL settings works with. It ends when this is dropped.
+/// The dependencies of the task that applies the catalog's WAL settings to the local log. The task
+/// ends when this value is dropped.
 pub struct LogTuner {
     pub catalog: CatalogClient,
     pub store: Arc<Store>,
@@ -38,25 +39,26 @@ pub fn start(
     disk: Option<Arc<TieredDisk>>,
 ) -> watch::Receiver<LocalRetention> {
     let (retention, rx) = watch::channel(LocalRetention::default());
-    let mut keeper = LogTunerState { disk, retention, file: FileAge::default(), closed: 0 };
+    let mut state = LogTunerState { disk, retention, file: FileAge::default(), closed: 0 };
     let mut revisions = tuner.catalog.watch();
     // Apply the settings immediately; otherwise offloaded segments would start to be downloaded
     // again.
-    let mut set = keeper.apply_settings(tuner);
+    let mut settings = state.apply_settings(tuner);
     let tuner = Arc::downgrade(tuner);
     tokio::spawn(async move {
         loop {
-            let is_other = || tuner.upgrade().is_none_or(|tuner| tuner.catalog.view().wal() != set);
-            let other = async { while revisions.changed().await.is_ok() && !is_other() {} };
-            let minutes = set.check_interval_minutes.unwrap_or(CHECK_INTERVAL_MINUTES);
-            let _ = tokio::time::timeout(Duration::from_mins(minutes), other).await;
+            let has_changed =
+                || tuner.upgrade().is_none_or(|tuner| tuner.catalog.view().wal() != settings);
+            let changed = async { while revisions.changed().await.is_ok() && !has_changed() {} };
+            let minutes = settings.check_interval_minutes.unwrap_or(CHECK_INTERVAL_MINUTES);
+            let _ = tokio::time::timeout(Duration::from_mins(minutes), changed).await;
             let (Some(tuner), Ok(_)) = (tuner.upgrade(), revisions.has_changed()) else {
                 return;
             };
             // Computing the log's statistics can be slow with many topics.
-            let checked = tokio::task::spawn_blocking(move || (keeper.check(&tuner), keeper));
+            let checked = tokio::task::spawn_blocking(move || (state.check(&tuner), state));
             let Ok(checked) = checked.await else { return };
-            (set, keeper) = checked;
+            (settings, state) = checked;
         }
     });
     rx
@@ -66,35 +68,38 @@ struct LogTunerState {
     disk: Option<Arc<TieredDisk>>,
     retention: watch::Sender<LocalRetention>,
     file: FileAge,
-    /// Files that had been sealed or compacted at the last check.
+    /// Number of log files that had been sealed or compacted at the last check.
     closed: u64,
 }
 
 impl LogTunerState {
     /// Applies the catalog's current WAL settings and returns them.
     fn apply_settings(&self, tuner: &LogTuner) -> Wal {
-        let (set, own) = (tuner.catalog.view().wal(), &tuner.options);
-        tuner.store.tune(tuning(own, set));
-        let retention = retention(own, set, Clock::wall());
+        let (settings, options) = (tuner.catalog.view().wal(), &tuner.options);
+        tuner.store.tune(tuning(options, settings));
+        let retention = retention(options, settings, Clock::wall());
         // With unlimited local retention, offloaded segments are restored to this disk and need no
         // cache.
         if let Some(disk) = self.disk.as_ref().filter(|_| retention.is_limited()) {
-            disk.enable_disk_cache(tuner.data_dir.join("history.cache"), own.history_cache_bytes);
+            disk.enable_disk_cache(
+                tuner.data_dir.join("history.cache"),
+                options.history_cache_bytes,
+            );
         }
         self.retention
             .send_if_modified(|current| std::mem::replace(current, retention) != retention);
-        set
+        settings
     }
 
     /// Applies the current WAL settings, rotates the journal if its file is too old, and returns
     /// the settings.
     fn check(&mut self, tuner: &LogTuner) -> Wal {
-        let set = self.apply_settings(tuner);
-        if set == Wal::default() {
-            return set;
+        let settings = self.apply_settings(tuner);
+        if settings == Wal::default() {
+            return settings;
         }
         let stats = tuner.store.stats();
-        if self.file.is_over(set.rotate_max_hours, stats.rotations, tuner.clock.now()) {
+        if self.file.is_expired(settings.rotate_max_hours, stats.rotations, tuner.clock.now()) {
             tuner.store.rotate();
         }
         // A segment can be offloaded only after a remote checkpoint lists it, and an idle log
@@ -105,29 +110,29 @@ impl LogTunerState {
         {
             states.refresh();
         }
-        set
+        settings
     }
 }
 
-fn tuning(own: &StorageOptions, set: Wal) -> Tuning {
+fn tuning(options: &StorageOptions, settings: Wal) -> Tuning {
     let default = StorageOptions::default();
     Tuning {
-        file_bytes_max: set
+        file_bytes_max: settings
             .rotate_max_bytes
-            .filter(|_| own.journal_file_bytes == default.journal_file_bytes),
-        sync_interval_ms: set
+            .filter(|_| options.journal_file_bytes == default.journal_file_bytes),
+        sync_interval_ms: settings
             .flush_interval_ms
-            .filter(|_| own.sync_interval_ms == default.sync_interval_ms),
-        unsynced_bytes_max: set.flush_max_batch_bytes,
+            .filter(|_| options.sync_interval_ms == default.sync_interval_ms),
+        unsynced_bytes_max: settings.flush_max_batch_bytes,
     }
 }
 
-fn retention(own: &StorageOptions, set: Wal, now: WallMs) -> LocalRetention {
-    let of_cluster = set.retention_size_mb.map(|mib| mib.saturating_mul(1 << 20));
+fn retention(options: &StorageOptions, settings: Wal, now: WallMs) -> LocalRetention {
+    let cluster_bytes_max = settings.retention_size_mb.map(|mib| mib.saturating_mul(1 << 20));
     let since = |minutes: u64| WallMs(now.0.saturating_sub(minutes.saturating_mul(MINUTE_MS)));
     LocalRetention {
-        bytes_max: Some(own.local_bytes_max).filter(|bytes| *bytes > 0).or(of_cluster),
-        since: set.retention_time_minutes.map(since),
+        bytes_max: Some(options.local_bytes_max).filter(|bytes| *bytes > 0).or(cluster_bytes_max),
+        since: settings.retention_time_minutes.map(since),
     }
 }
 
@@ -141,14 +146,14 @@ struct FileAge {
 impl FileAge {
     /// Returns whether the current journal file is at least `hours` old, and if so restarts the
     /// timer.
-    fn is_over(&mut self, hours: Option<u64>, rotations: u64, now: Tick) -> bool {
+    fn is_expired(&mut self, hours: Option<u64>, rotations: u64, now: Tick) -> bool {
         let age_hours = now.0.saturating_sub(self.since_ms) / (60 * MINUTE_MS);
         let is_same = rotations == self.rotations;
-        let is_over = is_same && hours.is_some_and(|hours| age_hours >= hours);
-        if is_over || !is_same {
+        let is_expired = is_same && hours.is_some_and(|hours| age_hours >= hours);
+        if is_expired || !is_same {
             *self = FileAge { rotations, since_ms: now.0 };
         }
-        is_over
+        is_expired
     }
 }
 
@@ -158,30 +163,31 @@ mod tests {
 
     #[test]
     fn broker_configuration_overrides_cluster_settings() {
-        let set = Wal {
+        let settings = Wal {
             retention_time_minutes: Some(2),
             retention_size_mb: Some(3),
             rotate_max_bytes: Some(1 << 20),
             flush_interval_ms: Some(5),
             ..Wal::default()
         };
-        let held = |own: &StorageOptions| {
-            let (tuning, kept) = (tuning(own, set), retention(own, set, WallMs(121_000)));
-            (tuning.file_bytes_max, tuning.sync_interval_ms, kept.bytes_max, kept.since)
+        let effective = |options: &StorageOptions| {
+            let (tuning, limits) =
+                (tuning(options, settings), retention(options, settings, WallMs(121_000)));
+            (tuning.file_bytes_max, tuning.sync_interval_ms, limits.bytes_max, limits.since)
         };
-        let (plain, since) = (StorageOptions::default(), Some(WallMs(1_000)));
-        assert_eq!(held(&plain), (Some(1 << 20), Some(5), Some(3 << 20), since));
-        let own = StorageOptions {
+        let (defaults, since) = (StorageOptions::default(), Some(WallMs(1_000)));
+        assert_eq!(effective(&defaults), (Some(1 << 20), Some(5), Some(3 << 20), since));
+        let options = StorageOptions {
             journal_file_bytes: 9,
             sync_interval_ms: 0,
             local_bytes_max: 7,
-            ..plain
+            ..defaults
         };
-        assert_eq!(held(&own), (None, None, Some(7), since));
+        assert_eq!(effective(&options), (None, None, Some(7), since));
     }
 
     #[test]
-    fn a_file_is_closed_by_age_only_where_it_was_not_by_size() {
+    fn a_size_rotation_restarts_the_age_timer() {
         let mut file = FileAge::default();
         // (minute, rotations so far, whether the file is two hours old)
         let checks = [
@@ -193,13 +199,13 @@ mod tests {
             (360, 2, true),
             (365, 2, false),
         ];
-        for (minute, rotations, is_over) in checks {
+        for (minute, rotations, is_expired) in checks {
             assert_eq!(
-                file.is_over(Some(2), rotations, Tick(minute * MINUTE_MS)),
-                is_over,
+                file.is_expired(Some(2), rotations, Tick(minute * MINUTE_MS)),
+                is_expired,
                 "{minute}"
             );
         }
-        assert!(!file.is_over(None, 2, Tick(u64::MAX)));
+        assert!(!file.is_expired(None, 2, Tick(u64::MAX)));
     }
 }

@@ -1,4 +1,4 @@
-//! Every call of the table by those who may not make it and by who may, and the end of open streams.
+//! Authorization of every RPC, and termination of open streams when access is lost.
 
 mod limits;
 mod tenants;
@@ -31,14 +31,14 @@ use tonic::codegen::Service;
 use tonic::{Code, Status};
 
 const TOPIC: &str = "/default/t";
-/// Keeps the dead letters of several topics.
-const LETTERS: &str = "/default/letters";
-/// Long enough for any machine; reached only when an answer never comes.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Longer than any test.
+/// A dead-letter topic that several topics share.
+const DEAD_LETTERS: &str = "/default/letters";
+/// Generous timeout for slow machines; reached only if a response never arrives.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// A token lifetime that is longer than any test.
 const LONG_MS: u64 = 600_000;
 
-struct House {
+struct Fixture {
     broker: Broker,
     key: TokenKey,
     channel: Channel,
@@ -65,12 +65,12 @@ fn with<T>(authorization: &str, message: T) -> tonic::Request<T> {
     request
 }
 
-impl House {
-    async fn open() -> House {
-        House::with_quota(Quota::default()).await
+impl Fixture {
+    async fn open() -> Fixture {
+        Fixture::with_quota(Quota::default()).await
     }
 
-    async fn with_quota(quota: Quota) -> House {
+    async fn with_quota(quota: Quota) -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let key = TokenKey::new(&vec![7; 32].into()).expect("long enough");
         let super_admins = vec![principal("root").name];
@@ -81,18 +81,18 @@ impl House {
         let broker = Broker::start(options, |_| {}).await.expect("starts");
         let url = format!("http://{}", broker.addresses().broker);
         let channel = Connector::default().connect(&url).await.expect("connects");
-        House { broker, key, channel, _dir: dir }
+        Fixture { broker, key, channel, _dir: dir }
     }
 
     async fn change(&self, change: impl Into<Change>) {
-        self.broker.parts().catalog.commit(change).await.expect("taken");
+        self.broker.parts().catalog.commit(change).await.expect("committed");
     }
 
     async fn bind(&self, who: &str, role: &str, scope: &Scope) {
         self.change(CreateBinding { binding: binding(who, role, scope) }).await;
     }
 
-    /// What a call of `who` has as its authorization, for so long.
+    /// Returns an `authorization` header value for the user `who`, valid for `ttl_ms`.
     fn bearer(&self, who: &str, ttl_ms: u64) -> String {
         let issued = self.key.issue(principal(who), Clock::wall(), ttl_ms, true);
         format!("Bearer {}", issued.token)
@@ -102,7 +102,8 @@ impl House {
         with(&self.bearer(who, LONG_MS), message)
     }
 
-    /// What a call with an empty message is refused with before it has an answer.
+    /// Calls the RPC at `path` with an empty message. Returns the status code if the call ends
+    /// without a response message, as a rejected call does.
     async fn call(&self, path: &'static str, authorization: Option<&str>) -> Option<Code> {
         self.call_with(path, authorization, &[]).await
     }
@@ -126,58 +127,65 @@ impl House {
         }
         let mut channel = self.channel.clone();
         std::future::poll_fn(|cx| channel.poll_ready(cx)).await.expect("connected");
-        let answer = tokio::time::timeout(PATIENCE, channel.call(request)).await;
-        let answer = answer.unwrap_or_else(|_| panic!("{path} has no answer")).expect("an answer");
-        Status::from_header_map(answer.headers()).map(|status| status.code())
+        let response = tokio::time::timeout(TIMEOUT, channel.call(request)).await;
+        let response = response.unwrap_or_else(|_| panic!("{path} timed out")).expect("a response");
+        Status::from_header_map(response.headers()).map(|status| status.code())
     }
 }
 
 #[tokio::test]
-async fn attack_20_every_call_is_for_who_has_its_permission_and_nobody_else() {
-    let house = House::open().await;
+async fn attack_20_every_rpc_requires_its_permission() {
+    let fixture = Fixture::open().await;
     let name = |text: String| RoleName::parse(&text).expect("well formed");
     for permission in Permission::ALL {
         let others = Permission::ALL.into_iter().filter(|other| *other != permission);
         let others: Vec<Permission> = others.collect();
-        for (role, of) in [("with", vec![permission]), ("without", others)] {
+        for (role, granted) in [("with", vec![permission]), ("without", others)] {
             let role = format!("{role}-{}", permission.as_str());
-            let permissions = Permissions::of(&of);
-            let made = Role { name: name(role.clone()), permissions };
-            house.change(CreateRole { role: made, super_admins: vec![] }).await;
-            house.bind(&role, &role, &Scope::Cluster).await;
+            let permissions = Permissions::of(&granted);
+            let created = Role { name: name(role.clone()), permissions };
+            fixture.change(CreateRole { role: created, super_admins: vec![] }).await;
+            fixture.bind(&role, &role, &Scope::Cluster).await;
         }
     }
     for row in CALLS {
         let permission = row.permission.as_str();
-        let refused = async |token: Option<&str>| house.call(row.call, token).await;
+        let code_for = async |token: Option<&str>| fixture.call(row.call, token).await;
         for wrong in [None, Some("Bearer x"), Some("Basic cm9vdDpyb290"), Some("")] {
-            assert_eq!(refused(wrong).await, Some(Code::Unauthenticated), "{} {wrong:?}", row.call);
+            assert_eq!(
+                code_for(wrong).await,
+                Some(Code::Unauthenticated),
+                "{} {wrong:?}",
+                row.call
+            );
         }
         let needs_none = row.resource == Resource::Caller;
         for who in ["nobody", &format!("without-{permission}")].into_iter().filter(|_| !needs_none)
         {
-            let code = refused(Some(&house.bearer(who, LONG_MS))).await;
+            let code = code_for(Some(&fixture.bearer(who, LONG_MS))).await;
             assert_eq!(code, Some(Code::PermissionDenied), "{} as {who}", row.call);
         }
         for who in ["root", &format!("with-{permission}")] {
-            let code = refused(Some(&house.bearer(who, LONG_MS))).await;
-            let is_in = !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied));
-            assert!(is_in, "{} as {who}: {code:?}", row.call);
+            let code = code_for(Some(&fixture.bearer(who, LONG_MS))).await;
+            let is_authorized =
+                !matches!(code, Some(Code::Unauthenticated | Code::PermissionDenied));
+            assert!(is_authorized, "{} as {who}: {code:?}", row.call);
         }
     }
 }
 
-/// Opens a session that publishes to the topic and one that joins all, and a compatible consumer.
+/// Two open streams on the test topic: a native session with a producer, and a consumer of the
+/// compatible API.
 struct Streams {
     native: tonic::Streaming<stream::BrokerFrame>,
-    _says: tokio::sync::mpsc::Sender<stream::ClientFrame>,
+    _requests: tokio::sync::mpsc::Sender<stream::ClientFrame>,
     compatible: tonic::Streaming<proto::StreamMessage>,
 }
 
 impl Streams {
-    async fn open(house: &House, who: &str, ttl_ms: u64) -> Streams {
-        let authorization = &house.bearer(who, ttl_ms);
-        let (says, outgoing) = tokio::sync::mpsc::channel(4);
+    async fn open(fixture: &Fixture, who: &str, ttl_ms: u64) -> Streams {
+        let authorization = &fixture.bearer(who, ttl_ms);
+        let (requests, outgoing) = tokio::sync::mpsc::channel(4);
         let open = stream::OpenProducer {
             producer: 1,
             topic: TOPIC.to_owned(),
@@ -185,29 +193,30 @@ impl Streams {
             ..Default::default()
         };
         let frame = stream::ClientFrame { open_producers: vec![open], ..Default::default() };
-        says.send(frame).await.expect("open");
+        requests.send(frame).await.expect("open");
         let outgoing = tokio_stream::wrappers::ReceiverStream::new(outgoing);
-        let mut sessions = StreamClient::new(house.channel.clone());
+        let mut sessions = StreamClient::new(fixture.channel.clone());
         let mut native =
-            sessions.session(with(authorization, outgoing)).await.expect("let in").into_inner();
-        let heard = native.message().await.expect("well").expect("an answer");
-        assert_eq!(heard.producers_opened.len(), 1, "{heard:?}");
-        let mut consumers = ConsumerServiceClient::new(house.channel.clone());
+            sessions.session(with(authorization, outgoing)).await.expect("authorized").into_inner();
+        let response = native.message().await.expect("no error").expect("a response");
+        assert_eq!(response.producers_opened.len(), 1, "{response:?}");
+        let mut consumers = ConsumerServiceClient::new(fixture.channel.clone());
         let subscribe = proto::ConsumerRequest {
             topic_name: TOPIC.to_owned(),
             consumer_name: who.to_owned(),
             subscription: who.to_owned(),
             ..Default::default()
         };
-        let consumer = consumers.subscribe(with(authorization, subscribe)).await.expect("may");
+        let consumer = consumers.subscribe(with(authorization, subscribe)).await.expect("allowed");
         let consumer_id = consumer.into_inner().consumer_id;
         let receive = proto::ReceiveRequest { request_id: 1, consumer_id };
         let compatible = consumers.receive_messages(with(authorization, receive)).await;
-        let compatible = compatible.expect("may").into_inner();
-        Streams { native, _says: says, compatible }
+        let compatible = compatible.expect("allowed").into_inner();
+        Streams { native, _requests: requests, compatible }
     }
 
-    /// Both end by themselves, such that their clients come again.
+    /// Waits for the broker to end both streams with `UNAVAILABLE`, which makes clients reconnect.
+    /// Returns the status message.
     async fn end(mut self) -> String {
         let ended = async {
             let native = loop {
@@ -215,9 +224,10 @@ impl Streams {
                     break status;
                 }
             };
-            (native, self.compatible.message().await.expect_err("no more"))
+            (native, self.compatible.message().await.expect_err("the stream ends with an error"))
         };
-        let (native, compatible) = tokio::time::timeout(PATIENCE, ended).await.expect("they end");
+        let (native, compatible) =
+            tokio::time::timeout(TIMEOUT, ended).await.expect("both streams end");
         assert_eq!((native.code(), compatible.code()), (Code::Unavailable, Code::Unavailable));
         assert_eq!(native.message(), compatible.message());
         native.message().to_owned()
@@ -225,89 +235,90 @@ impl Streams {
 }
 
 #[tokio::test]
-async fn attacks_10_and_11_an_open_stream_ends_with_the_right_to_it() {
-    let house = House::open().await;
+async fn attacks_10_and_11_open_streams_end_when_access_is_lost() {
+    let fixture = Fixture::open().await;
     let scope = Scope::parse("topic", TOPIC).expect("well formed");
     for role in ["producer", "consumer"] {
-        house.bind("ann", role, &scope).await;
-        house.bind("bob", role, &scope).await;
+        fixture.bind("ann", role, &scope).await;
+        fixture.bind("bob", role, &scope).await;
     }
-    let anns = Streams::open(&house, "ann", LONG_MS).await;
-    let bobs = Streams::open(&house, "bob", LONG_MS).await;
+    let anns = Streams::open(&fixture, "ann", LONG_MS).await;
+    let bobs = Streams::open(&fixture, "bob", LONG_MS).await;
     for role in ["producer", "consumer"] {
         let binding = binding("ann", role, &scope).key();
-        house.change(DeleteBinding { binding, super_admins: vec![] }).await;
+        fixture.change(DeleteBinding { binding, super_admins: vec![] }).await;
     }
     assert!(anns.end().await.contains("changed"));
 
-    let (subject, before) = (principal("bob").name, house.bearer("bob", LONG_MS));
-    house.change(RevokeSubject { subject, super_admins: vec![] }).await;
+    let (subject, before) = (principal("bob").name, fixture.bearer("bob", LONG_MS));
+    fixture.change(RevokeSubject { subject, super_admins: vec![] }).await;
     assert!(bobs.end().await.contains("revoked"));
-    let code = house.call(CALLS[0].call, Some(&before)).await;
+    let code = fixture.call(CALLS[0].call, Some(&before)).await;
     assert_eq!(code, Some(Code::Unauthenticated));
 
-    house.bind("eve", "admin", &Scope::Cluster).await;
-    let eves = Streams::open(&house, "eve", 2_000).await;
+    fixture.bind("eve", "admin", &Scope::Cluster).await;
+    let eves = Streams::open(&fixture, "eve", 2_000).await;
     assert!(eves.end().await.contains("expired"));
 }
 
 #[tokio::test]
-async fn attacks_22_and_25_who_may_not_use_a_topic_makes_none_and_learns_of_none() {
-    let house = House::open().await;
+async fn attacks_22_and_25_an_unauthorized_caller_cannot_create_or_discover_topics() {
+    let fixture = Fixture::open().await;
     let scope = Scope::parse("topic", "/default/a/**").expect("well formed");
     for role in ["producer", "consumer"] {
-        house.bind("ann", role, &scope).await;
+        fixture.bind("ann", role, &scope).await;
     }
     let mut producers =
-        proto::producer_service_client::ProducerServiceClient::new(house.channel.clone());
+        proto::producer_service_client::ProducerServiceClient::new(fixture.channel.clone());
     let mut create = async |who: &str, topic: &str| {
         let request = proto::ProducerRequest {
             topic_name: topic.to_owned(),
             producer_name: "p".to_owned(),
             ..Default::default()
         };
-        producers.create_producer(house.request(who, request)).await.map_err(|s| s.code())
+        producers.create_producer(fixture.request(who, request)).await.map_err(|s| s.code())
     };
     for (who, topic) in
         [("ann", "/default/b"), ("ann", "/default/ab-part-1"), ("bob", "/default/a/x")]
     {
         assert_eq!(create(who, topic).await.err(), Some(Code::PermissionDenied), "{who} {topic}");
     }
-    let view = house.broker.parts().catalog.view();
-    let made: Vec<&str> = view.topics().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(made, [AUDIT_TOPIC], "and that is the broker's own");
+    let view = fixture.broker.parts().catalog.view();
+    let created: Vec<&str> = view.topics().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(created, [AUDIT_TOPIC], "only the broker's audit topic exists");
     assert!(create("ann", "/default/a/x").await.is_ok());
     assert!(create("root", "/default/b").await.is_ok());
 
-    // What is there and what is not look the same.
-    let mut discovery = proto::discovery_client::DiscoveryClient::new(house.channel.clone());
-    let mut said = BTreeSet::new();
+    // An existing topic and a missing one produce the same error.
+    let mut discovery = proto::discovery_client::DiscoveryClient::new(fixture.channel.clone());
+    let mut errors = BTreeSet::new();
     for topic in ["/default/b", "/default/c"] {
         let lookup = proto::TopicLookupRequest { request_id: 1, topic: topic.to_owned() };
-        let status = discovery.topic_lookup(house.request("ann", lookup)).await.expect_err(topic);
+        let status = discovery.topic_lookup(fixture.request("ann", lookup)).await.expect_err(topic);
         assert_eq!(status.code(), Code::PermissionDenied);
-        said.insert(status.message().replace(topic, "T"));
+        errors.insert(status.message().replace(topic, "T"));
     }
-    assert_eq!(said.len(), 1, "{said:?}");
+    assert_eq!(errors.len(), 1, "{errors:?}");
 
-    let mut control = ControlClient::new(house.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let list = control::ListTopicsRequest::default();
-    let seen = control.list_topics(house.request("ann", list)).await.expect("may").into_inner();
+    let seen =
+        control.list_topics(fixture.request("ann", list)).await.expect("allowed").into_inner();
     let seen: Vec<String> = seen.topics.into_iter().map(|topic| topic.name).collect();
     assert_eq!(seen, ["/default/a/x"]);
 }
 
 #[tokio::test]
 async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
-    let house = House::open().await;
-    let mut topics = TopicAdminClient::new(house.channel.clone());
+    let fixture = Fixture::open().await;
+    let mut topics = TopicAdminClient::new(fixture.channel.clone());
     let named = |name: &str| admin::TopicRequest { name: name.to_owned() };
     let create = admin::NewTopicRequest { name: TOPIC.to_owned(), ..Default::default() };
-    topics.create_topic(house.request("root", create)).await.expect("may");
+    topics.create_topic(fixture.request("root", create)).await.expect("allowed");
     let denied =
-        topics.delete_topic(house.request("bob", named(TOPIC))).await.expect_err("may not");
+        topics.delete_topic(fixture.request("bob", named(TOPIC))).await.expect_err("denied");
     assert_eq!(denied.code(), Code::PermissionDenied);
-    topics.delete_topic(house.request("root", named(TOPIC))).await.expect("may");
+    topics.delete_topic(fixture.request("root", named(TOPIC))).await.expect("allowed");
     let binding = admin::BindingDefinition {
         id: "b".to_owned(),
         principal_type: "user".to_owned(),
@@ -317,32 +328,33 @@ async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
         ..Default::default()
     };
     let bind = admin::CreateBindingRequest { binding: Some(binding) };
-    let mut security = SecurityAdminClient::new(house.channel.clone());
-    security.create_binding(house.request("root", bind)).await.expect("may");
+    let mut security = SecurityAdminClient::new(fixture.channel.clone());
+    security.create_binding(fixture.request("root", bind)).await.expect("allowed");
     let session = "/danube.stream.v1.Stream/Session";
-    let eve = house.bearer("eve", LONG_MS);
-    assert_eq!(house.call(session, Some(&eve)).await, Some(Code::PermissionDenied));
-    assert_eq!(house.call(CALLS[0].call, None).await, Some(Code::Unauthenticated));
-    for (of, name) in [("root", AUDIT_TOPIC), ("root", "/system/audit-part-0")] {
-        let status = topics.delete_topic(house.request(of, named(name))).await;
+    let eve = fixture.bearer("eve", LONG_MS);
+    assert_eq!(fixture.call(session, Some(&eve)).await, Some(Code::PermissionDenied));
+    assert_eq!(fixture.call(CALLS[0].call, None).await, Some(Code::Unauthenticated));
+    for (who, name) in [("root", AUDIT_TOPIC), ("root", "/system/audit-part-0")] {
+        let status = topics.delete_topic(fixture.request(who, named(name))).await;
         assert_eq!(status.map_err(|status| status.code()).err(), Some(Code::PermissionDenied));
     }
 
-    let mut control = ControlClient::new(house.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let peek = control::PeekMessagesRequest {
         name: AUDIT_TOPIC.to_owned(),
         limit: 100,
         ..Default::default()
     };
-    let lines = control.peek_messages(house.request("root", peek)).await.expect("may").into_inner();
+    let lines =
+        control.peek_messages(fixture.request("root", peek)).await.expect("allowed").into_inner();
     let mut chain = AuditChain::default();
-    let told = lines.messages.iter().map(|message| {
+    let entries = lines.messages.iter().map(|message| {
         let line = chain.verify_next(&message.payload).expect("the line that follows").entry;
         let (_, method) = line.call.rsplit_once('/').expect("a call");
         format!("{} {method} {}: {}", line.who.as_deref().unwrap_or("?"), line.on, line.outcome)
     });
     assert_eq!(
-        told.collect::<Vec<_>>(),
+        entries.collect::<Vec<_>>(),
         [
             "user:root CreateTopic topic `/default/t`: ok",
             "user:bob DeleteTopic topic `/default/t`: permission_denied",
@@ -357,47 +369,48 @@ async fn the_audit_log_has_changes_and_denials_and_cannot_be_changed() {
 }
 
 #[tokio::test]
-async fn attack_12_who_was_revoked_goes_on_with_a_new_token_and_no_other() {
-    let house = House::open().await;
-    let mut security = SecurityAdminClient::new(house.channel.clone());
-    let mut control = ControlClient::new(house.channel.clone());
+async fn attack_12_revocation_rejects_old_tokens_and_accepts_new_ones() {
+    let fixture = Fixture::open().await;
+    let mut security = SecurityAdminClient::new(fixture.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let mut whoami = async |token: &str| {
         let request = with(&format!("Bearer {token}"), control::WhoAmIRequest {});
         control.who_am_i(request).await.map(tonic::Response::into_inner)
     };
-    let asked = admin::IssueTokenRequest { subject: "ann".to_owned(), ..Default::default() };
+    let issue_request =
+        admin::IssueTokenRequest { subject: "ann".to_owned(), ..Default::default() };
     let mut issue = async || {
-        let issued = security.issue_token(house.request("root", asked.clone())).await;
-        issued.expect("root may").into_inner()
+        let issued = security.issue_token(fixture.request("root", issue_request.clone())).await;
+        issued.expect("allowed").into_inner()
     };
     let old = issue().await;
-    let own = whoami(&old.token).await.expect("she needs no right to be told");
-    assert_eq!(own.principal.as_deref(), Some("service_account:ann"));
-    assert_eq!(own.expires_at_ms, Some(old.expires_at * 1_000));
-    assert!(!own.may_do_everything && own.grants.is_empty(), "{own:?}");
+    let identity = whoami(&old.token).await.expect("WhoAmI needs no permission");
+    assert_eq!(identity.principal.as_deref(), Some("service_account:ann"));
+    assert_eq!(identity.expires_at_ms, Some(old.expires_at * 1_000));
+    assert!(!identity.may_do_everything && identity.grants.is_empty(), "{identity:?}");
 
     let subject = principal("ann").name;
-    house.change(RevokeSubject { subject, super_admins: vec![] }).await;
+    fixture.change(RevokeSubject { subject, super_admins: vec![] }).await;
     let new = issue().await;
     assert_eq!(whoami(&old.token).await.expect_err("revoked").code(), Code::Unauthenticated);
     assert!(whoami(&new.token).await.is_ok());
 }
 
 #[tokio::test]
-async fn a_check_names_the_binding_or_the_roles_that_would_do() {
-    let house = House::open().await;
-    house
+async fn an_access_check_names_the_granting_binding_or_the_missing_roles() {
+    let fixture = Fixture::open().await;
+    fixture
         .bind("ann", "producer", &Scope::parse("topic", "/default/a/**").expect("well formed"))
         .await;
-    let mut control = ControlClient::new(house.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let mut check = async |who: &str, resource: &str| {
         let request = control::CheckAccessRequest {
             principal: format!("user:{who}"),
             permission: "produce".to_owned(),
             resource: resource.to_owned(),
         };
-        let answer = control.check_access(house.request("root", request)).await;
-        answer.expect("root may").into_inner()
+        let response = control.check_access(fixture.request("root", request)).await;
+        response.expect("allowed").into_inner()
     };
     let yes = check("ann", "/default/a/b").await;
     assert!(yes.allowed && !yes.by_configuration);
@@ -414,13 +427,15 @@ async fn a_check_names_the_binding_or_the_roles_that_would_do() {
 }
 
 #[tokio::test]
-async fn attack_28_dead_letters_go_only_where_who_sends_them_may_write() {
-    let house = House::open().await;
-    house.bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed")).await;
-    let mut topics = TopicAdminClient::new(house.channel.clone());
-    let mut control = ControlClient::new(house.channel.clone());
+async fn attack_28_setting_a_dead_letter_topic_requires_produce_on_it() {
+    let fixture = Fixture::open().await;
+    fixture
+        .bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed"))
+        .await;
+    let mut topics = TopicAdminClient::new(fixture.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let create = admin::NewTopicRequest { name: "/default/a/x".to_owned(), ..Default::default() };
-    topics.create_topic(house.request("ann", create)).await.expect("may");
+    topics.create_topic(fixture.request("ann", create)).await.expect("allowed");
     let elsewhere = Some("/default/b".to_owned());
     let configure = control::ConfigureTopicRequest {
         topic: "/default/a/x".to_owned(),
@@ -437,11 +452,11 @@ async fn attack_28_dead_letters_go_only_where_who_sends_them_may_write() {
         failure_policy,
     };
     for status in [
-        control.configure_topic(house.request("ann", configure)).await.expect_err("not there"),
+        control.configure_topic(fixture.request("ann", configure)).await.expect_err("denied"),
         topics
-            .set_subscription_failure_policy(house.request("ann", set))
+            .set_subscription_failure_policy(fixture.request("ann", set))
             .await
-            .expect_err("not there"),
+            .expect_err("denied"),
     ] {
         assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
         assert!(status.message().contains("lacks Produce on topic `/default/b`"), "{status:?}");
@@ -449,65 +464,67 @@ async fn attack_28_dead_letters_go_only_where_who_sends_them_may_write() {
 }
 
 #[tokio::test]
-async fn attack_29_a_replay_writes_only_where_who_asks_for_it_may() {
-    let house = House::open().await;
-    house.bind("ann", "admin", &Scope::parse("topic", LETTERS).expect("well formed")).await;
-    let mut topics = TopicAdminClient::new(house.channel.clone());
-    for name in [LETTERS, TOPIC, "/default/secret"] {
+async fn attack_29_a_replay_requires_produce_on_the_target() {
+    let fixture = Fixture::open().await;
+    fixture.bind("ann", "admin", &Scope::parse("topic", DEAD_LETTERS).expect("well formed")).await;
+    let mut topics = TopicAdminClient::new(fixture.channel.clone());
+    for name in [DEAD_LETTERS, TOPIC, "/default/secret"] {
         let create = admin::NewTopicRequest {
             name: name.to_owned(),
             dispatch_strategy: admin::DispatchStrategy::Reliable.into(),
             ..Default::default()
         };
-        topics.create_topic(house.request("root", create)).await.expect("may");
+        topics.create_topic(fixture.request("root", create)).await.expect("allowed");
     }
-    let parts = house.broker.parts();
-    let letters = TopicName::parse(LETTERS).expect("well formed");
-    let letters = parts.topics.get(&letters).await.expect("it was made");
-    let producer = ProducerId::derive(letters.identity().id, "broker");
+    let parts = fixture.broker.parts();
+    let dlq = TopicName::parse(DEAD_LETTERS).expect("well formed");
+    let dlq = parts.topics.get(&dlq).await.expect("created");
+    let producer = ProducerId::derive(dlq.identity().id, "broker");
     let message = proto::StreamMessage {
         attributes: [(record::header::ORIGINAL_TOPIC.to_owned(), TOPIC.to_owned())].into(),
         ..Default::default()
     };
     let name = ProducerName::parse("broker").expect("well formed");
     let record = record::encode_trusted(producer, &message);
-    letters.publish(producer, name, &[record]).await.expect("stored");
+    dlq.publish(producer, name, &[record]).await.expect("stored");
 
-    let mut control = ControlClient::new(house.channel.clone());
+    let mut control = ControlClient::new(fixture.channel.clone());
     let replay = control::ReplayDeadLettersRequest {
-        name: LETTERS.to_owned(),
+        name: DEAD_LETTERS.to_owned(),
         offset: Some(0),
         payload: Some(b"anything".to_vec()),
         ..Default::default()
     };
-    let mut told = async |who: &str| {
-        let answer = control.replay_dead_letters(house.request(who, replay.clone())).await;
-        answer.expect("these letters are theirs").into_inner().letters.remove(0).error
+    let mut replay_error = async |who: &str| {
+        let response = control.replay_dead_letters(fixture.request(who, replay.clone())).await;
+        response.expect("the caller may read the dead letters").into_inner().letters.remove(0).error
     };
-    let refused = told("ann").await.expect("she may not write there");
+    let refused = replay_error("ann").await.expect("ann lacks Produce on the target");
     assert!(refused.contains("lacks Produce on topic `/default/t`"), "{refused}");
-    assert_eq!(told("root").await, None);
+    assert_eq!(replay_error("root").await, None);
 
     let others = control::ReplayDeadLettersRequest {
-        name: LETTERS.to_owned(),
+        name: DEAD_LETTERS.to_owned(),
         dead_letter_topic: Some("/default/secret".to_owned()),
         ..Default::default()
     };
-    let status = control.replay_dead_letters(house.request("ann", others)).await;
-    assert_eq!(status.expect_err("another's").code(), Code::PermissionDenied);
+    let status = control.replay_dead_letters(fixture.request("ann", others)).await;
+    assert_eq!(status.expect_err("a topic outside her scope").code(), Code::PermissionDenied);
 }
 
 #[tokio::test]
-async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
-    let house = House::open().await;
-    house.bind("eve", "admin", &Scope::parse("topic", "/default/hers").expect("well formed")).await;
-    let _theirs = Streams::open(&house, "root", LONG_MS).await;
-    let view = house.broker.parts().catalog.view();
-    let id = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("made").id;
+async fn attack_21_guessed_ids_give_no_access_to_a_foreign_subscription() {
+    let fixture = Fixture::open().await;
+    fixture
+        .bind("eve", "admin", &Scope::parse("topic", "/default/hers").expect("well formed"))
+        .await;
+    let _theirs = Streams::open(&fixture, "root", LONG_MS).await;
+    let view = fixture.broker.parts().catalog.view();
+    let id = view.topic(&TopicName::parse(TOPIC).expect("well formed")).expect("created").id;
     let consumer_id = danube_core::ConsumerId::derive(id, "root", "root").0;
     let msg_id = Some(proto::MsgId { topic_name: TOPIC.into(), ..Default::default() });
-    // The other three begin with the same fields.
-    let word = proto::AckRequest { request_id: 1, msg_id, subscription_name: "root".into() }
+    // The nack, extend and progress requests begin with the same fields as an ack request.
+    let ack = proto::AckRequest { request_id: 1, msg_id, subscription_name: "root".into() }
         .encode_to_vec();
     let seek = admin::SeekSubscriptionRequest {
         topic: TOPIC.into(),
@@ -516,10 +533,10 @@ async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
         to_timestamp_ns: None,
     };
     for (path, message) in [
-        ("/danube.ConsumerService/Ack", &word),
-        ("/danube.ConsumerService/Nack", &word),
-        ("/danube.ConsumerService/ExtendVisibility", &word),
-        ("/danube.ConsumerService/ReportProgress", &word),
+        ("/danube.ConsumerService/Ack", &ack),
+        ("/danube.ConsumerService/Nack", &ack),
+        ("/danube.ConsumerService/ExtendVisibility", &ack),
+        ("/danube.ConsumerService/ReportProgress", &ack),
         (
             "/danube.ConsumerService/ReceiveMessages",
             &proto::ReceiveRequest { request_id: 1, consumer_id }.encode_to_vec(),
@@ -527,7 +544,7 @@ async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
         ("/danube_admin.TopicAdmin/SeekSubscription", &seek.encode_to_vec()),
     ] {
         for (who, is_denied) in [("eve", true), ("root", false)] {
-            let code = house.call_with(path, Some(&house.bearer(who, LONG_MS)), message).await;
+            let code = fixture.call_with(path, Some(&fixture.bearer(who, LONG_MS)), message).await;
             assert_eq!(code == Some(Code::PermissionDenied), is_denied, "{who}, {path}: {code:?}");
         }
     }
@@ -535,16 +552,18 @@ async fn attack_21_guessed_ids_give_no_word_on_a_foreign_subscription() {
 
 #[tokio::test]
 async fn attack_30_a_manifest_with_one_foreign_topic_writes_nothing() {
-    let house = House::open().await;
-    house.bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed")).await;
+    let fixture = Fixture::open().await;
+    fixture
+        .bind("ann", "admin", &Scope::parse("topic", "/default/a/**").expect("well formed"))
+        .await;
     let topic = |at| {
         format!("{{name: /default/{}/t{at}, intent: realtime}}", if at == 7 { "b" } else { "a" })
     };
     let text = format!("topics: [{}]", (1..=9).map(topic).collect::<Vec<_>>().join(", "));
     let files = vec![control::ManifestFile { name: "nine.yaml".into(), text }];
     let apply = control::ApplyManifestRequest { files, ..Default::default() };
-    let made = || {
-        house
+    let created = || {
+        fixture
             .broker
             .parts()
             .catalog
@@ -553,18 +572,21 @@ async fn attack_30_a_manifest_with_one_foreign_topic_writes_nothing() {
             .filter(|(name, _)| name.as_str().starts_with("/default/"))
             .count()
     };
-    let mut control = ControlClient::new(house.channel.clone());
-    let refused =
-        control.apply_manifest(house.request("ann", apply.clone())).await.expect_err("not hers");
-    assert_eq!((refused.code(), made()), (Code::PermissionDenied, 0));
-    control.apply_manifest(house.request("root", apply)).await.expect("may");
-    assert_eq!(made(), 9);
+    let mut control = ControlClient::new(fixture.channel.clone());
+    let refused = control
+        .apply_manifest(fixture.request("ann", apply.clone()))
+        .await
+        .expect_err("one topic is outside her scope");
+    assert_eq!((refused.code(), created()), (Code::PermissionDenied, 0));
+    control.apply_manifest(fixture.request("root", apply)).await.expect("allowed");
+    assert_eq!(created(), 9);
 }
 
-/// Requests are decoded, and the names in them parsed, before their token is looked at.
+/// The broker decodes a request and parses its names before it checks the token, so that code must
+/// withstand unauthenticated input.
 #[tokio::test]
-async fn attack_39_whatever_a_stranger_sends_to_any_call_is_refused() {
-    let house = House::open().await;
+async fn attack_39_malformed_unauthenticated_requests_are_rejected_by_every_rpc() {
+    let fixture = Fixture::open().await;
     let field = |number: u8, bytes: &[u8]| [&[number << 3 | 2, bytes.len() as u8], bytes].concat();
     let mut messages =
         vec![vec![0xff; 11], vec![0x7b; 10_000], [&[0x10][..], &[0xff; 9], &[1]].concat()];
@@ -574,7 +596,7 @@ async fn attack_39_whatever_a_stranger_sends_to_any_call_is_refused() {
     }
     for access in CALLS.iter() {
         for message in &messages {
-            let code = house.call_with(access.call, None, message).await;
+            let code = fixture.call_with(access.call, None, message).await;
             assert!(
                 matches!(code, Some(Code::Unauthenticated | Code::Internal)),
                 "{} with {message:?}: {code:?}",

@@ -1,4 +1,4 @@
-//! Topics behind the services that clients call, on a disk that can be told to refuse.
+//! Publishing and delivery through the client services, on a disk that can fail or stall writes.
 
 use crate::options::BrokerOptions;
 use crate::parts::Parts;
@@ -30,28 +30,28 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tonic::{Code, Request, Status};
 
-/// The real disk, until it is told to refuse every write, or to stand still.
+/// A wrapper of the real disk that can fail every write with `ENOSPC`, or block writes.
 #[derive(Clone, Default)]
-struct RefusingDisk {
-    refuses: Arc<AtomicBool>,
-    /// Writes wait while this is held.
-    stands: Arc<parking_lot::Mutex<()>>,
-    /// Only those of dead letters do; it rings when one begins to.
-    letter: Arc<OnceLock<Notify>>,
+struct FaultyDisk {
+    fails_writes: Arc<AtomicBool>,
+    /// Writes block while this lock is held.
+    stall: Arc<parking_lot::Mutex<()>>,
+    /// If set, only writes of dead letters block, and each one notifies this before it blocks.
+    dead_letter_write: Arc<OnceLock<Notify>>,
 }
 
-struct RefusingFile {
+struct FaultyFile {
     file: Arc<dyn DiskFile>,
-    disk: RefusingDisk,
+    disk: FaultyDisk,
 }
 
-impl RefusingDisk {
+impl FaultyDisk {
     fn wrap(&self, file: io::Result<Arc<dyn DiskFile>>) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(RefusingFile { file: file?, disk: self.clone() }))
+        Ok(Arc::new(FaultyFile { file: file?, disk: self.clone() }))
     }
 }
 
-impl Disk for RefusingDisk {
+impl Disk for FaultyDisk {
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.wrap(OsDisk.create(path))
     }
@@ -85,19 +85,20 @@ impl Disk for RefusingDisk {
     }
 }
 
-impl DiskFile for RefusingFile {
+impl DiskFile for FaultyFile {
     fn read_at(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
         self.file.read_at(at, buffer)
     }
 
     fn write_at(&self, at: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         let mark = header::POISON_POLICY.as_bytes();
-        let is_letter = || slices.iter().any(|it| it.windows(mark.len()).any(|it| it == mark));
-        if self.disk.letter.get().is_none_or(|_| is_letter()) {
-            self.disk.letter.get().into_iter().for_each(Notify::notify_one);
-            drop(self.disk.stands.lock());
+        let is_dead_letter =
+            || slices.iter().any(|bytes| bytes.windows(mark.len()).any(|bytes| bytes == mark));
+        if self.disk.dead_letter_write.get().is_none_or(|_| is_dead_letter()) {
+            self.disk.dead_letter_write.get().into_iter().for_each(Notify::notify_one);
+            drop(self.disk.stall.lock());
         }
-        if self.disk.refuses.load(Ordering::SeqCst) {
+        if self.disk.fails_writes.load(Ordering::SeqCst) {
             return Err(io::Error::from_raw_os_error(28));
         }
         self.file.write_at(at, slices)
@@ -121,27 +122,27 @@ impl DiskFile for RefusingFile {
 }
 
 /// A broker without listeners.
-struct House {
+struct Fixture {
     rpc: Rpc,
     parts: Arc<Parts>,
-    disk: RefusingDisk,
+    disk: FaultyDisk,
     _dir: tempfile::TempDir,
 }
 
-impl House {
-    async fn open() -> House {
+impl Fixture {
+    async fn open() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
-        let disk = RefusingDisk::default();
+        let disk = FaultyDisk::default();
         let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
         let store = Store::open_on(Arc::new(disk.clone()), options, &mut |_| {}).expect("opens");
         let options = BrokerOptions::default();
         let parts = super::start_parts(&options, meta, store, Incarnation(1));
-        House { rpc: parts.rpc(), parts, disk, _dir: dir }
+        Fixture { rpc: parts.rpc(), parts, disk, _dir: dir }
     }
 
     async fn propose(&self, change: impl Into<Change>) {
-        self.parts.catalog.commit(change.into()).await.expect("is taken");
+        self.parts.catalog.commit(change.into()).await.expect("accepted");
     }
 
     async fn create(&self, name: &str, intent: Option<Intent>) {
@@ -158,7 +159,7 @@ impl House {
         .await;
     }
 
-    /// From now on the topic takes no message from outside that has not the schema of a subject.
+    /// Makes the topic reject client messages that do not carry the schema of a test subject.
     async fn enforce(&self, name: &str) {
         let subject = SubjectName::parse("letters").expect("well formed");
         self.propose(RegisterSchema {
@@ -233,7 +234,12 @@ impl House {
 
     async fn receive(&self, consumer_id: u64) -> ConsumerStream {
         let request = proto::ReceiveRequest { request_id: 0, consumer_id };
-        self.rpc.receive_messages(Request::new(request)).await.expect("opens").into_inner().here()
+        self.rpc
+            .receive_messages(Request::new(request))
+            .await
+            .expect("opens")
+            .into_inner()
+            .into_local()
     }
 
     async fn ack(&self, topic: &str, offset: u64) -> Result<(), Status> {
@@ -253,7 +259,7 @@ impl House {
             delay_ms: None,
             reason: Some(reason.into()),
         };
-        self.rpc.nack(Request::new(request)).await.expect("is taken");
+        self.rpc.nack(Request::new(request)).await.expect("accepted");
     }
 }
 
@@ -266,7 +272,7 @@ fn topic(name: &str) -> TopicName {
 }
 
 async fn next(stream: &mut ConsumerStream) -> Delivered {
-    stream.next().await.expect("goes on").expect("a delivery")
+    stream.next().await.expect("the stream is open").expect("a delivery")
 }
 
 fn payload(delivery: &Delivered) -> String {
@@ -275,56 +281,56 @@ fn payload(delivery: &Delivered) -> String {
 
 #[tokio::test]
 async fn a_publish_is_delivered_until_it_is_acknowledged() {
-    let house = House::open().await;
-    house.create("/default/t", Some(Intent::EventStream)).await;
-    let mut stream = house.consume("/default/t", "c").await;
-    assert_eq!(house.publish("/default/t", "one").await.expect("is stored"), 77);
+    let fixture = Fixture::open().await;
+    fixture.create("/default/t", Some(Intent::EventStream)).await;
+    let mut stream = fixture.consume("/default/t", "c").await;
+    assert_eq!(fixture.publish("/default/t", "one").await.expect("is stored"), 77);
     let delivery = next(&mut stream).await;
     assert_eq!((payload(&delivery).as_str(), delivery.offset().0), ("one", 0));
     assert_eq!(delivery.record().attribute("kept"), Some("yes"));
-    assert_eq!(delivery.record().attribute("x-original-topic"), None, "forged headers go");
+    assert_eq!(delivery.record().attribute("x-original-topic"), None, "forged headers are removed");
     drop(stream);
-    // The holder is gone, so the message is there for whoever comes.
-    let mut stream = house.consume("/default/t", "d").await;
+    // The first consumer has disconnected, so the message is redelivered to the next one.
+    let mut stream = fixture.consume("/default/t", "d").await;
     assert_eq!(next(&mut stream).await.offset().0, 0);
-    house.ack("/default/t", 0).await.expect("is taken");
-    house.publish("/default/t", "two").await.expect("is stored");
+    fixture.ack("/default/t", 0).await.expect("accepted");
+    fixture.publish("/default/t", "two").await.expect("is stored");
     assert_eq!(payload(&next(&mut stream).await), "two");
 }
 
 #[tokio::test]
-async fn while_the_disk_refuses_nothing_is_acknowledged_and_afterwards_everything_goes_on() {
-    let house = House::open().await;
-    house.create("/default/t", Some(Intent::TaskQueue)).await;
-    let mut stream = house.consume("/default/t", "c").await;
-    house.publish("/default/t", "before").await.expect("is stored");
+async fn nothing_is_acknowledged_while_writes_fail_and_the_topic_recovers_afterwards() {
+    let fixture = Fixture::open().await;
+    fixture.create("/default/t", Some(Intent::TaskQueue)).await;
+    let mut stream = fixture.consume("/default/t", "c").await;
+    fixture.publish("/default/t", "before").await.expect("is stored");
     assert_eq!(next(&mut stream).await.offset().0, 0);
 
-    house.disk.refuses.store(true, Ordering::SeqCst);
-    let refused = house.publish("/default/t", "during").await.expect_err("cannot be stored");
+    fixture.disk.fails_writes.store(true, Ordering::SeqCst);
+    let refused = fixture.publish("/default/t", "during").await.expect_err("cannot be stored");
     assert!(matches!(refused.code(), Code::ResourceExhausted | Code::Unavailable), "{refused}");
     assert!(refused.message().contains("/default/t"), "{refused}");
-    let refused = house.ack("/default/t", 0).await.expect_err("cannot be stored");
+    let refused = fixture.ack("/default/t", 0).await.expect_err("cannot be stored");
     assert!(matches!(refused.code(), Code::ResourceExhausted | Code::Unavailable), "{refused}");
 
-    house.disk.refuses.store(false, Ordering::SeqCst);
-    house.publish("/default/t", "after").await.expect("goes on without a restart");
+    fixture.disk.fails_writes.store(false, Ordering::SeqCst);
+    fixture.publish("/default/t", "after").await.expect("recovers without a restart");
     assert_eq!(next(&mut stream).await.offset().0, 1, "a refused publish uses no offset");
-    // The ack is told to be safe once the restatement of all progress is.
-    while let Err(status) = house.ack("/default/t", 0).await {
+    // The ack succeeds once the subscription's whole progress has been written to the log again.
+    while let Err(status) = fixture.ack("/default/t", 0).await {
         assert_eq!(status.code(), Code::Unavailable, "{status}");
         tokio::task::yield_now().await;
     }
-    let id = house.parts.catalog.view().topic(&topic("/default/t")).expect("exists").id;
-    let log = house.parts.store.topic(id, danube_core::Epoch(1));
+    let id = fixture.parts.catalog.view().topic(&topic("/default/t")).expect("exists").id;
+    let log = fixture.parts.store.topic(id, danube_core::Epoch(1));
     let progress = log.subscriptions().into_values().next().expect("recorded");
     assert_eq!(progress.cursor().0, 1);
 }
 
 #[tokio::test]
-async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
-    let house = House::open().await;
-    house.create("/default/jobs", Some(Intent::TaskQueue)).await;
+async fn a_poison_message_is_dead_lettered_with_its_failure_attributes() {
+    let fixture = Fixture::open().await;
+    fixture.create("/default/jobs", Some(Intent::TaskQueue)).await;
     let policy = FailurePolicy {
         max_redelivery_count: 1,
         base_redelivery_delay_ms: 1,
@@ -333,7 +339,7 @@ async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
         dead_letter_topic: Some(topic("/default/jobs-dlq")),
         ..FailurePolicy::default()
     };
-    house
+    fixture
         .propose(SetFailurePolicy {
             topic: topic("/default/jobs"),
             subscription: SubscriptionName::parse("s").expect("well formed"),
@@ -341,27 +347,28 @@ async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
             by_hand: true,
         })
         .await;
-    house.enforce("/default/jobs-dlq").await;
-    let refused = house.publish("/default/jobs-dlq", "by a client").await.expect_err("no schema");
+    fixture.enforce("/default/jobs-dlq").await;
+    let refused = fixture.publish("/default/jobs-dlq", "by a client").await.expect_err("no schema");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    let mut dead = house.consume("/default/jobs-dlq", "undertaker").await;
-    let mut stream = house.consume("/default/jobs", "c").await;
-    house.publish("/default/jobs", "poison").await.expect("is stored");
-    house.publish("/default/jobs", "healthy").await.expect("is stored");
+    let mut dead = fixture.consume("/default/jobs-dlq", "undertaker").await;
+    let mut stream = fixture.consume("/default/jobs", "c").await;
+    fixture.publish("/default/jobs", "poison").await.expect("is stored");
+    fixture.publish("/default/jobs", "healthy").await.expect("is stored");
     let mut healthy = None;
     for _ in 0..3 {
         let delivery = next(&mut stream).await;
         match delivery.offset().0 {
-            0 => house.nack("/default/jobs", 0, "bad wheel").await,
+            0 => fixture.nack("/default/jobs", 0, "bad wheel").await,
             other => healthy = Some(other),
         }
     }
-    assert_eq!(healthy, Some(1), "the healthy one is not held up");
+    assert_eq!(healthy, Some(1), "the healthy message is not blocked");
     let copy = next(&mut dead).await;
     let message = copy.record().to_message(&topic("/default/jobs-dlq"), "", copy.offset(), None);
-    let story: Vec<String> =
+    let attributes: Vec<String> =
         message.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let producer = copy.record().attribute("x-original-producer-id").expect("is told").to_owned();
+    let producer =
+        copy.record().attribute("x-original-producer-id").expect("the attribute is set").to_owned();
     expect_test::expect![[r#"
         kept=yes
         x-delivery-attempt=2
@@ -372,7 +379,7 @@ async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
         x-original-topic=/default/jobs
         x-original-topic-offset=0
         x-poison-policy=dead_letter"#]]
-    .assert_eq(&story.join("\n").replace(&producer, "PRODUCER"));
+    .assert_eq(&attributes.join("\n").replace(&producer, "PRODUCER"));
     assert_eq!(payload(&copy), "poison");
     assert_eq!((message.routing_key.as_deref(), message.publish_time), (Some("k"), 5));
     assert_eq!(message.producer_name, "p");
@@ -380,16 +387,16 @@ async fn what_keeps_failing_lands_in_the_dead_letters_with_its_story() {
 }
 
 #[tokio::test]
-async fn a_slow_listener_of_a_volatile_topic_sees_the_newest() {
-    let house = House::open().await;
-    house.create("/default/live", Some(Intent::Realtime)).await;
-    let mut stream = house.consume("/default/live", "c").await;
+async fn a_slow_consumer_of_a_non_reliable_topic_loses_the_oldest_messages() {
+    let fixture = Fixture::open().await;
+    fixture.create("/default/live", Some(Intent::Realtime)).await;
+    let mut stream = fixture.consume("/default/live", "c").await;
     let count = danube_broker_topics::topic::FANOUT_LEN_MAX + 3;
     for number in 0..count {
-        house.publish("/default/live", &number.to_string()).await.expect("never waits");
+        fixture.publish("/default/live", &number.to_string()).await.expect("never waits");
     }
     assert_eq!(payload(&next(&mut stream).await), "3", "the three oldest were dropped");
-    let text = house.parts.status.scrape();
+    let text = fixture.parts.status.scrape();
     let dropped = r#"danube_subscription_dropped_total{topic="/default/live",subscription="s"} 3"#;
     assert!(text.contains(dropped), "{text}");
 }
@@ -399,86 +406,86 @@ async fn a_second_stream_of_a_consumer_ends_the_first_with_unavailable() {
     for (name, intent) in
         [("/default/kept", Intent::EventStream), ("/default/live", Intent::Realtime)]
     {
-        let house = House::open().await;
-        house.create(name, Some(intent)).await;
-        let id = house.subscribe(name, "c").await;
-        let mut first = house.receive(id).await;
-        let mut second = house.receive(id).await;
-        let status = first.next().await.expect("is told").expect_err("is over");
+        let fixture = Fixture::open().await;
+        fixture.create(name, Some(intent)).await;
+        let id = fixture.subscribe(name, "c").await;
+        let mut first = fixture.receive(id).await;
+        let mut second = fixture.receive(id).await;
+        let status = first.next().await.expect("a status").expect_err("the stream ends");
         assert_eq!(status.code(), Code::Unavailable);
         assert!(first.next().await.is_none());
-        house.publish(name, "for the second").await.expect("is taken");
+        fixture.publish(name, "for the second").await.expect("accepted");
         assert_eq!(payload(&next(&mut second).await), "for the second");
     }
 }
 
 #[tokio::test]
-#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
-async fn a_message_that_is_answered_before_it_is_written_is_delivered_after() {
-    let house = House::open().await;
-    house.create("/default/t", Some(Intent::EventStream)).await;
+#[expect(clippy::await_holding_lock, reason = "holding the lock stalls the disk")]
+async fn an_async_publish_is_acknowledged_before_the_write_and_delivered_after_it() {
+    let fixture = Fixture::open().await;
+    fixture.create("/default/t", Some(Intent::EventStream)).await;
     let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
-    house.propose(ConfigureTopic { topic: topic("/default/t"), set, clear: Vec::new() }).await;
-    let mut stream = house.consume("/default/t", "c").await;
-    house.publish("/default/t", "one").await.expect("is stored");
+    fixture.propose(ConfigureTopic { topic: topic("/default/t"), set, clear: Vec::new() }).await;
+    let mut stream = fixture.consume("/default/t", "c").await;
+    fixture.publish("/default/t", "one").await.expect("is stored");
     next(&mut stream).await;
-    house.ack("/default/t", 0).await.expect("is taken");
-    // An ack is answered before it is written, too.
-    let handle = house.parts.topics.get(&topic("/default/t")).await.expect("is served");
-    let (tell, written) = tokio::sync::oneshot::channel();
-    house
+    fixture.ack("/default/t", 0).await.expect("accepted");
+    // A consumer's ack is also confirmed before it is written, so wait for that write.
+    let handle = fixture.parts.topics.get(&topic("/default/t")).await.expect("is served");
+    let (tx, written) = tokio::sync::oneshot::channel();
+    fixture
         .parts
         .store
         .topic(handle.identity().id, handle.identity().epoch)
-        .once_written(|| tell.send(()).expect("is awaited"));
+        .once_written(|| tx.send(()).expect("is awaited"));
     written.await.expect("is called");
 
-    let stands = house.disk.stands.lock();
-    house.publish("/default/t", "two").await.expect("is answered without the disk");
-    // Until no timer would give the topic another turn.
+    let stall = fixture.disk.stall.lock();
+    fixture.publish("/default/t", "two").await.expect("is acknowledged while the disk is stalled");
+    // Wait until the topic has no pending timer, so that only the write can wake it.
     while !handle.vitals().is_quiescent(1) {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
-    drop(stands);
+    drop(stall);
     let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut stream)).await;
     assert_eq!(payload(&delivery.expect("is delivered")), "two");
 }
 
 #[tokio::test]
-#[expect(clippy::await_holding_lock, reason = "the disk stands still meanwhile")]
-async fn a_dead_letter_between_async_topics_counts_once_it_is_written() {
-    let (house, source, letters) = (House::open().await, "/default/t", "/default/t-dlq");
-    house.create(source, Some(Intent::TaskQueue)).await;
-    for name in [source, letters] {
+#[expect(clippy::await_holding_lock, reason = "holding the lock stalls the disk")]
+async fn an_async_message_stays_in_the_backlog_until_its_dead_letter_is_written() {
+    let (fixture, source, dlq) = (Fixture::open().await, "/default/t", "/default/t-dlq");
+    fixture.create(source, Some(Intent::TaskQueue)).await;
+    for name in [source, dlq] {
         let set = TopicOverrides { wal_sync_mode: Some(WalSyncMode::Async), ..Default::default() };
-        house.propose(ConfigureTopic { topic: topic(name), set, clear: Vec::new() }).await;
+        fixture.propose(ConfigureTopic { topic: topic(name), set, clear: Vec::new() }).await;
     }
     let policy = FailurePolicy {
         max_redelivery_count: 0,
         poison_policy: PoisonPolicy::DeadLetter,
-        dead_letter_topic: Some(topic(letters)),
+        dead_letter_topic: Some(topic(dlq)),
         ..FailurePolicy::default()
     };
     let subscription = SubscriptionName::parse("s").expect("well formed");
-    house
+    fixture
         .propose(SetFailurePolicy { topic: topic(source), subscription, policy, by_hand: true })
         .await;
     let (mut jobs, mut failed) =
-        (house.consume(source, "c").await, house.consume(letters, "c").await);
-    house.publish(source, "poison").await.expect("is stored");
+        (fixture.consume(source, "c").await, fixture.consume(dlq, "c").await);
+    fixture.publish(source, "poison").await.expect("is stored");
     next(&mut jobs).await;
 
-    let letter = house.disk.letter.get_or_init(Notify::new);
-    let stands = house.disk.stands.lock();
-    house.nack(source, 0, "broken").await;
-    letter.notified().await;
-    let handle = house.parts.topics.get(&topic(source)).await.expect("is served");
-    // A turn takes in what the log has answered only after its requests.
+    let dead_letter_write = fixture.disk.dead_letter_write.get_or_init(Notify::new);
+    let stall = fixture.disk.stall.lock();
+    fixture.nack(source, 0, "broken").await;
+    dead_letter_write.notified().await;
+    let handle = fixture.parts.topics.get(&topic(source)).await.expect("is served");
+    // The actor handles requests before log completions in each iteration, so check twice.
     for _ in 0..2 {
         let described = handle.describe().await.expect("is described");
         assert_eq!(described.subscriptions[0].backlog, 1, "its copy is not written");
     }
-    drop(stands);
+    drop(stall);
     let delivery = tokio::time::timeout(CALL_TIMEOUT, next(&mut failed)).await;
     assert_eq!(payload(&delivery.expect("is delivered")), "poison");
 }

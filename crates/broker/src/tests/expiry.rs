@@ -1,5 +1,5 @@
-//! Topics that expire while clients use them, in a whole broker that is asked without a network. Hours
-//! pass as an argument.
+//! Expiry of idle topics while clients use them. The tests call a whole broker without a network,
+//! and pass simulated time as an argument.
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
@@ -23,44 +23,44 @@ use tokio::task::JoinSet;
 use tonic::Request;
 
 const HOUR_MS: u64 = 3_600_000;
-/// Long enough for any machine; reached only when something never comes.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Topics that a template makes.
+/// Generous timeout for slow machines; reached only if the test hangs.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Number of topics created from the template.
 const TOPICS: usize = 2_000;
-/// How many are made at a time.
-const AT_ONCE: usize = 200;
+/// Number of topics created concurrently.
+const CONCURRENCY: usize = 200;
 const PUBLISHERS: usize = 4;
-/// Messages of each publisher.
+/// Number of messages per publisher.
 const MESSAGES: usize = 200;
 
-/// A broker with a template whose topics expire after an hour, and a clock that is moved.
-struct House {
+/// A broker with a template whose topics expire after an idle hour, and a simulated clock.
+struct Fixture {
     broker: Broker,
     parts: Arc<Parts>,
     now: Tick,
 }
 
-impl House {
-    async fn open(dir: &Path) -> House {
+impl Fixture {
+    async fn open(dir: &Path) -> Fixture {
         let options = BrokerOptions { auto_create_topics: false, ..BrokerOptions::local(dir) };
         let broker = Broker::start(options, |_| {}).await.expect("starts");
         let parts = broker.parts();
         parts.expire_all("/default/agents/**", HOUR_MS).await;
-        House { broker, parts, now: Tick(0) }
+        Fixture { broker, parts, now: Tick(0) }
     }
 
-    /// Lets more than an hour pass, and looks: what nobody needs is unloaded, and what was goes.
-    async fn hours_pass(&mut self) {
+    /// Advances the clock by two hours, then unloads idle topics and deletes expired ones.
+    async fn advance_two_hours(&mut self) {
         self.now = self.now.after_ms(2 * HOUR_MS);
         self.parts.topics.unload_idle(self.now);
         self.parts.topics.expire(self.now).await;
-        // The clients' turn; nothing here may have had to wait.
+        // Let the clients run, since the calls above may not have yielded.
         tokio::task::yield_now().await;
     }
 
-    /// What a topic does by itself once its last timer has run out.
+    /// Unloads the topic, as it would unload itself after its last timer has fired.
     async fn unload(&self, name: &TopicName) {
-        let id = self.parts.catalog.view().topic(name).expect("made").id;
+        let id = self.parts.catalog.view().topic(name).expect("created").id;
         self.parts.topics.drain(id, DrainReason::Unload).await;
     }
 
@@ -74,7 +74,7 @@ fn agent(number: usize) -> TopicName {
     TopicName::parse(&format!("/default/agents/emea/a-{number}")).expect("well formed")
 }
 
-/// Publishes until it is accepted.
+/// Publishes one message, retrying until it is accepted.
 async fn publish(parts: &Arc<Parts>, name: &TopicName) {
     loop {
         let published = async {
@@ -94,15 +94,15 @@ async fn publish(parts: &Arc<Parts>, name: &TopicName) {
 #[tokio::test]
 async fn thousands_of_topics_expire_and_no_message_is_lost() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut house = House::open(dir.path()).await;
-    let parts = Arc::clone(&house.parts);
-    let made = stream::iter(0..TOPICS).map(|number| {
+    let mut fixture = Fixture::open(dir.path()).await;
+    let parts = Arc::clone(&fixture.parts);
+    let creations = stream::iter(0..TOPICS).map(|number| {
         let parts = Arc::clone(&parts);
         async move { parts.topics.get_or_create_from_template(&agent(number)).await.map(|_| ()) }
     });
-    let made: Vec<_> = made.buffer_unordered(AT_ONCE).collect().await;
-    assert!(made.iter().all(Result::is_ok));
-    house.hours_pass().await;
+    let creations: Vec<_> = creations.buffer_unordered(CONCURRENCY).collect().await;
+    assert!(creations.iter().all(Result::is_ok));
+    fixture.advance_two_hours().await;
 
     let mut publishers = JoinSet::new();
     for publisher in 0..PUBLISHERS {
@@ -119,14 +119,14 @@ async fn thousands_of_topics_expire_and_no_message_is_lost() {
     }
     let mut accepted: BTreeMap<TopicName, u64> = BTreeMap::new();
     while !publishers.is_empty() {
-        house.hours_pass().await;
+        fixture.advance_two_hours().await;
         while let Some(ended) = publishers.try_join_next() {
-            for number in ended.expect("a publisher comes to its end") {
+            for number in ended.expect("the publisher does not panic") {
                 *accepted.entry(agent(number)).or_default() += 1;
             }
         }
     }
-    let kept = || -> BTreeMap<TopicName, u64> {
+    let retained = || -> BTreeMap<TopicName, u64> {
         let view = parts.catalog.view();
         let messages = view.topics().map(|(name, topic)| {
             let bounds = parts.store.topic(topic.id, topic.epoch).bounds();
@@ -134,19 +134,19 @@ async fn thousands_of_topics_expire_and_no_message_is_lost() {
         });
         messages.collect()
     };
-    let gone = async {
-        while kept() != accepted {
-            house.hours_pass().await;
+    let expiry = async {
+        while retained() != accepted {
+            fixture.advance_two_hours().await;
         }
     };
-    let is_so = tokio::time::timeout(PATIENCE, gone).await.is_ok();
-    assert!(is_so, "{:?} instead of {accepted:?}", kept());
-    assert!(accepted.len() < TOPICS / 2, "most of them are gone");
+    let converged = tokio::time::timeout(TIMEOUT, expiry).await.is_ok();
+    assert!(converged, "{:?} instead of {accepted:?}", retained());
+    assert!(accepted.len() < TOPICS / 2, "most topics have expired");
     drop(parts);
-    house.stop().await;
+    fixture.stop().await;
 }
 
-/// What the official clients do, in their order.
+/// A client that makes the same RPCs, in the same order, as the upstream client libraries.
 struct Client {
     rpc: Rpc,
     topic: String,
@@ -183,7 +183,12 @@ impl Client {
         let attached = self.rpc.subscribe(Request::new(request)).await.expect("attached");
         let consumer_id = attached.into_inner().consumer_id;
         let request = proto::ReceiveRequest { request_id: 0, consumer_id };
-        self.rpc.receive_messages(Request::new(request)).await.expect("opened").into_inner().here()
+        self.rpc
+            .receive_messages(Request::new(request))
+            .await
+            .expect("opened")
+            .into_inner()
+            .into_local()
     }
 
     async fn ack(&self, subscription: &str, topic_offset: u64) {
@@ -199,28 +204,28 @@ impl Client {
 }
 
 #[tokio::test]
-async fn a_queue_is_made_by_its_first_use_and_goes_when_it_is_idle_and_finished() {
+async fn a_queue_is_created_on_first_use_and_expires_when_idle_without_backlog() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut house = House::open(dir.path()).await;
+    let mut fixture = Fixture::open(dir.path()).await;
     let name = agent(0);
-    let is_there = |house: &House| house.parts.catalog.view().topic(&name).is_some();
-    let client = Client { rpc: house.parts.rpc(), topic: name.to_string() };
+    let exists = |fixture: &Fixture| fixture.parts.catalog.view().topic(&name).is_some();
+    let client = Client { rpc: fixture.parts.rpc(), topic: name.to_string() };
     let mut stream = client.subscribe("s").await;
-    house.hours_pass().await;
-    house.hours_pass().await;
-    assert!(is_there(&house), "a consumer is connected");
+    fixture.advance_two_hours().await;
+    fixture.advance_two_hours().await;
+    assert!(exists(&fixture), "a consumer is connected");
     client.publish().await;
     let offset = stream.next().await.expect("a message").expect("a message").offset();
     drop(stream);
-    house.unload(&name).await;
-    house.hours_pass().await;
-    assert!(is_there(&house), "a message is not finished");
+    fixture.unload(&name).await;
+    fixture.advance_two_hours().await;
+    assert!(exists(&fixture), "a message is unacknowledged");
     client.ack("s", offset.0).await;
-    house.unload(&name).await;
-    house.hours_pass().await;
-    assert!(!is_there(&house), "it is finished, and nobody uses it");
+    fixture.unload(&name).await;
+    fixture.advance_two_hours().await;
+    assert!(!exists(&fixture), "the topic is idle and has no backlog");
 
-    // Whoever had a subscription misses nothing that came while there was none.
+    // A returning subscriber gets the messages published before its subscription was recreated.
     client.publish().await;
     for subscription in ["s", "t"] {
         let mut stream = client.subscribe(subscription).await;
@@ -228,5 +233,5 @@ async fn a_queue_is_made_by_its_first_use_and_goes_when_it_is_idle_and_finished(
         assert_eq!(again.offset().0, 0, "{subscription}");
     }
     drop(client);
-    house.stop().await;
+    fixture.stop().await;
 }

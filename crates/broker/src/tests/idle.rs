@@ -1,5 +1,5 @@
-//! Which topics are unloaded by themselves, in a whole broker that is asked without a network. Its
-//! own looks at the topics go on beside those of the tests.
+//! Automatic unloading of idle topics, in a whole broker that is called without a network. The
+//! broker's periodic idle checks run alongside those that the tests trigger.
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
@@ -13,28 +13,28 @@ use danube_wire::proto::danube::StreamMessage;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Long enough for any machine; reached only when a topic stays that should go.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// After so long nobody expects anything of a client that is silent.
-const LONG_MS: u64 = 60_000;
+/// Generous timeout for slow machines; reached only if an idle topic is never unloaded.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Idle time after which a silent client no longer keeps its topic loaded.
+const IDLE_MS: u64 = 60_000;
 
-struct House {
+struct Fixture {
     broker: Broker,
     parts: Arc<Parts>,
     _dir: tempfile::TempDir,
 }
 
-impl House {
-    async fn open() -> House {
+impl Fixture {
+    async fn open() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let options = BrokerOptions::local(dir.path());
         let broker = Broker::start(options, |_| {}).await.expect("starts");
-        House { parts: broker.parts(), broker, _dir: dir }
+        Fixture { parts: broker.parts(), broker, _dir: dir }
     }
 
     async fn topic(&self, name: &str) -> TopicHandle {
         let found = self.parts.topics.get_or_create(&topic(name), Delivery::Reliable).await;
-        found.expect("there or made")
+        found.expect("exists or is created")
     }
 
     async fn publish(&self, name: &str) -> Offset {
@@ -45,10 +45,10 @@ impl House {
         handle.publish(id, producer(), &[record]).await.expect("published")
     }
 
-    /// Begins to read, from the first message on.
+    /// Opens a consumer that starts at the first message.
     async fn consume(&self, name: &str) -> QueueReader {
         let handle = self.topic(name).await;
-        let wish = Subscribe {
+        let request = Subscribe {
             subscription: SubscriptionName::parse("s").expect("well formed"),
             kind: SubscriptionType::Shared,
             consumer: ConsumerName::parse("c").expect("well formed"),
@@ -56,7 +56,7 @@ impl House {
             reconnects_by_id: true,
             pattern: None,
         };
-        let attached = self.parts.topics.attach(&topic(name), wish, Some(Offset(0))).await;
+        let attached = self.parts.topics.attach(&topic(name), request, Some(Offset(0))).await;
         let id = attached.expect("attached").1;
         handle
             .open(id, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
@@ -66,23 +66,23 @@ impl House {
     }
 
     fn is_loaded(&self, name: &str) -> bool {
-        let id = self.parts.catalog.view().topic(&topic(name)).expect("made").id;
+        let id = self.parts.catalog.view().topic(&topic(name)).expect("created").id;
         self.parts.topics.if_loaded(id).is_some()
     }
 
-    fn look(&self, later_ms: u64) {
+    fn check_idle(&self, later_ms: u64) {
         self.parts.topics.unload_idle(self.parts.status.clock.now().after_ms(later_ms));
     }
 
-    /// Looks at the topics of a later time until this one is gone.
-    async fn unloaded(&self, name: &str) {
-        let gone = async {
+    /// Runs the idle check with an advanced clock until the topic `name` is unloaded.
+    async fn wait_until_unloaded(&self, name: &str) {
+        let unloading = async {
             while self.is_loaded(name) {
-                self.look(LONG_MS);
+                self.check_idle(IDLE_MS);
                 tokio::task::yield_now().await;
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, gone).await.is_ok(), "{name} stays");
+        assert!(tokio::time::timeout(TIMEOUT, unloading).await.is_ok(), "{name} was not unloaded");
     }
 
     async fn stop(self) {
@@ -100,42 +100,42 @@ fn producer() -> ProducerName {
 }
 
 #[tokio::test]
-async fn a_topic_that_nobody_needs_is_unloaded_and_goes_on_where_it_was() {
-    let house = House::open().await;
-    // Its message waits for a consumer; a restart would load it for the metrics.
-    drop(house.consume("/default/owed").await);
-    house.publish("/default/owed").await;
-    // Letters wait for a person.
-    house.publish("/default/owed-dlq").await;
-    let _reader = house.consume("/default/heard").await;
+async fn an_idle_topic_is_unloaded_and_resumes_at_its_next_offset() {
+    let fixture = Fixture::open().await;
+    // A topic with a backlog stays loaded; a restart would also load it for the metrics.
+    drop(fixture.consume("/default/owed").await);
+    fixture.publish("/default/owed").await;
+    // A topic with dead letters that await an operator stays loaded.
+    fixture.publish("/default/owed-dlq").await;
+    let _reader = fixture.consume("/default/heard").await;
     for offset in 0..2 {
-        assert_eq!(house.publish("/default/quiet").await, Offset(offset));
-        house.look(0);
-        assert!(house.is_loaded("/default/quiet"), "its producer was there a moment ago");
-        house.unloaded("/default/quiet").await;
+        assert_eq!(fixture.publish("/default/quiet").await, Offset(offset));
+        fixture.check_idle(0);
+        assert!(fixture.is_loaded("/default/quiet"), "its producer was just active");
+        fixture.wait_until_unloaded("/default/quiet").await;
     }
     for name in ["/default/owed", "/default/owed-dlq", "/default/heard"] {
-        assert!(house.is_loaded(name), "{name}");
+        assert!(fixture.is_loaded(name), "{name}");
     }
-    let id = house.topic("/default/quiet").await.identity().id;
-    let told = house.parts.topics.take_closing(ProducerId::derive(id, "p").0);
-    assert!(!told, "nobody has to attach again");
-    house.stop().await;
+    let id = fixture.topic("/default/quiet").await.identity().id;
+    let must_reattach = fixture.parts.topics.take_closing(ProducerId::derive(id, "p").0);
+    assert!(!must_reattach, "the producer need not reattach");
+    fixture.stop().await;
 }
 
 #[tokio::test]
-async fn a_topic_stays_while_a_stream_publishes_to_it() {
-    let house = House::open().await;
-    let held = house.topic("/default/held").await;
+async fn a_topic_stays_loaded_while_a_producer_stream_holds_it() {
+    let fixture = Fixture::open().await;
+    let held = fixture.topic("/default/held").await;
     let opened = held.open_producer(producer(), AccessMode::Shared).await.expect("open");
-    // Its actor rests later than the other one's.
-    house.publish("/default/quiet").await;
-    house.unloaded("/default/quiet").await;
-    assert!(house.is_loaded("/default/held"));
+    // This topic becomes idle later than the held one, so the held one would be unloaded first.
+    fixture.publish("/default/quiet").await;
+    fixture.wait_until_unloaded("/default/quiet").await;
+    assert!(fixture.is_loaded("/default/held"));
     drop(held);
-    house.unloaded("/default/held").await;
-    let again = house.topic("/default/held").await;
+    fixture.wait_until_unloaded("/default/held").await;
+    let again = fixture.topic("/default/held").await;
     let again = again.open_producer(producer(), AccessMode::Shared).await.expect("open");
     assert_eq!((again.id, again.opened.epoch), (opened.id, opened.opened.epoch + 1));
-    house.stop().await;
+    fixture.stop().await;
 }

@@ -5,11 +5,11 @@ use danube_broker_topics::topic::ConsumerStream;
 
 pub(super) trait LocalMessages {
     /// Returns the consumer's stream on a standalone broker.
-    fn here(self) -> ConsumerStream;
+    fn into_local(self) -> ConsumerStream;
 }
 
 impl LocalMessages for RoutedMessages {
-    fn here(self) -> ConsumerStream {
+    fn into_local(self) -> ConsumerStream {
         match self {
             RoutedMessages::Local(stream) => stream,
             RoutedMessages::Relayed(_) => panic!("the stream is relayed from another broker"),

@@ -1,4 +1,4 @@
-//! What becomes of topics when the catalog changes, in a whole broker that is asked without a network.
+//! How topics react to catalog changes, in a whole broker that is called without a network.
 
 use crate::broker::Broker;
 use crate::parts::Parts;
@@ -20,28 +20,28 @@ use std::path::Path;
 use std::sync::Arc;
 
 const TOPIC: &str = "/default/t";
-/// Bytes of a journal file: a few messages.
+/// Journal file size in bytes, small enough that a few messages fill a file.
 const FILE_LEN: u64 = 64 << 10;
 
-struct House {
+struct Fixture {
     broker: Broker,
     parts: Arc<Parts>,
 }
 
-impl House {
-    async fn open(dir: &Path) -> House {
+impl Fixture {
+    async fn open(dir: &Path) -> Fixture {
         let options = BrokerOptions {
             storage: StorageOptions { journal_file_bytes: FILE_LEN, ..StorageOptions::default() },
             ..BrokerOptions::local(dir)
         };
         let broker = Broker::start(options, |_| {}).await.expect("starts");
         let parts = broker.parts();
-        House { broker, parts }
+        Fixture { broker, parts }
     }
 
-    /// As a change comes that somebody else makes: nobody here waits for it.
+    /// Commits a change without waiting for the reconciler, as if another broker had made it.
     async fn propose(&self, change: impl Into<Change>) -> Outcome {
-        self.parts.catalog.commit(change).await.expect("taken")
+        self.parts.catalog.commit(change).await.expect("committed")
     }
 
     async fn create(&self) -> TopicId {
@@ -56,7 +56,7 @@ impl House {
         };
         match self.propose(create).await {
             Outcome::TopicCreated { created, .. } => created[0].id,
-            other => panic!("asked for a topic, got {other:?}"),
+            other => panic!("expected TopicCreated, got {other:?}"),
         }
     }
 
@@ -75,7 +75,7 @@ impl House {
 
     /// Attaches a consumer that begins with the first message.
     async fn subscribe(&self) -> ConsumerId {
-        let wish = Subscribe {
+        let request = Subscribe {
             subscription: subscription(),
             kind: SubscriptionType::Shared,
             consumer: ConsumerName::parse("c").expect("well formed"),
@@ -83,7 +83,7 @@ impl House {
             reconnects_by_id: true,
             pattern: None,
         };
-        let attached = self.parts.topics.attach(&topic(), wish, Some(Offset(0))).await;
+        let attached = self.parts.topics.attach(&topic(), request, Some(Offset(0))).await;
         attached.expect("attached").1
     }
 
@@ -101,101 +101,101 @@ fn subscription() -> SubscriptionName {
     SubscriptionName::parse("s").expect("well formed")
 }
 
-/// Nobody asks for the topic after the restart, so its actor cannot say what it may keep.
+/// The topic is not loaded after a restart, so retention must work without its actor.
 #[tokio::test]
-async fn a_topic_that_nobody_uses_keeps_no_more_than_it_may() {
+async fn retention_applies_to_a_topic_that_is_not_loaded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let house = House::open(dir.path()).await;
-    let id = house.create().await;
+    let fixture = Fixture::open(dir.path()).await;
+    let id = fixture.create().await;
     for number in 0..40 {
-        assert_eq!(house.publish(16 << 10).await, Ok(Offset(number)));
+        assert_eq!(fixture.publish(16 << 10).await, Ok(Offset(number)));
     }
-    house.stop().await;
+    fixture.stop().await;
 
-    let house = House::open(dir.path()).await;
-    let log = house.parts.store.topic(id, danube_core::Epoch(1));
-    house.parts.store.run_maintenance().expect("the disk is well");
-    assert_eq!(log.bounds().start, Offset(0), "it may keep all");
+    let fixture = Fixture::open(dir.path()).await;
+    let log = fixture.parts.store.topic(id, danube_core::Epoch(1));
+    fixture.parts.store.run_maintenance().expect("maintenance succeeds");
+    assert_eq!(log.bounds().start, Offset(0), "no retention limit is set");
     let set = TopicOverrides { retention_time_ms: Some(1), ..TopicOverrides::default() };
     let configure = ConfigureTopic { topic: topic(), set, clear: vec![] };
-    house.parts.catalog.commit_and_wait(configure).await.expect("configured");
-    house.parts.store.run_maintenance().expect("the disk is well");
+    fixture.parts.catalog.commit_and_wait(configure).await.expect("configured");
+    fixture.parts.store.run_maintenance().expect("maintenance succeeds");
     let start = log.bounds().start;
-    assert!(start > Offset(0), "it is told of a change");
-    house.publish(16 << 10).await.expect("published");
-    house.stop().await;
+    assert!(start > Offset(0), "the new retention limit applies");
+    fixture.publish(16 << 10).await.expect("published");
+    fixture.stop().await;
 
-    let house = House::open(dir.path()).await;
+    let fixture = Fixture::open(dir.path()).await;
     for _ in 0..10 {
-        // Of another topic, so that the files of the first one are done with.
+        // Publish to another topic, so that the files with the first topic's messages are closed.
         let name = TopicName::parse("/default/other").expect("well formed");
-        let other = house.parts.topics.get_or_create(&name, Delivery::Reliable);
-        let other = other.await.expect("made");
+        let other = fixture.parts.topics.get_or_create(&name, Delivery::Reliable);
+        let other = other.await.expect("created");
         let name = ProducerName::parse("p").expect("well formed");
         let id = other.create_producer(name.clone(), AccessMode::Shared).await.expect("attached");
         let message = StreamMessage { payload: vec![b'd'; 32 << 10].into(), ..Default::default() };
         let record = danube_wire::record::encode(id, &message);
         other.publish(id, name, &[record]).await.expect("published");
     }
-    house.parts.store.run_maintenance().expect("the disk is well");
-    let log = house.parts.store.topic(id, danube_core::Epoch(1));
-    assert!(log.bounds().start > start, "and of what holds from the start on");
-    assert!(house.parts.topics.if_loaded(id).is_none(), "nobody has asked for it");
-    house.stop().await;
+    fixture.parts.store.run_maintenance().expect("maintenance succeeds");
+    let log = fixture.parts.store.topic(id, danube_core::Epoch(1));
+    assert!(log.bounds().start > start, "the retention limit applies after a restart");
+    assert!(fixture.parts.topics.if_loaded(id).is_none(), "the topic was never loaded");
+    fixture.stop().await;
 }
 
 #[tokio::test]
-async fn a_topic_is_served_by_its_owner_alone() {
+async fn a_topic_is_served_only_by_its_owner() {
     let dir = tempfile::tempdir().expect("a directory");
-    let house = House::open(dir.path()).await;
-    let id = house.create().await;
-    assert_eq!(house.publish(1).await, Ok(Offset(0)));
-    let epoch = house.handle().await.expect("served here").identity().epoch;
+    let fixture = Fixture::open(dir.path()).await;
+    let id = fixture.create().await;
+    assert_eq!(fixture.publish(1).await, Ok(Offset(0)));
+    let epoch = fixture.handle().await.expect("served here").identity().epoch;
     let assign = AssignTopic { topic: id, epoch, to: NodeId(2), is_free: false };
-    house.parts.catalog.commit_and_wait(assign).await.expect("assigned");
-    assert_eq!(house.publish(1).await, Ok(Offset(1)), "until the other one has its log");
+    fixture.parts.catalog.commit_and_wait(assign).await.expect("assigned");
+    assert_eq!(fixture.publish(1).await, Ok(Offset(1)), "served until the new owner has the log");
     let assign = AssignTopic { is_free: true, ..assign };
-    house.parts.catalog.commit_and_wait(assign).await.expect("assigned");
-    let refused = house.publish(1).await.expect_err("it is served elsewhere");
+    fixture.parts.catalog.commit_and_wait(assign).await.expect("assigned");
+    let refused = fixture.publish(1).await.expect_err("it is served elsewhere");
     assert_eq!(refused.kind, FaultKind::Retry);
     assert!(refused.message.contains("broker 2 serves topic `/default/t`"), "{refused}");
 
-    let view = house.parts.catalog.view();
-    let moved = view.topic(&topic()).expect("it is there");
+    let view = fixture.parts.catalog.view();
+    let moved = view.topic(&topic()).expect("exists");
     assert_eq!((moved.owner, moved.epoch.0), (NodeId(2), epoch.0 + 1));
     let epoch = moved.epoch;
-    let back = AssignTopic { topic: id, epoch, to: house.parts.catalog.node(), is_free: true };
-    house.parts.catalog.commit_and_wait(back).await.expect("assigned");
-    assert_eq!(house.publish(1).await, Ok(Offset(2)), "it goes on where it was");
-    let now = house.handle().await.expect("served here").identity().epoch;
+    let back = AssignTopic { topic: id, epoch, to: fixture.parts.catalog.node(), is_free: true };
+    fixture.parts.catalog.commit_and_wait(back).await.expect("assigned");
+    assert_eq!(fixture.publish(1).await, Ok(Offset(2)), "offsets continue");
+    let now = fixture.handle().await.expect("served here").identity().epoch;
     assert_eq!(now.0, epoch.0 + 1);
-    house.stop().await;
+    fixture.stop().await;
 }
 
-/// Case U23, its second half: equal names, different lives.
+/// A recreated topic shares only its name with the deleted one.
 #[tokio::test]
-async fn a_topic_that_is_made_again_has_nothing_of_the_old_one() {
+async fn a_recreated_topic_inherits_no_messages_or_cursors() {
     let dir = tempfile::tempdir().expect("a directory");
-    let house = House::open(dir.path()).await;
-    let old = house.create().await;
+    let fixture = Fixture::open(dir.path()).await;
+    let old = fixture.create().await;
     for number in 0..21 {
-        assert_eq!(house.publish(1).await, Ok(Offset(number)));
+        assert_eq!(fixture.publish(1).await, Ok(Offset(number)));
     }
-    let before = house.handle().await.expect("served");
-    let consumer = house.subscribe().await;
+    let before = fixture.handle().await.expect("served");
+    let consumer = fixture.subscribe().await;
 
-    house.parts.catalog.commit_and_wait(DeleteTopic { name: topic() }).await.expect("deleted");
-    assert!(house.parts.topics.if_loaded(old).is_none(), "its actor has ended");
-    assert!(house.create().await > old);
+    fixture.parts.catalog.commit_and_wait(DeleteTopic { name: topic() }).await.expect("deleted");
+    assert!(fixture.parts.topics.if_loaded(old).is_none(), "its actor has ended");
+    assert!(fixture.create().await > old);
     for number in 0..5 {
-        assert_eq!(house.publish(1).await, Ok(Offset(number)), "old data does not come back");
+        assert_eq!(fixture.publish(1).await, Ok(Offset(number)), "old data does not come back");
     }
-    house.subscribe().await;
-    let state = house.handle().await.expect("served").describe().await.expect("described");
-    let known = state.subscriptions.iter().map(|known| (known.cursor, known.backlog));
-    assert_eq!(known.collect::<Vec<_>>(), [(Offset(0), 5)], "nor do old cursors");
+    fixture.subscribe().await;
+    let state = fixture.handle().await.expect("served").describe().await.expect("described");
+    let cursors = state.subscriptions.iter().map(|sub| (sub.cursor, sub.backlog));
+    assert_eq!(cursors.collect::<Vec<_>>(), [(Offset(0), 5)], "old cursors do not come back");
 
-    // Who still holds the old topic is told to look again, and changes nothing of the new one.
+    // A handle to the deleted topic gets a retryable error, and does not affect the new topic.
     let ack = vec![ClientSettlement::of(Offset(0), ClientDisposition::Ack)];
     let refused = before.settle(subscription(), ack).await.expect_err("it is gone");
     assert_eq!(refused.kind, FaultKind::Retry);
@@ -205,7 +205,7 @@ async fn a_topic_that_is_made_again_has_nothing_of_the_old_one() {
         .map(|_| ())
         .expect_err("it is gone");
     assert_eq!(refused.kind, FaultKind::Retry);
-    let state = house.handle().await.expect("served").describe().await.expect("described");
+    let state = fixture.handle().await.expect("served").describe().await.expect("described");
     assert_eq!(state.subscriptions[0].backlog, 5);
-    house.stop().await;
+    fixture.stop().await;
 }

@@ -1,5 +1,5 @@
-//! A reliable topic in a whole broker, asked without a network: what a seek takes back, and that a
-//! dead letter has one copy however the broker ends.
+//! Seeks, dead-lettering and leases on a reliable topic, in a whole broker that is called without a
+//! network.
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
@@ -58,7 +58,7 @@ impl Fixture {
     }
 
     async fn propose(&self, change: Change) {
-        self.parts.catalog.commit(change).await.expect("taken");
+        self.parts.catalog.commit(change).await.expect("committed");
     }
 
     async fn topic(&self, name: &str) -> TopicHandle {
@@ -84,7 +84,7 @@ impl Fixture {
         };
         let attached = rpc.subscribe(Request::new(request)).await.expect("attached").into_inner();
         let request = proto::ReceiveRequest { request_id: 1, consumer_id: attached.consumer_id };
-        rpc.receive_messages(Request::new(request)).await.expect("open").into_inner().here()
+        rpc.receive_messages(Request::new(request)).await.expect("open").into_inner().into_local()
     }
 
     async fn subscription(&self) -> SubscriptionDescription {
@@ -92,15 +92,18 @@ impl Fixture {
         state.subscriptions.into_iter().next().expect("one subscription")
     }
 
-    /// Asks until the subscription is as wanted. Each question is a turn of the topic's actor.
-    async fn until(&self, what: &str, is: impl Fn(&SubscriptionDescription) -> bool) {
-        let asked = async {
-            while !is(&self.subscription().await) {
+    /// Polls until the subscription satisfies `predicate`. Each poll also runs the topic's actor.
+    async fn until(&self, what: &str, predicate: impl Fn(&SubscriptionDescription) -> bool) {
+        let polling = async {
+            while !predicate(&self.subscription().await) {
                 tokio::task::yield_now().await;
             }
         };
-        let patience = std::time::Duration::from_secs(60);
-        assert!(tokio::time::timeout(patience, asked).await.is_ok(), "in vain: {what}");
+        let timeout = std::time::Duration::from_secs(60);
+        assert!(
+            tokio::time::timeout(timeout, polling).await.is_ok(),
+            "timed out waiting until: {what}"
+        );
     }
 
     async fn dead_letters(&self) -> u64 {
@@ -109,13 +112,13 @@ impl Fixture {
 
     async fn nack(&self, offset: u64) {
         let handle = self.topic(TOPIC).await;
-        let verdict = ClientDisposition::Nack { delay_ms: None, reason: Some("broken".to_owned()) };
-        let claim = ClientSettlement::of(Offset(offset), verdict);
-        handle.settle(name(SUBSCRIPTION), vec![claim]).await.expect("nacked");
+        let nack = ClientDisposition::Nack { delay_ms: None, reason: Some("broken".to_owned()) };
+        let settlement = ClientSettlement::of(Offset(offset), nack);
+        handle.settle(name(SUBSCRIPTION), vec![settlement]).await.expect("nacked");
     }
 
-    /// The first failure of a message is its last.
-    async fn fail_at_once(&self) {
+    /// Sets a failure policy that dead-letters a message on its first failure.
+    async fn dead_letter_on_first_failure(&self) {
         let policy = FailurePolicy {
             max_redelivery_count: 0,
             poison_policy: PoisonPolicy::DeadLetter,
@@ -150,7 +153,7 @@ async fn next(stream: &mut ConsumerStream) -> u64 {
 }
 
 #[tokio::test]
-async fn a_seek_takes_back_what_the_connection_has_not_taken() {
+async fn a_seek_cancels_deliveries_that_are_still_queued() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let fixture = Fixture::start(dir.path()).await;
     fixture.create(Intent::EventStream).await;
@@ -161,21 +164,26 @@ async fn a_seek_takes_back_what_the_connection_has_not_taken() {
     for offset in 0..10 {
         assert_eq!(next(&mut stream).await, offset);
     }
-    // Ten are with the application, and the queue of the stream is full.
-    fixture.until("a full queue", |known| known.in_flight == 42).await;
+    // The application has received ten messages, and the stream's queue is full.
+    fixture.until("the queue is full", |sub| sub.in_flight == 42).await;
     let old = fixture.topic(TOPIC).await.seek(name(SUBSCRIPTION), Offset(80)).await;
     assert_eq!(old, Ok(Offset(0)));
     for offset in 80..100 {
-        assert_eq!(next(&mut stream).await, offset, "nothing of before the seek comes");
+        assert_eq!(next(&mut stream).await, offset, "no delivery from before the seek arrives");
     }
-    fixture.until("all are delivered", |known| known.in_flight == 20).await;
+    fixture.until("all are delivered", |sub| sub.in_flight == 20).await;
     assert!(stream.next().now_or_never().is_none(), "there is no more");
-    let known = fixture.subscription().await;
-    assert_eq!((known.cursor, known.backlog), (Offset(80), 20));
-    // Late acks of before the seek have no effect; the room of the queue was given back.
+    let sub = fixture.subscription().await;
+    assert_eq!((sub.cursor, sub.backlog), (Offset(80), 20));
+    // Late acks of deliveries from before the seek have no effect. The queue's capacity was freed.
     for offset in 0..10 {
-        let claim = ClientSettlement::of(Offset(offset), ClientDisposition::Ack);
-        fixture.topic(TOPIC).await.settle(name(SUBSCRIPTION), vec![claim]).await.expect("no error");
+        let settlement = ClientSettlement::of(Offset(offset), ClientDisposition::Ack);
+        fixture
+            .topic(TOPIC)
+            .await
+            .settle(name(SUBSCRIPTION), vec![settlement])
+            .await
+            .expect("no error");
     }
     let old = fixture.topic(TOPIC).await.seek(name(SUBSCRIPTION), Offset(0)).await;
     assert_eq!(old, Ok(Offset(80)));
@@ -187,8 +195,8 @@ async fn a_seek_takes_back_what_the_connection_has_not_taken() {
 }
 
 #[tokio::test]
-async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_loses_nothing() {
-    // The catalog as an earlier version left it: admission rules do not apply to what is stored.
+async fn a_message_is_kept_if_its_stored_dead_letter_topic_is_the_audit_log() {
+    // Build a catalog as an earlier version left it: validation does not apply to stored entries.
     let create = CreateTopic {
         name: topic(TOPIC),
         partitions: None,
@@ -223,7 +231,7 @@ async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_lose
     fixture.publish("poison").await;
     assert_eq!(next(&mut stream).await, 0);
     fixture.nack(0).await;
-    fixture.until("the copy has failed", |known| known.why.contains("is an audit log")).await;
+    fixture.until("the copy has failed", |sub| sub.why.contains("is an audit log")).await;
     assert_eq!(fixture.subscription().await.cursor, Offset(0));
     let audit = fixture.topic(AUDIT_TOPIC).await;
     assert_eq!(audit.describe().await.expect("described").next, Offset(0));
@@ -232,43 +240,48 @@ async fn a_stored_dead_letter_topic_that_is_the_audit_log_takes_nothing_and_lose
 }
 
 #[tokio::test]
-async fn each_failure_for_good_has_one_copy() {
+async fn each_final_failure_creates_exactly_one_dead_letter() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let fixture = Fixture::start(dir.path()).await;
     fixture.create(Intent::EventStream).await;
-    fixture.fail_at_once().await;
+    fixture.dead_letter_on_first_failure().await;
     let mut stream = fixture.consume().await;
     fixture.publish("poison").await;
     assert_eq!(next(&mut stream).await, 0);
     fixture.nack(0).await;
-    fixture.until("the cursor has moved", |known| known.cursor == Offset(1)).await;
+    fixture.until("the cursor has moved", |sub| sub.cursor == Offset(1)).await;
     assert_eq!(fixture.dead_letters().await, 1);
     drop(stream);
 
-    // Copy and end of the message were one record: neither the engine nor the log has more to do.
+    // The dead letter and the settlement were one log record, so a restart repeats neither.
     fixture.stop().await;
     let fixture = Fixture::start(dir.path()).await;
     assert_eq!(fixture.subscription().await.cursor, Offset(1));
     let mut stream = fixture.consume().await;
 
-    // Another failure has a copy of its own, and so has the same message after a seek.
+    // Another failure creates its own dead letter, and so does the same message after a seek.
     fixture.publish("another").await;
     assert_eq!(next(&mut stream).await, 1);
     fixture.nack(1).await;
-    fixture.until("the cursor has moved", |known| known.cursor == Offset(2)).await;
+    fixture.until("the cursor has moved", |sub| sub.cursor == Offset(2)).await;
     assert_eq!(fixture.dead_letters().await, 2);
-    fixture.topic(TOPIC).await.seek(name(SUBSCRIPTION), Offset(0)).await.expect("sought");
+    fixture
+        .topic(TOPIC)
+        .await
+        .seek(name(SUBSCRIPTION), Offset(0))
+        .await
+        .expect("the seek succeeds");
     assert_eq!(next(&mut stream).await, 0);
     fixture.nack(0).await;
-    fixture.until("the cursor has moved", |known| known.cursor >= Offset(1)).await;
+    fixture.until("the cursor has moved", |sub| sub.cursor >= Offset(1)).await;
     assert_eq!(fixture.dead_letters().await, 3);
 
-    let letters = fixture.topic(DEAD_LETTERS).await;
-    let log = fixture.parts.store.topic(letters.identity().id, letters.identity().epoch);
+    let dlq = fixture.topic(DEAD_LETTERS).await;
+    let log = fixture.parts.store.topic(dlq.identity().id, dlq.identity().epoch);
     let limit = danube_store::ReadLimit { records_max: 9, bytes_max: 1 << 20 };
     let batch = danube_broker_topics::scan::read(&log, Offset(0), limit).await.expect("read");
     let origin = |(_, bytes): &(Offset, bytes::Bytes)| {
-        let record = Record::parse(bytes.clone()).expect("our own");
+        let record = Record::parse(bytes.clone()).expect("well formed");
         record.attribute(header::ORIGINAL_TOPIC_OFFSET).map(str::to_owned)
     };
     let origins: Vec<_> = batch.records.iter().filter_map(origin).collect();
@@ -277,11 +290,11 @@ async fn each_failure_for_good_has_one_copy() {
     fixture.stop().await;
 }
 
-/// Takes one delivery: its offset, its attempt, its terms.
+/// Receives one delivery, and returns its offset, its attempt number and its lease terms.
 async fn take(reader: &mut QueueReader) -> (u64, u32, DeliveryTerms) {
-    let (mut one, mut room) = (None, true);
+    let (mut one, mut has_capacity) = (None, true);
     let terms = std::future::poll_fn(|cx| {
-        let fits = |_: &_| std::mem::replace(&mut room, false);
+        let fits = |_: &_| std::mem::replace(&mut has_capacity, false);
         reader.poll_take(cx, fits, |delivery, _| one = Some(delivery))
     });
     let terms = terms.await.expect("open").expect("a delivery");
@@ -289,10 +302,10 @@ async fn take(reader: &mut QueueReader) -> (u64, u32, DeliveryTerms) {
     (delivered.offset.0, delivered.attempt, terms)
 }
 
-/// What a wire that numbers its deliveries is offered: attempts and leases with each delivery,
-/// claims of ranges, extensions, a goodbye. Case U25 in the broker.
+/// The native protocol gives each delivery an attempt number and a lease, and supports settling
+/// ranges, extending leases and closing gracefully.
 #[tokio::test]
-async fn a_wire_that_numbers_its_deliveries_has_leases() {
+async fn native_deliveries_have_attempt_numbers_and_leases() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let fixture = Fixture::start(dir.path()).await;
     fixture.create(Intent::EventStream).await;
@@ -313,8 +326,8 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
         assert_eq!((found, number), (offset, 1));
         assert_eq!(terms, DeliveryTerms { epoch: 0, lease_ms: 30_000 });
     }
-    fixture.until("all are with the client", |known| known.in_flight == 50).await;
-    let claim = |first: u64, end: u64, number: u32, verdict: ClientDisposition| {
+    fixture.until("all are with the client", |sub| sub.in_flight == 50).await;
+    let settlement = |first: u64, end: u64, number: u32, verdict: ClientDisposition| {
         let attempt = Some(AttemptId { number, consumer: consumer("c"), epoch: 0 });
         ClientSettlement {
             first: Offset(first),
@@ -325,30 +338,32 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
         }
     };
     let offsets = |range: std::ops::Range<u64>| range.map(Offset).collect::<Vec<_>>();
-    let settle = async |claims| handle.settle(name(SUBSCRIPTION), claims).await.expect("journaled");
+    let settle = async |settlements| {
+        handle.settle(name(SUBSCRIPTION), settlements).await.expect("journaled")
+    };
 
-    let claims = vec![
-        claim(0, 10, 1, ClientDisposition::Ack),
-        claim(8, 12, 1, ClientDisposition::Ack),
-        claim(20, 22, 2, ClientDisposition::Ack),
-        claim(20, 22, 1, ClientDisposition::Extend { by_ms: 45_000 }),
-        claim(22, 23, 1, ClientDisposition::Extend { by_ms: u64::MAX }),
+    let settlements = vec![
+        settlement(0, 10, 1, ClientDisposition::Ack),
+        settlement(8, 12, 1, ClientDisposition::Ack),
+        settlement(20, 22, 2, ClientDisposition::Ack),
+        settlement(20, 22, 1, ClientDisposition::Extend { by_ms: 45_000 }),
+        settlement(22, 23, 1, ClientDisposition::Extend { by_ms: u64::MAX }),
     ];
-    let outcomes = settle(claims).await;
+    let outcomes = settle(settlements).await;
     let stale: Vec<_> = outcomes.iter().map(|outcome| outcome.stale.clone()).collect();
     assert_eq!(stale, [vec![], offsets(8..10), offsets(20..22), vec![], vec![]]);
     let held: Vec<_> = outcomes.iter().map(|outcome| outcome.held_ms).collect();
     assert_eq!(held, [None, None, None, Some(45_000), Some(600_000)]);
     assert_eq!(fixture.subscription().await.cursor, Offset(12));
 
-    // Given back uncounted, so the next delivery has the same number; the old claim is stale.
-    settle(vec![claim(30, 31, 1, ClientDisposition::Extend { by_ms: 0 })]).await;
+    // A zero extension releases the message without counting an attempt, so the number repeats.
+    settle(vec![settlement(30, 31, 1, ClientDisposition::Extend { by_ms: 0 })]).await;
     let (again, number, _) = take(&mut stream).await;
     assert_eq!((again, number), (30, 1));
 
-    // A goodbye burns no attempt; a connection that is lost does.
+    // A graceful close does not count as a failed attempt; a lost connection does.
     stream.close();
-    fixture.until("all are given back", |known| known.in_flight == 0).await;
+    fixture.until("all are given back", |sub| sub.in_flight == 0).await;
     let mut stream = handle
         .open(first, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
@@ -357,7 +372,7 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
     let (offset, number, _) = take(&mut stream).await;
     assert_eq!((offset, number), (12, 1));
     drop(stream);
-    fixture.until("all are given back", |known| known.in_flight == 0).await;
+    fixture.until("all are given back", |sub| sub.in_flight == 0).await;
     let mut stream = handle
         .open(first, ConsumerProtocol::Native { in_flight_max: None, concurrency: None })
         .await
@@ -365,17 +380,17 @@ async fn a_wire_that_numbers_its_deliveries_has_leases() {
         .reader;
     let (offset, number, _) = take(&mut stream).await;
     assert_eq!((offset, number), (12, 2));
-    let outcomes = settle(vec![claim(12, 13, 1, ClientDisposition::Ack)]).await;
-    assert_eq!(outcomes[0].stale, offsets(12..13), "lost is lost");
+    let outcomes = settle(vec![settlement(12, 13, 1, ClientDisposition::Ack)]).await;
+    assert_eq!(outcomes[0].stale, offsets(12..13), "an ack for a lost lease is stale");
 
-    // A seek raises the epoch; claims of before it are stale.
-    handle.seek(name(SUBSCRIPTION), Offset(40)).await.expect("sought");
-    let outcomes = settle(vec![claim(40, 50, 1, ClientDisposition::Ack)]).await;
+    // A seek raises the epoch, which makes settlements of earlier deliveries stale.
+    handle.seek(name(SUBSCRIPTION), Offset(40)).await.expect("the seek succeeds");
+    let outcomes = settle(vec![settlement(40, 50, 1, ClientDisposition::Ack)]).await;
     assert_eq!(outcomes[0].stale, offsets(40..50));
-    fixture.until("the rest is on its way", |known| known.in_flight == 10).await;
+    fixture.until("the remaining messages are in flight", |sub| sub.in_flight == 10).await;
     let (offset, _, terms) = take(&mut stream).await;
     assert_eq!((offset, terms.epoch), (40, 1));
-    let too_many = claim(0, 10_001, 1, ClientDisposition::Ack);
+    let too_many = settlement(0, 10_001, 1, ClientDisposition::Ack);
     let refused = handle.settle(name(SUBSCRIPTION), vec![too_many]).await.expect_err("too many");
     assert_eq!(refused.kind, danube_core::FaultKind::Invalid);
     drop(stream);

@@ -30,7 +30,7 @@ async fn connect(address: SocketAddr) -> Channel {
 }
 
 #[tokio::test]
-async fn health_needs_no_token_and_follows_a_stop() {
+async fn health_needs_no_token_and_reports_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
     let broker = start(dir.path()).await;
     let (at, mut watches) = (broker.addresses(), Vec::new());
@@ -57,29 +57,31 @@ async fn health_needs_no_token_and_follows_a_stop() {
     }
 }
 
-/// Returns the services that a version of reflection lists, after it has described each of them.
+/// Returns the services listed by one version of the gRPC reflection API, and asserts that it can
+/// describe each of them.
 macro_rules! listed {
     ($version:ident, $channel:expr) => {{
-        use $version::server_reflection_request::MessageRequest as Question;
-        use $version::server_reflection_response::MessageResponse as Answer;
+        use $version::server_reflection_request::MessageRequest as ReflectionRequest;
+        use $version::server_reflection_response::MessageResponse as ReflectionResponse;
         let mut client = $version::server_reflection_client::ServerReflectionClient::new($channel);
-        let mut ask = async |question| {
+        let mut send = async |message_request| {
             let request = $version::ServerReflectionRequest {
-                message_request: Some(question),
+                message_request: Some(message_request),
                 ..Default::default()
             };
             let responses = client.server_reflection_info(iter([request])).await.expect("opens");
             let response = responses.into_inner().message().await.expect("known");
-            response.and_then(|response| response.message_response).expect("an answer")
+            response.and_then(|response| response.message_response).expect("a response")
         };
-        let Answer::ListServicesResponse(list) = ask(Question::ListServices(String::new())).await
+        let ReflectionResponse::ListServicesResponse(list) =
+            send(ReflectionRequest::ListServices(String::new())).await
         else {
             panic!("not a list");
         };
         let names: Vec<String> = list.service.into_iter().map(|service| service.name).collect();
         for name in &names {
-            let file = ask(Question::FileContainingSymbol(name.clone())).await;
-            assert!(matches!(file, Answer::FileDescriptorResponse(_)), "{name}");
+            let file = send(ReflectionRequest::FileContainingSymbol(name.clone())).await;
+            assert!(matches!(file, ReflectionResponse::FileDescriptorResponse(_)), "{name}");
         }
         names
     }};

@@ -4,7 +4,8 @@ use crate::parts::Parts;
 use danube_catalog as catalog;
 
 impl Parts {
-    /// From now on a use makes what `pattern` names, as reliable topics that go after so long.
+    /// Sets a template that creates reliable topics matching `pattern` on first use. They expire
+    /// after `after_ms` of idle time.
     pub(crate) async fn expire_all(&self, pattern: &str, after_ms: u64) {
         let template = catalog::Template {
             intent: None,
@@ -15,6 +16,6 @@ impl Parts {
         };
         let pattern = danube_core::TopicPattern::parse(pattern).expect("well formed");
         let set = danube_catalog::change::SetTemplate { pattern, template };
-        self.catalog.commit(set).await.expect("taken");
+        self.catalog.commit(set).await.expect("committed");
     }
 }

@@ -1,9 +1,8 @@
-//! What clients were promised holds while their topic is unloaded and loaded again, all the time.
+//! Delivery guarantees hold while a topic is repeatedly unloaded and reloaded.
 //!
-//! Publishers and consumers of three kinds use the services that official clients call. After every
-//! few messages the topic is unloaded, or the durability of its messages is changed. Everything that
-//! the clients see goes into one history, which is checked as it grows and at the end. Case U23, its
-//! first half.
+//! Publishers, and consumers of three subscription types, use the compatible API. After every few
+//! messages the topic is unloaded or its sync mode is changed. Everything that the clients observe
+//! goes into one history, which is checked as it grows and again at the end.
 
 use crate::broker::Broker;
 use crate::options::BrokerOptions;
@@ -35,16 +34,16 @@ use tonic::{Request, Status};
 const TOPIC: &str = "/default/jobs";
 const DEAD_LETTERS: &str = "/default/jobs-dlq";
 const PUBLISHERS: [&str; 2] = ["a", "b"];
-/// Messages of each publisher.
+/// Number of messages per publisher.
 const MESSAGES: u64 = 120;
-/// Every so many of them no consumer can handle.
+/// One in this many messages is a poison message, which every consumer nacks.
 const POISON_EVERY: u64 = 20;
-/// Messages that are published or finished between two unloads.
+/// Number of publishes and acks between two unloads.
 const UNLOAD_EVERY: u64 = 10;
-/// Long enough for any machine; reached only when something never comes.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Generous timeout for slow machines; reached only if the test hangs.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Subscriptions with their type on the wire and their consumers.
+/// Each subscription's name, its type as a protobuf enum value, and its consumer names.
 const SUBSCRIPTIONS: [(&str, i32, &[&str]); 3] = [
     (EXCLUSIVE, 0, &["first", "second"]),
     ("shared", 1, &["left", "right"]),
@@ -52,7 +51,7 @@ const SUBSCRIPTIONS: [(&str, i32, &[&str]); 3] = [
 ];
 const EXCLUSIVE: &str = "exclusive";
 
-/// What clients saw.
+/// Everything that the clients observed.
 #[derive(Default)]
 struct History {
     /// Payloads by offset.
@@ -60,14 +59,14 @@ struct History {
     published: BTreeSet<String>,
     /// Calls that failed, and why.
     refused: Vec<String>,
-    /// What was acknowledged, by subscription, and the broker has said so.
+    /// The subscription and offset of each ack that the broker confirmed.
     acked: BTreeSet<(&'static str, u64)>,
-    /// Who opened the last stream of the Exclusive subscription.
-    holder: Option<&'static str>,
+    /// The consumer that opened the latest stream of the Exclusive subscription.
+    active_consumer: Option<&'static str>,
     /// One past the last offset that the Exclusive subscription delivered.
     reached: u64,
-    /// Promises that were broken.
-    broken: Vec<String>,
+    /// Descriptions of the delivery guarantees that were violated.
+    violations: Vec<String>,
 }
 
 impl History {
@@ -80,35 +79,36 @@ impl History {
     ) {
         let before = self.messages.insert(offset, payload.to_owned());
         if before.is_some_and(|before| before != payload) {
-            self.broken.push(format!("offset {offset} has two messages"));
+            self.violations.push(format!("offset {offset} has two messages"));
         }
         if self.acked.contains(&(subscription, offset)) {
-            self.broken.push(format!("{subscription}: {offset} comes again after its ack"));
+            self.violations.push(format!("{subscription}: {offset} was redelivered after its ack"));
         }
         if subscription != EXCLUSIVE {
             return;
         }
-        if self.holder != Some(consumer) {
-            self.broken.push(format!("{consumer} gets {offset}, {:?} is the holder", self.holder));
+        if self.active_consumer != Some(consumer) {
+            self.violations
+                .push(format!("{consumer} got {offset}, but {:?} is active", self.active_consumer));
         }
         if offset > self.reached {
-            self.broken.push(format!("{offset} comes before {}", self.reached));
+            self.violations.push(format!("{offset} was delivered before {}", self.reached));
         }
         self.reached = self.reached.max(offset + 1);
     }
 
-    /// Checks what can be said only when everything is finished.
+    /// Checks for lost and reordered messages. Call this after all messages are settled.
     fn check(&mut self) {
         let seen: BTreeSet<String> = self.messages.values().cloned().collect();
         for lost in self.published.difference(&seen) {
-            self.broken.push(format!("{lost} is lost"));
+            self.violations.push(format!("{lost} is lost"));
         }
         let mut last = BTreeMap::new();
         for (offset, payload) in &self.messages {
-            let (publisher, number) = payload.split_once(' ').expect("our own");
-            let number: u64 = number.parse().expect("our own");
+            let (publisher, number) = payload.split_once(' ').expect("well formed");
+            let number: u64 = number.parse().expect("well formed");
             if last.insert(publisher, number).is_some_and(|last| last >= number) {
-                self.broken.push(format!("{payload} is at {offset}, behind a later one"));
+                self.violations.push(format!("{payload} is at {offset}, after a later message"));
             }
         }
     }
@@ -116,20 +116,20 @@ impl History {
 
 /// A broker and the clients' view of it.
 #[derive(Clone)]
-struct World {
+struct Fixture {
     parts: Arc<Parts>,
     rpc: Rpc,
     admin: Admin,
     history: Arc<Mutex<History>>,
-    /// Counts what was published and what was finished.
+    /// Counts publishes and acks.
     steps: Arc<watch::Sender<u64>>,
-    /// Rings when a stream of the Exclusive subscription ends.
+    /// Notified when a consumer's stream ends, so that a waiting Exclusive consumer can retry.
     released: Arc<Notify>,
 }
 
-impl World {
-    fn new(parts: Arc<Parts>) -> World {
-        World {
+impl Fixture {
+    fn new(parts: Arc<Parts>) -> Fixture {
+        Fixture {
             rpc: parts.rpc(),
             admin: parts.admin(),
             parts,
@@ -195,7 +195,7 @@ impl World {
         }
     }
 
-    /// Consumes for as long as it is let.
+    /// Consumes until the task is aborted, resubscribing whenever the stream ends.
     async fn consume(self, subscription: &'static str, kind: i32, consumer: &'static str) {
         loop {
             let released = self.released.notified();
@@ -216,15 +216,15 @@ impl World {
                 continue;
             };
             if subscription == EXCLUSIVE {
-                self.history.lock().holder = Some(consumer);
+                self.history.lock().active_consumer = Some(consumer);
             }
-            let mut stream = opened.into_inner().here();
+            let mut stream = opened.into_inner().into_local();
             while let Some(Ok(delivery)) = stream.next().await {
                 let (offset, payload) = (delivery.offset().0, delivery.record().payload());
                 let payload = std::str::from_utf8(&payload).expect("text");
                 self.history.lock().delivered(subscription, consumer, offset, payload);
                 if is_poison(payload) {
-                    // One that fails is as good as none: the message comes again.
+                    // A failed nack is harmless: the message is redelivered anyway.
                     let _ = self.nack(subscription, offset).await;
                 } else if self.ack(subscription, offset).await.is_ok() {
                     self.history.lock().acked.insert((subscription, offset));
@@ -257,7 +257,7 @@ impl World {
         self.rpc.nack(Request::new(request)).await.map(|_| ())
     }
 
-    /// Unloads the topic, and changes what its messages survive, for as long as it is let.
+    /// Repeatedly unloads the topic or changes its sync mode, until the task is aborted.
     async fn disturb(self) {
         let mut steps = self.steps.subscribe();
         for round in 0_u64.. {
@@ -278,36 +278,37 @@ impl World {
         }
     }
 
-    /// What each subscription has left to do, and why it does not.
+    /// Returns a line for each subscription that has a backlog, with the reason why it is stalled.
     async fn unfinished(&self) -> Vec<String> {
         let request = control::DescribeTopicRequest { name: TOPIC.into() };
         let state = Control::describe_topic(&self.admin, Request::new(request)).await;
         let state = state.expect("described").into_inner();
-        let left = state.subscriptions.into_iter().filter(|known| known.backlog > 0);
-        left.map(|known| format!("{}: {} left, {}", known.name, known.backlog, known.why)).collect()
+        let left = state.subscriptions.into_iter().filter(|sub| sub.backlog > 0);
+        left.map(|sub| format!("{}: {} left, {}", sub.name, sub.backlog, sub.why)).collect()
     }
 
-    /// Waits until no subscription has anything left to do.
+    /// Waits until no subscription has a backlog.
     async fn finished(&self) {
         while !self.unfinished().await.is_empty() {
             tokio::task::yield_now().await;
         }
     }
 
-    /// How often each dead letter was copied, by subscription and offset.
+    /// Returns the number of dead letters for each subscription and original offset.
     async fn copies(&self) -> BTreeMap<(String, u64), u32> {
         let view = self.parts.catalog.view();
-        let (name, letters) = (topic(DEAD_LETTERS), view.topic(&topic(DEAD_LETTERS)));
-        let log = self.parts.topics.log_of(&name, letters.expect("made")).expect("reliable");
+        let (name, dlq) = (topic(DEAD_LETTERS), view.topic(&topic(DEAD_LETTERS)));
+        let log = self.parts.topics.log_of(&name, dlq.expect("created")).expect("reliable");
         let (mut copies, mut from) = (BTreeMap::new(), Offset(0));
         while from < log.bounds().next {
             let limit = ReadLimit { records_max: 100, bytes_max: 1 << 20 };
             let batch = scan::read(&log, from, limit).await.expect("readable");
             for (_, bytes) in batch.records {
-                let letter = Record::parse(bytes).expect("our own");
-                let said = |name| letter.attribute(name).expect("every copy says it").to_owned();
-                let offset = said(header::ORIGINAL_TOPIC_OFFSET).parse().expect("a number");
-                *copies.entry((said(header::ORIGINAL_SUBSCRIPTION), offset)).or_default() += 1;
+                let record = Record::parse(bytes).expect("well formed");
+                let attribute =
+                    |name| record.attribute(name).expect("set on every dead letter").to_owned();
+                let offset = attribute(header::ORIGINAL_TOPIC_OFFSET).parse().expect("a number");
+                *copies.entry((attribute(header::ORIGINAL_SUBSCRIPTION), offset)).or_default() += 1;
             }
             from = batch.next;
         }
@@ -329,49 +330,49 @@ fn topic(name: &str) -> TopicName {
 }
 
 #[tokio::test]
-async fn what_clients_were_promised_holds_while_their_topic_is_unloaded() {
+async fn delivery_guarantees_hold_while_the_topic_is_repeatedly_unloaded() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = BrokerOptions::local(dir.path());
     let broker = Broker::start(options, |_| {}).await.expect("starts");
-    let world = World::new(broker.parts());
-    world.create().await;
+    let fixture = Fixture::new(broker.parts());
+    fixture.create().await;
 
     let mut consumers = JoinSet::new();
     for (subscription, kind, names) in SUBSCRIPTIONS {
         for name in names {
-            consumers.spawn(world.clone().consume(subscription, kind, name));
+            consumers.spawn(fixture.clone().consume(subscription, kind, name));
         }
     }
     let mut publishers = JoinSet::new();
     for publisher in PUBLISHERS {
-        publishers.spawn(world.clone().publish(publisher));
+        publishers.spawn(fixture.clone().publish(publisher));
     }
-    let disturbing = tokio::spawn(world.clone().disturb());
-    let worked_off = async {
+    let disturbing = tokio::spawn(fixture.clone().disturb());
+    let drained = async {
         while let Some(ended) = publishers.join_next().await {
-            ended.expect("a publisher comes to its end");
+            ended.expect("the publisher does not panic");
         }
-        world.finished().await;
+        fixture.finished().await;
     };
-    let worked_off = tokio::time::timeout(PATIENCE, worked_off).await;
-    assert_eq!(world.history.lock().broken, [""; 0]);
-    assert!(worked_off.is_ok(), "not finished in time: {:?}", world.unfinished().await);
+    let drained = tokio::time::timeout(TIMEOUT, drained).await;
+    assert_eq!(fixture.history.lock().violations, [""; 0]);
+    assert!(drained.is_ok(), "not finished in time: {:?}", fixture.unfinished().await);
     disturbing.abort();
     consumers.shutdown().await;
 
-    let copies = world.copies().await;
-    let mut history = std::mem::take(&mut *world.history.lock());
+    let copies = fixture.copies().await;
+    let mut history = std::mem::take(&mut *fixture.history.lock());
     history.check();
     for (offset, payload) in history.messages.iter().filter(|(_, payload)| is_poison(payload)) {
         for (subscription, _, _) in SUBSCRIPTIONS {
             let count = copies.get(&(subscription.to_owned(), *offset)).copied().unwrap_or(0);
             if count != 1 {
-                history.broken.push(format!("{subscription}: {count} copies of {payload}"));
+                history.violations.push(format!("{subscription}: {count} copies of {payload}"));
             }
         }
     }
-    assert_eq!(history.broken, [""; 0]);
+    assert_eq!(history.violations, [""; 0]);
     assert_eq!(history.refused, [""; 0], "calls wait for an unload, they do not fail");
-    drop(world);
+    drop(fixture);
     broker.stop().await.expect("stops");
 }

@@ -46,8 +46,8 @@ pub fn brokers(prefixes: &[String]) -> Vec<NodeId> {
         .collect()
 }
 
-/// Like [`log_location`], but also creates the broker's subdirectory if the backend is a file
-/// system.
+/// Returns the remote storage location of the log of `node`, and creates the broker's subdirectory
+/// if the backend is a file system.
 ///
 /// # Errors
 /// As [`log_location`], or if the subdirectory cannot be created.

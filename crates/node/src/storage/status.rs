@@ -13,7 +13,7 @@ use danube_tier::{
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch as watched};
+use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
 /// Maximum upload lag before publishes to topics that need remote storage are rejected.
@@ -25,16 +25,16 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Error text while this broker is fenced and cannot reach the catalog leader.
 pub const FENCED_AND_ISOLATED: &str =
-    "the other brokers have given this one up, and it cannot reach them; connect to another one";
+    "this broker was declared dead and cannot reach the other brokers; connect to another broker";
 
 /// Error text during the initial upload of the existing log.
-const INITIAL_UPLOAD: &str = "it is still being given what this broker had before";
+const INITIAL_UPLOAD: &str = "the initial upload of the existing log has not finished";
 
 /// The shared state of this broker's upload to remote storage. It decides whether publishes can be
 /// accepted.
 #[derive(Default)]
 pub struct RemoteStorage {
-    state: watched::Sender<UploadState>,
+    state: watch::Sender<UploadState>,
     /// Time of the first publish that a restore would miss because the initial upload is
     /// incomplete.
     exposed_since: Mutex<Option<Instant>>,
@@ -48,7 +48,7 @@ pub struct RemoteStorage {
 
 /// Whether to reject publishes while the write buffer is failing, and a channel with its current
 /// error.
-pub(super) type WriteBufferHealth = (bool, watched::Receiver<Option<String>>);
+pub(super) type WriteBufferHealth = (bool, watch::Receiver<Option<String>>);
 
 #[derive(Default, Clone)]
 pub(super) enum UploadState {
@@ -61,8 +61,8 @@ pub(super) enum UploadState {
     Beginning(Arc<RemoteStoreHealth>),
     /// The log is being uploaded.
     Uploading(ActiveUpload),
-    /// Another broker has fenced the log, and the catalog cannot be reached to learn which topics
-    /// failed over.
+    /// Another broker has fenced this broker's log, and this broker cannot reach the catalog leader
+    /// to learn which of its topics failed over.
     CutOff,
     /// Uploading has stopped permanently, for the given reason.
     Ended(String),
@@ -71,7 +71,7 @@ pub(super) enum UploadState {
 /// Handles for observing and controlling a running upload.
 #[derive(Clone)]
 pub(super) struct ActiveUpload {
-    pub(super) progress: watched::Receiver<UploadProgress>,
+    pub(super) progress: watch::Receiver<UploadProgress>,
     pub(super) health: Arc<RemoteStoreHealth>,
     pub(super) flush_requested: Arc<Notify>,
     pub(super) costs: Arc<StorageCosts>,
@@ -81,7 +81,8 @@ pub(super) struct ActiveUpload {
 /// A snapshot of the upload's status, for operators.
 #[derive(Debug, Clone, Default)]
 pub struct UploadStatus {
-    /// `local`, `opening`, `filling`, `shipping`, `behind` or `ended`.
+    /// The upload phase: `local` (no remote storage), `opening`, `filling` (initial upload),
+    /// `shipping` (up to date), `behind` or `ended` (uploads stopped).
     pub phase: &'static str,
     /// The upload lag: how much recent data would be lost with this machine. `None` if nothing can
     /// be restored yet.
@@ -102,7 +103,7 @@ impl ActiveUpload {
 impl RemoteStorage {
     pub(super) fn set(&self, state: UploadState) {
         let was_safe = match self.state.send_replace(state) {
-            UploadState::Uploading(live) => live.behind().is_some(),
+            UploadState::Uploading(upload) => upload.behind().is_some(),
             before => matches!(before, UploadState::Local),
         };
         if was_safe {
@@ -127,30 +128,31 @@ impl RemoteStorage {
         if let (UploadState::Uploading(_), Persistence::WalBuffered) = (&*state, level) {
             self.check_buffer()?;
         }
-        let exposed = || self.exposed_since.lock().get_or_insert_with(Instant::now).elapsed();
+        let exposed_for = || self.exposed_since.lock().get_or_insert_with(Instant::now).elapsed();
         let why = match &*state {
-            UploadState::Uploading(live) => match (live.behind(), level) {
+            UploadState::Uploading(upload) => match (upload.behind(), level) {
                 (Some(behind), _) if behind <= lag_max => return Ok(()),
                 // A `Tier` publish is acknowledged only after its upload, so it can safely wait.
-                (None, Persistence::Tier) if live.health.failing().is_none() => return Ok(()),
-                (None, _) if exposed() <= lag_max => return Ok(()),
-                (behind, _) => live.health.failing().map_or_else(
+                (None, Persistence::Tier) if upload.health.failing().is_none() => return Ok(()),
+                (None, _) if exposed_for() <= lag_max => return Ok(()),
+                (behind, _) => upload.health.failing().map_or_else(
                     || {
                         behind
-                            .map_or(INITIAL_UPLOAD, |_| "it is slower than what is published")
+                            .map_or(INITIAL_UPLOAD, |_| "uploads cannot keep up with publishes")
                             .to_owned()
                     },
                     |(_, why)| why,
                 ),
             },
-            UploadState::Beginning(pulse) => match pulse.failing() {
-                None if exposed() <= lag_max => return Ok(()),
-                failing => failing.map_or_else(|| "it does not answer".to_owned(), |(_, why)| why),
+            UploadState::Beginning(health) => match health.failing() {
+                None if exposed_for() <= lag_max => return Ok(()),
+                failing => failing
+                    .map_or_else(|| "remote storage is not responding".to_owned(), |(_, why)| why),
             },
             UploadState::Opening(None) => return Ok(()),
             UploadState::Opening(Some(why)) => why.clone(),
             UploadState::CutOff => return Err(Fault::retry(FENCED_AND_ISOLATED)),
-            UploadState::Local => "it is not configured any more".to_owned(),
+            UploadState::Local => "remote storage is no longer configured".to_owned(),
             UploadState::Ended(why) => {
                 return Err(Fault::precondition(format!(
                     "the topic's messages must be uploaded to remote storage, and this \
@@ -175,7 +177,7 @@ impl RemoteStorage {
                 && progress.backpressure_at.is_none_or(|at| log.bytes_journaled() < at)
         };
         level == Persistence::WalShipped
-            && !matches!(&*self.state.borrow(), UploadState::Uploading(live) if keeps_up(&live.progress.borrow()))
+            && !matches!(&*self.state.borrow(), UploadState::Uploading(upload) if keeps_up(&upload.progress.borrow()))
     }
 
     /// Returns whether this broker is fenced and cannot reach the catalog, so its topics may have
@@ -188,7 +190,7 @@ impl RemoteStorage {
         let why = match &*self.buffer.lock() {
             Some((true, why)) => why.borrow().clone(),
             Some((false, _)) => None,
-            None => Some("there is none now".to_owned()),
+            None => Some("no write buffer is configured".to_owned()),
         };
         why.map_or(Ok(()), |why| {
             Err(Fault::exhausted(format!(
@@ -211,8 +213,8 @@ impl RemoteStorage {
             UploadState::Opening(why) => {
                 UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
-            UploadState::Beginning(pulse) => {
-                let why = pulse.failing().map(|(_, why)| why);
+            UploadState::Beginning(health) => {
+                let why = health.failing().map(|(_, why)| why);
                 UploadStatus { phase: "opening", why, ..UploadStatus::default() }
             }
             UploadState::CutOff => UploadStatus {
@@ -223,8 +225,8 @@ impl RemoteStorage {
             UploadState::Ended(why) => {
                 UploadStatus { phase: "ended", why: Some(why), ..UploadStatus::default() }
             }
-            UploadState::Uploading(live) => {
-                let shipped = *live.progress.borrow();
+            UploadState::Uploading(upload) => {
+                let shipped = *upload.progress.borrow();
                 let behind = shipped.safe_at.map(|at| at.elapsed());
                 UploadStatus {
                     phase: match behind {
@@ -234,8 +236,8 @@ impl RemoteStorage {
                     },
                     behind,
                     shipped,
-                    requests: live.health.requests(),
-                    why: live.health.failing().map(|(_, why)| why),
+                    requests: upload.health.requests(),
+                    why: upload.health.failing().map(|(_, why)| why),
                 }
             }
         }
@@ -245,7 +247,7 @@ impl RemoteStorage {
     /// uploaded.
     pub fn costs(&self) -> Option<Arc<StorageCosts>> {
         match &*self.state.borrow() {
-            UploadState::Uploading(live) => Some(Arc::clone(&live.costs)),
+            UploadState::Uploading(upload) => Some(Arc::clone(&upload.costs)),
             _ => None,
         }
     }
@@ -254,7 +256,7 @@ impl RemoteStorage {
     /// uploaded.
     pub fn states(&self) -> Option<RemoteCheckpoints> {
         match &*self.state.borrow() {
-            UploadState::Uploading(live) => Some(live.states.clone()),
+            UploadState::Uploading(upload) => Some(upload.states.clone()),
             _ => None,
         }
     }
@@ -285,8 +287,8 @@ impl RemoteStorage {
         let mut states = self.state.subscribe();
         loop {
             let state = states.borrow_and_update().clone();
-            if let UploadState::Uploading(mut live) = state {
-                if live.progress.wait_for(|shipped| shipped.safe_at.is_some()).await.is_ok() {
+            if let UploadState::Uploading(mut upload) = state {
+                if upload.progress.wait_for(|progress| progress.safe_at.is_some()).await.is_ok() {
                     return true;
                 }
             } else if matches!(state, UploadState::Ended(_)) {
@@ -306,13 +308,13 @@ impl RemoteStorage {
     }
 
     async fn wait_for(&self, end: u64) {
-        let UploadState::Uploading(mut live) = self.state.borrow().clone() else { return };
-        if live.progress.borrow().safe_at.is_none() {
+        let UploadState::Uploading(mut upload) = self.state.borrow().clone() else { return };
+        if upload.progress.borrow().safe_at.is_none() {
             return;
         }
-        live.flush_requested.notify_one();
-        let stored = live.progress.wait_for(|shipped| shipped.end >= end);
-        if !matches!(tokio::time::timeout(FINISH_TIMEOUT, stored).await, Ok(Ok(_))) {
+        upload.flush_requested.notify_one();
+        let uploaded = upload.progress.wait_for(|progress| progress.end >= end);
+        if !matches!(tokio::time::timeout(FINISH_TIMEOUT, uploaded).await, Ok(Ok(_))) {
             tracing::warn!("the most recent log writes were not uploaded to remote storage");
         }
     }

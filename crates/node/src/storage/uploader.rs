@@ -17,13 +17,13 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::watch as watched;
+use tokio::sync::watch;
 
 /// Delay before a failed upload is restarted.
 const UPLOAD_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How long to wait for the catalog leader after a fence before this broker considers itself
 /// isolated.
-const REACH_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay between attempts to reach the catalog leader.
 const REJOIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between uploaded catalog snapshots in a cluster. A successor uses its own
@@ -34,20 +34,20 @@ const CLUSTER_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 enum UploaderError {
     #[error(transparent)]
-    Place(#[from] StorageLocationError),
+    Location(#[from] StorageLocationError),
     #[error(transparent)]
     Owner(#[from] OwnershipError),
     #[error(transparent)]
-    Ship(#[from] UploadError),
+    Upload(#[from] UploadError),
 }
 
 impl UploaderError {
     /// Returns whether the error is permanent, so that retrying cannot help.
-    fn is_final(&self) -> bool {
+    fn is_permanent(&self) -> bool {
         matches!(
             self,
             UploaderError::Owner(OwnershipError::Taken { .. })
-                | UploaderError::Ship(UploadError::Fenced(_) | UploadError::Foreign(_))
+                | UploaderError::Upload(UploadError::Fenced(_) | UploadError::Foreign(_))
         )
     }
 }
@@ -59,7 +59,7 @@ pub struct UploadSupervisor {
     /// The journal's directory.
     pub dir: PathBuf,
     /// Limits on the uploaded segments that are kept on the local disk.
-    pub retention: watched::Receiver<LocalRetention>,
+    pub retention: watch::Receiver<LocalRetention>,
     /// Whether another broker may take over this broker's topics in a failover.
     pub has_successors: bool,
     /// Opens a journal reader for the write buffer, starting at the given frame.
@@ -73,9 +73,9 @@ impl UploadSupervisor {
     /// Returns when `store` returns `None` because the log is closed.
     pub async fn run(self, store: impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
         loop {
-            let wanted = self.meta.view().storage().cloned();
-            let changed = self.wait_for_change(&wanted, Catalog::storage);
-            let Some(storage) = wanted.clone() else {
+            let configured = self.meta.view().storage().cloned();
+            let changed = self.wait_for_change(&configured, Catalog::storage);
+            let Some(storage) = configured.clone() else {
                 self.shared.set(UploadState::Local);
                 changed.await;
                 continue;
@@ -95,21 +95,21 @@ impl UploadSupervisor {
         storage: &Storage,
         store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>,
     ) {
-        while let Some((cutter, bases)) = store() {
-            let Err(failed) = self.upload(storage, cutter, bases).await else { return };
-            let why = failed.to_string();
+        while let Some((wal_reader, snapshotter)) = store() {
+            let Err(error) = self.upload(storage, wal_reader, snapshotter).await else { return };
+            let why = error.to_string();
             let is_in_cluster = self.meta.view().broker(self.meta.node()).is_some();
-            if is_in_cluster && matches!(failed, UploaderError::Ship(UploadError::Fenced(_))) {
+            if is_in_cluster && matches!(error, UploaderError::Upload(UploadError::Fenced(_))) {
                 tracing::warn!(
                     "this broker was declared dead and its log was fenced; starting a new log"
                 );
                 self.wait_for_catalog(store).await;
                 continue;
             }
-            if failed.is_final() {
+            if error.is_permanent() {
                 tracing::error!(why, "log uploads have stopped");
                 self.shared.set(UploadState::Ended(why));
-                self.refuse_waiting(store);
+                self.fail_pending_writes(store);
                 return std::future::pending().await;
             }
             tracing::warn!(why, "cannot upload the log; retrying");
@@ -121,40 +121,41 @@ impl UploadSupervisor {
     async fn upload(
         &self,
         storage: &Storage,
-        cutter: WalReader,
-        bases: LogSnapshotter,
+        wal_reader: WalReader,
+        snapshotter: LogSnapshotter,
     ) -> Result<(), UploaderError> {
-        let place = prepare_log_location(storage, self.meta.node())?;
+        let location = prepare_log_location(storage, self.meta.node())?;
         let secrets = storage.clone();
-        let (store, pulse) = open_monitored(&place, move |text| secrets.redact(text))?;
-        self.shared.set(UploadState::Beginning(Arc::clone(&pulse)));
-        let run = begin_generation(&store, &place.to_string(), &self.dir, Clock::wall().0).await?;
+        let (store, health) = open_monitored(&location, move |text| secrets.redact(text))?;
+        self.shared.set(UploadState::Beginning(Arc::clone(&health)));
+        let run =
+            begin_generation(&store, &location.to_string(), &self.dir, Clock::wall().0).await?;
         self.rejoin().await;
-        let (tx, rx) = watched::channel(UploadProgress::default());
-        let mut shipping =
+        let (tx, rx) = watch::channel(UploadProgress::default());
+        let mut uploader =
             LogUploader::new(store, run, catalog_snapshot_source(self.meta.clone()), tx);
         if self.has_successors {
-            shipping = shipping.with_checkpoint_per_file();
+            uploader = uploader.with_checkpoint_per_file();
         }
-        let shipping = match self.shared.disk.get() {
-            Some(disk) => shipping.with_offloading(Arc::clone(disk), self.retention.clone()),
-            None => shipping,
+        let uploader = match self.shared.disk.get() {
+            Some(disk) => uploader.with_offloading(Arc::clone(disk), self.retention.clone()),
+            None => uploader,
         };
-        let (wanted, costs, states) =
-            (shipping.flush_notifier(), shipping.costs(), shipping.checkpoints());
-        let buffering = self.keep_buffering(place.to_string(), run, rx.clone());
+        let (flush_requested, costs, states) =
+            (uploader.flush_notifier(), uploader.costs(), uploader.checkpoints());
+        let buffering = self.run_write_buffer(location.to_string(), run, rx.clone());
         self.shared.set(UploadState::Uploading(ActiveUpload {
             progress: rx,
-            health: pulse,
-            flush_requested: wanted,
+            health: health,
+            flush_requested: flush_requested,
             costs,
             states,
         }));
-        tracing::info!(%place, run, "log uploads are working");
+        tracing::info!(%location, run, "log uploads are working");
         tokio::select! {
-            done = shipping.run(cutter, bases) => Ok(done?),
+            done = uploader.run(wal_reader, snapshotter) => Ok(done?),
             never = buffering => match never {},
-            never = danube_tier::sweep_partial_uploads(&place) => match never {},
+            never = danube_tier::sweep_partial_uploads(&location) => match never {},
         }
     }
 
@@ -162,21 +163,23 @@ impl UploadSupervisor {
     /// be a lost quorum, which stops no topic. Together with a fence it means that the cluster
     /// continues without this broker, so clients are told to reconnect elsewhere.
     async fn wait_for_catalog(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
-        while !matches!(tokio::time::timeout(REACH_TIMEOUT, self.meta.catch_up()).await, Ok(Ok(())))
-        {
+        while !matches!(
+            tokio::time::timeout(LEADER_TIMEOUT, self.meta.catch_up()).await,
+            Ok(Ok(()))
+        ) {
             if !self.shared.is_cut_off() {
                 tracing::error!("{FENCED_AND_ISOLATED}");
                 self.shared.set(UploadState::CutOff);
             }
             (self.fence)();
-            self.refuse_waiting(store);
+            self.fail_pending_writes(store);
             tokio::time::sleep(REJOIN_RETRY_DELAY).await;
         }
     }
 
-    /// Fails the writes that were waiting for upload at a fence. They pass to the next journal
-    /// readers, so this opens and drops those readers.
-    fn refuse_waiting(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
+    /// Fails the writes that were waiting for upload when the log was fenced. The log hands such
+    /// writes to its next journal readers, so this opens those readers and drops them.
+    fn fail_pending_writes(&self, store: &impl Fn() -> Option<(WalReader, LogSnapshotter)>) {
         drop((store(), (self.open_buffer_reader)(0)));
     }
 
@@ -208,38 +211,40 @@ impl UploadSupervisor {
 
     /// Copies journal data that is not yet uploaded to the write buffer, whenever the catalog
     /// configures one.
-    async fn keep_buffering(
+    async fn run_write_buffer(
         &self,
-        place: String,
+        location: String,
         run: u64,
-        shipped: watched::Receiver<UploadProgress>,
+        progress: watch::Receiver<UploadProgress>,
     ) -> Infallible {
         loop {
-            let wanted = self.meta.view().write_buffer().cloned();
-            let changed = self.wait_for_change(&wanted, Catalog::write_buffer);
-            let Some(config) = &wanted else {
+            let configured = self.meta.view().write_buffer().cloned();
+            let changed = self.wait_for_change(&configured, Catalog::write_buffer);
+            let Some(config) = &configured else {
                 *self.shared.buffer.lock() = None;
                 changed.await;
                 continue;
             };
-            let (tx, rx) = watched::channel(None);
+            let (tx, rx) = watch::channel(None);
             *self.shared.buffer.lock() = Some((config.on_wait_timeout == OnWaitTimeout::Fail, rx));
             let buffering = ValkeyWriter::new(
                 buffer(config),
-                (&place, run),
+                (&location, run),
                 catalog_snapshot_source(self.meta.clone()),
-                shipped.clone(),
+                progress.clone(),
                 tx,
             );
-            let kept = async {
+            let write_loop = async {
                 if let WriteBufferError::Fenced = buffering.run(&self.open_buffer_reader).await {
-                    tracing::error!("the write buffer has another owner");
+                    tracing::error!(
+                        "the write buffer was fenced by another broker; writes to it have stopped"
+                    );
                 }
                 std::future::pending::<()>().await;
             };
             tokio::select! {
                 () = changed => {}
-                () = kept => {}
+                () = write_loop => {}
             }
         }
     }

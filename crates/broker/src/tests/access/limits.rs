@@ -1,4 +1,4 @@
-//! Limits and quotas against a tenant who administers a namespace, and durations at their edge.
+//! Enforcement of limits and quotas on a tenant who administers a namespace, and maximum durations.
 
 use super::tenants::{assert_denied, dead_letter_of};
 use super::*;
@@ -10,7 +10,7 @@ use danube_wire::proto::task::{self, tasks_client::TasksClient};
 
 const QUEUE: &str = "/a/plain";
 
-impl House {
+impl Fixture {
     /// Sets the publish rate of the namespace `a`, or unsets it.
     async fn set_rate(&self, who: &str, rate: Option<u32>) -> Result<(), Status> {
         let name = Limit::MaxPublishRate.as_str().to_owned();
@@ -50,22 +50,22 @@ impl House {
         tasks.set_schedule(self.request(who, request)).await.expect("allowed");
     }
 
-    /// Waits until `holds` is true of the messages of the queue, and returns them.
+    /// Waits until the messages in the queue satisfy `predicate`, and returns them.
     async fn until_fired(
         &self,
-        holds: impl Fn(&[control::PeekedMessage]) -> bool,
+        predicate: impl Fn(&[control::PeekedMessage]) -> bool,
     ) -> Vec<control::PeekedMessage> {
         let poll = async {
             let mut ticks = tokio::time::interval(Duration::from_millis(50));
             loop {
                 ticks.tick().await;
                 let messages = self.peek(QUEUE).await;
-                if holds(&messages) {
+                if predicate(&messages) {
                     return messages;
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, poll).await.expect("the schedules fire")
+        tokio::time::timeout(TIMEOUT, poll).await.expect("the schedules fire")
     }
 }
 
@@ -73,7 +73,7 @@ fn count(messages: &[control::PeekedMessage], name: &str) -> usize {
     messages.iter().filter(|message| message.payload == name.as_bytes()).count()
 }
 
-/// Checks that no more was published than one second's burst and `rate` a second after it. A slow
+/// Asserts that `count` messages fit a burst of one second plus `rate` per second after it. A slow
 /// machine only widens the bound.
 #[track_caller]
 fn assert_within_rate(count: usize, rate: u64, since: danube_core::WallMs, until: u64) {
@@ -81,13 +81,13 @@ fn assert_within_rate(count: usize, rate: u64, since: danube_core::WallMs, until
     assert!(count as u64 <= allowed, "{count} messages, where {allowed} are allowed");
 }
 
-/// Has `ann` create six schedules, and checks that all fire, at two messages a second in all.
-async fn assert_schedules_fire_twice_a_second(house: &House) {
+/// Creates six schedules as `ann`, and asserts that all fire, at two messages per second in total.
+async fn assert_schedules_fire_twice_a_second(fixture: &Fixture) {
     let names = ["s0", "s1", "s2", "s3", "s4", "s5"];
     for name in names {
-        house.schedule("ann", name).await;
+        fixture.schedule("ann", name).await;
     }
-    let fired = house.until_fired(|fired| names.iter().all(|name| count(fired, name) > 0)).await;
+    let fired = fixture.until_fired(|fired| names.iter().all(|name| count(fired, name) > 0)).await;
     let nominal = |message: &control::PeekedMessage| {
         message.attributes[attribute::SCHEDULED_FOR].parse().expect("a time")
     };
@@ -98,23 +98,24 @@ async fn assert_schedules_fire_twice_a_second(house: &House) {
 #[tokio::test]
 async fn schedules_count_against_the_quota_of_their_creator() {
     let quota = Quota { max_publish_rate: 2, ..Quota::default() };
-    assert_schedules_fire_twice_a_second(&House::with_quota(quota).await.add_tenants().await).await;
+    assert_schedules_fire_twice_a_second(&Fixture::with_quota(quota).await.add_tenants().await)
+        .await;
 }
 
 #[tokio::test]
 async fn schedules_count_against_the_rate_of_their_topic() {
-    let house = House::open().await.add_tenants().await;
-    house.set_rate("root", Some(2)).await.expect("allowed");
-    assert_schedules_fire_twice_a_second(&house).await;
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.set_rate("root", Some(2)).await.expect("allowed");
+    assert_schedules_fire_twice_a_second(&fixture).await;
 }
 
 #[tokio::test]
-async fn a_schedule_stops_with_the_rights_of_its_creator_and_one_without_a_creator_goes_on() {
-    let house = House::open().await.add_tenants().await;
+async fn a_schedule_stops_when_its_creator_loses_access_unless_it_has_no_creator() {
+    let fixture = Fixture::open().await.add_tenants().await;
     let scope = Scope::parse("namespace", "a").expect("a scope");
-    house.bind("bob", "admin", &scope).await;
-    house.schedule("ann", "revoked").await;
-    house.schedule("bob", "unbound").await;
+    fixture.bind("bob", "admin", &scope).await;
+    fixture.schedule("ann", "revoked").await;
+    fixture.schedule("bob", "unbound").await;
     let stored = danube_catalog::Schedule {
         every: Some("1s".into()),
         message: "stored".into(),
@@ -123,48 +124,50 @@ async fn a_schedule_stops_with_the_rights_of_its_creator_and_one_without_a_creat
     let schedules = [("stored".to_owned(), stored)].into();
     let set = danube_catalog::TopicOverrides { schedules, ..Default::default() };
     let topic = TopicName::parse(QUEUE).expect("a name");
-    house.change(danube_catalog::change::ConfigureTopic { topic, set, clear: vec![] }).await;
-    house.until_fired(|fired| count(fired, "revoked") > 0 && count(fired, "unbound") > 0).await;
+    fixture.change(danube_catalog::change::ConfigureTopic { topic, set, clear: vec![] }).await;
+    fixture.until_fired(|fired| count(fired, "revoked") > 0 && count(fired, "unbound") > 0).await;
 
-    house.change(RevokeSubject { subject: principal("ann").name, super_admins: vec![] }).await;
+    fixture.change(RevokeSubject { subject: principal("ann").name, super_admins: vec![] }).await;
     let binding = binding("bob", "admin", &scope).key();
-    house.change(DeleteBinding { binding, super_admins: vec![] }).await;
-    // A firing that was under way is stored before the next one begins.
-    let seen = count(&house.peek(QUEUE).await, "stored");
-    let before = house.until_fired(|fired| count(fired, "stored") > seen + 1).await;
-    let after = house.until_fired(|fired| count(fired, "stored") > count(&before, "stored")).await;
+    fixture.change(DeleteBinding { binding, super_admins: vec![] }).await;
+    // A scheduled publish that was already in flight is stored before the next one begins.
+    let seen = count(&fixture.peek(QUEUE).await, "stored");
+    let before = fixture.until_fired(|fired| count(fired, "stored") > seen + 1).await;
+    let after =
+        fixture.until_fired(|fired| count(fired, "stored") > count(&before, "stored")).await;
     for name in ["revoked", "unbound"] {
         assert_eq!(count(&after, name), count(&before, name), "{name}");
     }
-    let list = house.request("root", task::ListSchedulesRequest { topic: QUEUE.into() });
-    let listed = TasksClient::new(house.channel.clone()).list_schedules(list).await;
+    let list = fixture.request("root", task::ListSchedulesRequest { topic: QUEUE.into() });
+    let listed = TasksClient::new(fixture.channel.clone()).list_schedules(list).await;
     let listed = listed.expect("allowed").into_inner().schedules;
-    let firing: Vec<_> = listed.iter().filter(|it| it.next > 0).map(|it| &it.name).collect();
+    let firing: Vec<_> =
+        listed.iter().filter(|schedule| schedule.next > 0).map(|schedule| &schedule.name).collect();
     assert_eq!(firing, ["stored"]);
 
-    house.schedule("root", "revoked").await;
-    house.until_fired(|fired| count(fired, "revoked") > count(&after, "revoked")).await;
+    fixture.schedule("root", "revoked").await;
+    fixture.until_fired(|fired| count(fired, "revoked") > count(&after, "revoked")).await;
 }
 
 #[tokio::test]
 async fn a_manifest_takes_over_the_schedules_of_a_revoked_creator() {
-    let house = House::open().await.add_tenants().await;
-    house.bind("bob", "admin", &Scope::Cluster).await;
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.bind("bob", "admin", &Scope::Cluster).await;
     let text = "topics: [{name: /a/nightly, intent: task_queue, schedules: {s: {every: 1d}}}]";
     let action = async |who: &str| {
-        house.apply(who, "jobs", text).await.expect("allowed").items.remove(0).action
+        fixture.apply(who, "jobs", text).await.expect("allowed").items.remove(0).action
     };
     assert_eq!([action("bob").await, action("root").await], ["create", "unchanged"]);
-    house.change(RevokeSubject { subject: principal("bob").name, super_admins: vec![] }).await;
+    fixture.change(RevokeSubject { subject: principal("bob").name, super_admins: vec![] }).await;
     assert_eq!([action("root").await, action("root").await], ["update", "unchanged"]);
 }
 
 #[tokio::test]
 async fn a_replay_counts_against_the_quota_of_its_caller() {
     let quota = Quota { max_publish_rate: 2, ..Quota::default() };
-    let house = House::with_quota(quota).await.add_tenants().await;
+    let fixture = Fixture::with_quota(quota).await.add_tenants().await;
     for _ in 0..6 {
-        house.store("/a/plain-dlq", dead_letter_of(QUEUE)).await;
+        fixture.store("/a/plain-dlq", dead_letter_of(QUEUE)).await;
     }
     let (since, mut replayed) = (Clock::wall(), 0);
     while replayed < 6 {
@@ -173,8 +176,8 @@ async fn a_replay_counts_against_the_quota_of_its_caller() {
             limit: 100,
             ..Default::default()
         };
-        let answer = house.control().replay_dead_letters(house.request("ann", replay)).await;
-        let batch = answer.expect("it waits for the quota").into_inner().letters.len();
+        let response = fixture.control().replay_dead_letters(fixture.request("ann", replay)).await;
+        let batch = response.expect("it waits for the quota").into_inner().letters.len();
         assert_eq!(batch, 2);
         assert_within_rate(replayed, 2, since, Clock::wall().0);
         replayed += batch;
@@ -182,46 +185,49 @@ async fn a_replay_counts_against_the_quota_of_its_caller() {
 }
 
 #[tokio::test]
-async fn a_tenant_can_tighten_a_limit_from_above_and_cannot_lift_it() {
-    let house = House::open().await.add_tenants().await;
-    house.set_limit("ann", Limit::MaxPublishRate, 1_000).await.expect("nothing limits it yet");
-    house.set_rate("root", Some(5)).await.expect("allowed");
-    assert_eq!(house.rate(), 5, "her earlier override is capped");
+async fn a_tenant_can_tighten_an_inherited_limit_but_not_lift_it() {
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.set_limit("ann", Limit::MaxPublishRate, 1_000).await.expect("nothing limits it yet");
+    fixture.set_rate("root", Some(5)).await.expect("allowed");
+    assert_eq!(fixture.rate(), 5, "her earlier override is capped");
     for rate in [0, 6] {
-        assert_denied(house.set_rate("ann", Some(rate)).await, "limits it to 5");
-        assert_denied(house.set_limit("ann", Limit::MaxPublishRate, rate).await, "limits it to 5");
+        assert_denied(fixture.set_rate("ann", Some(rate)).await, "limits it to 5");
+        assert_denied(
+            fixture.set_limit("ann", Limit::MaxPublishRate, rate).await,
+            "limits it to 5",
+        );
     }
-    assert_denied(house.set_rate("ann", None).await, "cannot be unset");
-    house.set_limit("ann", Limit::MaxPublishRate, 3).await.expect("tighter");
-    assert_eq!(house.rate(), 3);
+    assert_denied(fixture.set_rate("ann", None).await, "cannot be unset");
+    fixture.set_limit("ann", Limit::MaxPublishRate, 3).await.expect("tighter");
+    assert_eq!(fixture.rate(), 3);
 
-    let mut topics = TopicAdminClient::new(house.channel.clone());
-    let mut namespaces = NamespaceAdminClient::new(house.channel.clone());
+    let mut topics = TopicAdminClient::new(fixture.channel.clone());
+    let mut namespaces = NamespaceAdminClient::new(fixture.channel.clone());
     for name in ["/a/orders", QUEUE] {
-        let delete = house.request("ann", admin::TopicRequest { name: name.into() });
-        topics.delete_topic(delete).await.expect("her own");
+        let delete = fixture.request("ann", admin::TopicRequest { name: name.into() });
+        topics.delete_topic(delete).await.expect("within her namespace");
     }
-    let namespace = || house.request("ann", admin::NamespaceRequest { name: "a".into() });
-    namespaces.delete_namespace(namespace()).await.expect("her own");
-    namespaces.create_namespace(namespace()).await.expect("her own");
+    let namespace = || fixture.request("ann", admin::NamespaceRequest { name: "a".into() });
+    namespaces.delete_namespace(namespace()).await.expect("within her namespace");
+    namespaces.create_namespace(namespace()).await.expect("within her namespace");
     let create = admin::NewTopicRequest { name: QUEUE.into(), ..Default::default() };
-    topics.create_topic(house.request("ann", create)).await.expect("her own");
-    assert_eq!(house.rate(), 5, "the limit outlives its namespace");
-    house.set_rate("root", None).await.expect("allowed");
-    assert_eq!(house.rate(), 0);
+    topics.create_topic(fixture.request("ann", create)).await.expect("within her namespace");
+    assert_eq!(fixture.rate(), 5, "the limit outlives its namespace");
+    fixture.set_rate("root", None).await.expect("allowed");
+    assert_eq!(fixture.rate(), 0);
 }
 
 #[tokio::test]
 async fn a_tenant_creates_no_subscription_past_the_limit() {
-    let house = House::open().await.add_tenants().await;
-    house.set_limit("root", Limit::MaxSubscriptionsPerTopic, 1).await.expect("allowed");
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.set_limit("root", Limit::MaxSubscriptionsPerTopic, 1).await.expect("allowed");
     let create = async |name: &str| {
         let request = control::CreateSubscriptionRequest {
             topic: QUEUE.into(),
             subscription: name.into(),
             ..Default::default()
         };
-        let created = house.control().create_subscription(house.request("ann", request)).await;
+        let created = fixture.control().create_subscription(fixture.request("ann", request)).await;
         created.map(drop).map_err(|status| status.code())
     };
     assert_eq!([create("one").await, create("two").await], [Ok(()), Err(Code::ResourceExhausted)]);
@@ -229,8 +235,8 @@ async fn a_tenant_creates_no_subscription_past_the_limit() {
 
 #[tokio::test]
 async fn durations_beyond_the_limit_are_refused_by_the_calls_that_take_them() {
-    let house = House::open().await.add_tenants().await;
-    let handle = house.broker.parts().topics.get(&TopicName::parse(QUEUE).expect("a name")).await;
+    let fixture = Fixture::open().await.add_tenants().await;
+    let handle = fixture.broker.parts().topics.get(&TopicName::parse(QUEUE).expect("a name")).await;
     let delayed = [(attribute::DELIVER_AT, "864000000000000000")].into_iter();
     let refused = handle.expect("it exists").admit_task(delayed).expect_err("27 million years");
     assert!(refused.message.contains("2199"), "{refused}");
@@ -251,14 +257,14 @@ async fn durations_beyond_the_limit_are_refused_by_the_calls_that_take_them() {
         retention_time_ms: Some(too_long),
         ..Default::default()
     };
-    let channel = || house.channel.clone();
+    let channel = || fixture.channel.clone();
     for result in [
         SecurityAdminClient::new(channel())
-            .issue_token(house.request("root", issue))
+            .issue_token(fixture.request("root", issue))
             .await
             .map(drop),
-        TasksClient::new(channel()).park_task(house.request("root", park)).await.map(drop),
-        house.control().configure_topic(house.request("root", configure)).await.map(drop),
+        TasksClient::new(channel()).park_task(fixture.request("root", park)).await.map(drop),
+        fixture.control().configure_topic(fixture.request("root", configure)).await.map(drop),
     ] {
         let status = result.expect_err("more than 100 years");
         assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");

@@ -28,10 +28,10 @@ bindings:
   - {id: ci, principal: 'user:ci', roles: [deployer], scope: cluster}
 ";
 
-impl House {
+impl Fixture {
     /// Creates the namespaces `a` and `b`. `ann` administers `a`; `olga` does too, and manages the
     /// topics of the whole cluster.
-    pub(super) async fn add_tenants(self) -> House {
+    pub(super) async fn add_tenants(self) -> Fixture {
         let applied = self.apply("root", "tenants", TENANTS).await.expect("allowed");
         assert!(!applied.refused, "{applied:?}");
         self
@@ -86,11 +86,11 @@ pub(super) fn dead_letter_of(topic: &str) -> proto::StreamMessage {
 
 #[tokio::test]
 async fn every_route_that_copies_payloads_needs_read_payload_on_the_source() {
-    let house = House::open().await.add_tenants().await;
-    house.store("/b/pay-dlq", dead_letter_of("/b/pay")).await;
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.store("/b/pay-dlq", dead_letter_of("/b/pay")).await;
     let target = || Some("/a/plain".to_owned());
     let attempts = async || {
-        let mut topics = TopicAdminClient::new(house.channel.clone());
+        let mut topics = TopicAdminClient::new(fixture.channel.clone());
         let branch = admin::BranchTopicRequest {
             source_topic: "/b/pay".into(),
             target_topic: "/a/copy".into(),
@@ -116,43 +116,43 @@ async fn every_route_that_copies_payloads_needs_read_payload_on_the_source() {
             ..Default::default()
         };
         [
-            topics.branch_topic(house.request("olga", branch)).await.map(drop),
-            house.control().replay_dead_letters(house.request("olga", replay)).await.map(drop),
-            topics.set_subscription_failure_policy(house.request("olga", policy)).await.map(drop),
-            house.control().configure_topic(house.request("olga", configure)).await.map(drop),
+            topics.branch_topic(fixture.request("olga", branch)).await.map(drop),
+            fixture.control().replay_dead_letters(fixture.request("olga", replay)).await.map(drop),
+            topics.set_subscription_failure_policy(fixture.request("olga", policy)).await.map(drop),
+            fixture.control().configure_topic(fixture.request("olga", configure)).await.map(drop),
         ]
     };
     for result in attempts().await {
         assert_denied(result, "lacks ReadPayload on topic `/b/pay");
     }
-    assert_eq!(house.peek("/a/plain").await, []);
+    assert_eq!(fixture.peek("/a/plain").await, []);
 
-    house.bind("olga", "reader", &Scope::parse("namespace", "b").expect("a scope")).await;
+    fixture.bind("olga", "reader", &Scope::parse("namespace", "b").expect("a scope")).await;
     for result in attempts().await {
         result.expect("allowed with ReadPayload");
     }
-    assert_eq!(house.peek("/a/plain").await.len(), 1);
+    assert_eq!(fixture.peek("/a/plain").await.len(), 1);
 }
 
 #[tokio::test]
 async fn a_branch_needs_produce_on_its_target_and_on_the_dead_letter_topic_that_it_inherits() {
-    let house = House::open().await.add_tenants().await;
+    let fixture = Fixture::open().await.add_tenants().await;
     let shared = "topics: [{name: /a/shared, intent: task_queue, dlq: /b/failed}]";
-    house.apply("root", "shared", shared).await.expect("allowed");
+    fixture.apply("root", "shared", shared).await.expect("allowed");
     for (source, target, why) in [
         ("/a/plain", "/b/copy", "lacks Produce on topic `/b/copy`"),
         ("/a/shared", "/a/copy", "lacks Produce on topic `/b/failed`"),
     ] {
         let (source_topic, target_topic) = (source.into(), target.into());
         let branch = admin::BranchTopicRequest { source_topic, target_topic, ..Default::default() };
-        let mut topics = TopicAdminClient::new(house.channel.clone());
-        assert_denied(topics.branch_topic(house.request("olga", branch)).await, why);
+        let mut topics = TopicAdminClient::new(fixture.channel.clone());
+        assert_denied(topics.branch_topic(fixture.request("olga", branch)).await, why);
     }
 }
 
 #[tokio::test]
-async fn a_manifest_needs_the_rights_of_the_commands_that_it_stands_for() {
-    let house = House::open().await.add_tenants().await;
+async fn a_manifest_needs_the_permissions_of_the_equivalent_commands() {
+    let fixture = Fixture::open().await.add_tenants().await;
     for (text, why) in [
         ("topics: [{name: /b/new, intent: task_queue, dlq: /a/plain}]", "lacks ReadPayload"),
         ("templates: [{pattern: '/b/**', intent: task_queue, dlq: /a/plain}]", "lacks ReadPayload"),
@@ -166,34 +166,34 @@ async fn a_manifest_needs_the_rights_of_the_commands_that_it_stands_for() {
             "lacks Produce",
         ),
     ] {
-        let before = house.broker.parts().catalog.view().next_topic();
-        assert_denied(house.apply("ci", "ci", text).await, why);
-        assert_eq!(house.broker.parts().catalog.view().next_topic(), before, "{text}");
+        let before = fixture.broker.parts().catalog.view().next_topic();
+        assert_denied(fixture.apply("ci", "ci", text).await, why);
+        assert_eq!(fixture.broker.parts().catalog.view().next_topic(), before, "{text}");
     }
     let ordinary = "topics: [{name: /b/new, intent: task_queue, subscriptions: \
                     [{name: s, failure_policy: {max_redelivery_count: 1}}]}]";
-    let applied = house.apply("ci", "ci", ordinary).await.expect("ManageCluster is enough");
+    let applied = fixture.apply("ci", "ci", ordinary).await.expect("ManageCluster is enough");
     assert!(applied.items.iter().all(|item| item.result == "done"), "{applied:?}");
 }
 
 #[tokio::test]
-async fn a_replay_to_another_topic_passes_the_schema_of_that_topic() {
-    let house = House::open().await.add_tenants().await;
-    house.store("/a/plain-dlq", dead_letter_of("/a/plain")).await;
+async fn a_replay_to_another_topic_is_validated_against_its_schema() {
+    let fixture = Fixture::open().await.add_tenants().await;
+    fixture.store("/a/plain-dlq", dead_letter_of("/a/plain")).await;
     let replay = control::ReplayDeadLettersRequest {
         name: "/a/plain".into(),
         to: Some("/a/orders".into()),
         ..Default::default()
     };
-    let replayed = house.control().replay_dead_letters(house.request("ann", replay)).await;
+    let replayed = fixture.control().replay_dead_letters(fixture.request("ann", replay)).await;
     let error = replayed.expect("allowed").into_inner().letters.remove(0).error;
     assert!(error.as_ref().is_some_and(|why| why.contains("a-orders")), "{error:?}");
-    assert_eq!(house.peek("/a/orders").await, []);
+    assert_eq!(fixture.peek("/a/orders").await, []);
 }
 
-/// Returns how `ann` fares on every route that takes a schema subject or its id.
-async fn uses_of_subject(house: &House, subject: &str, id: u64) -> Vec<Result<(), Status>> {
-    let channel = || house.channel.clone();
+/// Calls, as `ann`, every RPC that takes a schema subject or its id, and returns the results.
+async fn uses_of_subject(fixture: &Fixture, subject: &str, id: u64) -> Vec<Result<(), Status>> {
+    let channel = || fixture.channel.clone();
     let native = |which| stream::GetSchemaRequest { which: Some(which), version: None };
     let by_name = native(Which::Subject(subject.into()));
     let configure = schema::ConfigureTopicSchemaRequest {
@@ -217,25 +217,25 @@ async fn uses_of_subject(house: &House, subject: &str, id: u64) -> Vec<Result<()
         (SchemasClient::new(channel()), SchemaRegistryClient::new(channel()));
     let mut producers = ProducerServiceClient::new(channel());
     vec![
-        schemas.get_schema(house.request("ann", native(Which::SchemaId(id)))).await.map(drop),
-        schemas.get_schema(house.request("ann", by_name)).await.map(drop),
-        registry.configure_topic_schema(house.request("ann", configure)).await.map(drop),
-        house.control().create_topic(house.request("ann", create)).await.map(drop),
-        producers.create_producer(house.request("ann", producer)).await.map(drop),
+        schemas.get_schema(fixture.request("ann", native(Which::SchemaId(id)))).await.map(drop),
+        schemas.get_schema(fixture.request("ann", by_name)).await.map(drop),
+        registry.configure_topic_schema(fixture.request("ann", configure)).await.map(drop),
+        fixture.control().create_topic(fixture.request("ann", create)).await.map(drop),
+        producers.create_producer(fixture.request("ann", producer)).await.map(drop),
     ]
 }
 
 #[tokio::test]
 async fn a_foreign_schema_subject_looks_like_one_that_does_not_exist() {
-    let house = House::open().await.add_tenants().await;
-    let view = house.broker.parts().catalog.view();
+    let fixture = Fixture::open().await.add_tenants().await;
+    let view = fixture.broker.parts().catalog.view();
     let mut refusals = BTreeSet::new();
     for subject in ["b-secret", "b-unused", "b-absent"] {
         let id = view.subject(subject).map_or(99, |found| found.id.0);
-        let mut results = uses_of_subject(&house, subject, id).await;
+        let mut results = uses_of_subject(&fixture, subject, id).await;
         let by_id = schema::GetSchemaRequest { schema_id: id, version: None };
-        let mut registry = SchemaRegistryClient::new(house.channel.clone());
-        results.insert(0, registry.get_schema(house.request("ann", by_id)).await.map(drop));
+        let mut registry = SchemaRegistryClient::new(fixture.channel.clone());
+        results.insert(0, registry.get_schema(fixture.request("ann", by_id)).await.map(drop));
         let shown = results.into_iter().enumerate().map(|(route, result)| {
             let status = result.expect_err(subject);
             assert_eq!(status.code(), Code::PermissionDenied, "{status:?}");
@@ -245,7 +245,7 @@ async fn a_foreign_schema_subject_looks_like_one_that_does_not_exist() {
         refusals.insert(shown.collect::<Vec<_>>());
     }
     assert_eq!(refusals.len(), 1, "{refusals:?}");
-    assert_eq!(house.broker.parts().catalog.view().topics_of_subject("b-unused").count(), 0);
+    assert_eq!(fixture.broker.parts().catalog.view().topics_of_subject("b-unused").count(), 0);
 
     let schema = stream::SchemaReference { subject: "b-unused".into(), version: None };
     let open = stream::OpenProducer {
@@ -259,30 +259,31 @@ async fn a_foreign_schema_subject_looks_like_one_that_does_not_exist() {
     let frames =
         futures::StreamExt::chain(futures::stream::iter([frame]), futures::stream::pending());
     let session =
-        StreamClient::new(house.channel.clone()).session(house.request("ann", frames)).await;
-    let answer = session.expect("let in").into_inner().message().await.expect("open");
-    assert!(format!("{answer:?}").contains("may not use schema subject"), "{answer:?}");
+        StreamClient::new(fixture.channel.clone()).session(fixture.request("ann", frames)).await;
+    let response = session.expect("authorized").into_inner().message().await.expect("open");
+    assert!(format!("{response:?}").contains("may not use schema subject"), "{response:?}");
 
     let own = view.subject("a-orders").expect("registered").id.0;
-    for result in uses_of_subject(&house, "a-orders", own).await {
+    for result in uses_of_subject(&fixture, "a-orders", own).await {
         result.expect("a subject of her own topic");
     }
 }
 
 #[tokio::test]
 async fn a_foreign_schema_id_in_a_message_reveals_nothing_of_its_subject() {
-    let house = House::open().await.add_tenants().await;
+    let fixture = Fixture::open().await.add_tenants().await;
     let avro = r#"schemas: [{subject: b-avro, type: avro, definition:
         '{"type":"record","name":"R","fields":[{"name":"salary","type":"int"}]}'}]"#;
-    house.apply("root", "avro", avro).await.expect("allowed");
-    let parts = house.broker.parts();
+    fixture.apply("root", "avro", avro).await.expect("allowed");
+    let parts = fixture.broker.parts();
     let schema_id = parts.catalog.view().subject("b-avro").map(|found| found.id.0);
     let message = proto::StreamMessage { schema_id, payload: vec![2].into(), ..Default::default() };
-    house.store("/a/plain", message).await;
-    assert!(house.peek("/a/plain").await[0].decoded.is_some());
+    fixture.store("/a/plain", message).await;
+    assert!(fixture.peek("/a/plain").await[0].decoded.is_some());
     let peek =
         control::PeekMessagesRequest { name: "/a/plain".into(), limit: 1, ..Default::default() };
-    let peeked = house.control().peek_messages(house.request("ann", peek)).await.expect("allowed");
+    let peeked =
+        fixture.control().peek_messages(fixture.request("ann", peek)).await.expect("allowed");
     assert_eq!(peeked.into_inner().messages[0].decoded, None);
 
     let orders = parts.topics.get(&TopicName::parse("/a/orders").expect("a name")).await;
@@ -294,20 +295,21 @@ async fn a_foreign_schema_id_in_a_message_reveals_nothing_of_its_subject() {
 
 #[tokio::test]
 async fn foreign_namespaces_and_topics_are_not_revealed() {
-    let house = House::open().await.add_tenants().await;
+    let fixture = Fixture::open().await.add_tenants().await;
     let list = async |who: &str, namespace: &str| {
         let list = control::ListTopicsRequest { namespace: namespace.into(), ..Default::default() };
-        let listed = house.control().list_topics(house.request(who, list)).await;
+        let listed = fixture.control().list_topics(fixture.request(who, list)).await;
         listed.map(|listed| listed.into_inner().topics.len()).map_err(|status| status.code())
     };
     assert_eq!([list("ann", "b").await, list("ann", "c").await], [Ok(0), Ok(0)]);
     assert_eq!([list("olga", "b").await, list("olga", "c").await], [Ok(2), Err(Code::NotFound)]);
 
-    let view = house.broker.parts().catalog.view();
+    let view = fixture.broker.parts().catalog.view();
     let pay = view.topic(&TopicName::parse("/b/pay").expect("a name")).expect("created").id;
     let consumer_id = danube_core::ConsumerId::derive(pay, "s", "c").0;
-    let receive = house.request("ann", proto::ReceiveRequest { request_id: 1, consumer_id });
-    let refused = ConsumerServiceClient::new(house.channel.clone()).receive_messages(receive).await;
+    let receive = fixture.request("ann", proto::ReceiveRequest { request_id: 1, consumer_id });
+    let refused =
+        ConsumerServiceClient::new(fixture.channel.clone()).receive_messages(receive).await;
     let status = refused.expect_err("not her topic");
     assert_eq!(status.code(), Code::PermissionDenied);
     assert!(!status.message().contains("/b/pay"), "{status:?}");

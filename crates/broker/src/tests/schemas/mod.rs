@@ -1,4 +1,4 @@
-//! The registry and the gate behind their services, without a network.
+//! The schema registry and schema validation, called through their services without a network.
 
 mod gate;
 mod registry;
@@ -20,15 +20,15 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 /// A broker without listeners.
-pub(super) struct House {
+pub(super) struct Fixture {
     pub(super) registry: Registry,
     pub(super) rpc: Rpc,
     pub(super) parts: Arc<Parts>,
     _dir: tempfile::TempDir,
 }
 
-impl House {
-    pub(super) async fn open() -> House {
+impl Fixture {
+    pub(super) async fn open() -> Fixture {
         let dir = tempfile::tempdir().expect("a directory");
         let meta = Meta::open(MetaOptions::new(dir.path().join("raft"))).await.expect("opens");
         let options = StoreOptions::new(dir.path().join("wal"), Incarnation(1));
@@ -36,7 +36,7 @@ impl House {
         let options = BrokerOptions::default();
         let parts = super::start_parts(&options, meta, store, Incarnation(1));
         let (registry, rpc) = (parts.registry(), parts.rpc());
-        House { registry, rpc, parts, _dir: dir }
+        Fixture { registry, rpc, parts, _dir: dir }
     }
 
     pub(super) async fn register(
@@ -68,8 +68,8 @@ impl House {
             new_schema_definition: definition.as_bytes().to_vec().into(),
             compatibility_mode: mode.map(str::to_owned),
         };
-        let answer = self.registry.check_compatibility(Request::new(request)).await;
-        answer.expect("is a definition").into_inner()
+        let response = self.registry.check_compatibility(Request::new(request)).await;
+        response.expect("is a definition").into_inner()
     }
 
     pub(super) async fn set_mode(&self, subject: &str, mode: &str) {
@@ -120,7 +120,7 @@ impl House {
             dead_letter_topic: None,
             implicit: false,
         };
-        self.parts.catalog.commit(Change::from(create)).await.expect("is made");
+        self.parts.catalog.commit(Change::from(create)).await.expect("created");
     }
 
     pub(super) async fn producer(
@@ -139,11 +139,11 @@ impl House {
             }),
             ..Default::default()
         };
-        let answer = self.rpc.create_producer(Request::new(request)).await?;
-        Ok(answer.into_inner().producer_id)
+        let response = self.rpc.create_producer(Request::new(request)).await?;
+        Ok(response.into_inner().producer_id)
     }
 
-    /// Publishes with this schema id and version.
+    /// Publishes a message that carries the given schema id and version.
     pub(super) async fn publish(
         &self,
         topic: &str,
@@ -166,7 +166,7 @@ impl House {
         self.rpc.send_message(Request::new(message)).await.map(|_| ())
     }
 
-    /// The sum of a counter, over all its labels that have `with` in them.
+    /// Returns the sum of the series of `counter` whose line on the metrics page contains `with`.
     pub(super) fn counted(&self, counter: &str, with: &str) -> u64 {
         let text = self.parts.status.scrape();
         let lines = text.lines().filter(|line| line.starts_with(counter) && line.contains(with));

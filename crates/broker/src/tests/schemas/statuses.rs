@@ -1,19 +1,19 @@
-//! What each call answers to what cannot be, and what the lists and histories show.
+//! Status codes of the schema registry's RPCs for invalid requests, and its lists and histories.
 
-use super::House;
+use super::Fixture;
 use danube_wire::proto::danube::schema_reference::VersionRef;
 use danube_wire::proto::{control, danube_schema as proto};
 use proto::schema_registry_server::SchemaRegistry;
 use tonic::{Code, Request, Response, Status};
 
-fn code<T>(answer: Result<Response<T>, Status>) -> Code {
-    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+fn code<T>(result: Result<Response<T>, Status>) -> Code {
+    result.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
 #[tokio::test]
-async fn every_refusal_has_its_code() {
-    let house = House::open().await;
-    let registry = &house.registry;
+async fn each_rejection_has_the_expected_status_code() {
+    let fixture = Fixture::open().await;
+    let registry = &fixture.registry;
     for (subject, kind, definition) in [
         ("s", "thrift", "x"),
         ("s", "avro", "{"),
@@ -21,7 +21,7 @@ async fn every_refusal_has_its_code() {
         ("a\nb", "avro", "\"int\""),
         ("s", "bytes", &"x".repeat(600 << 10)),
     ] {
-        let status = house.register(subject, kind, definition).await.expect_err(kind);
+        let status = fixture.register(subject, kind, definition).await.expect_err(kind);
         assert_eq!(status.code(), Code::InvalidArgument, "{status}");
     }
     let latest = proto::GetLatestSchemaRequest { subject: "s".into() };
@@ -43,10 +43,10 @@ async fn every_refusal_has_its_code() {
     let delete =
         |version| Request::new(proto::DeleteSchemaVersionRequest { subject: "s".into(), version });
     assert_eq!(code(registry.delete_schema_version(delete(1)).await), Code::NotFound);
-    let fresh = house.check("s", "avro", "\"int\"", None).await;
+    let fresh = fixture.check("s", "avro", "\"int\"", None).await;
     assert!(fresh.is_compatible, "nothing to conflict with");
 
-    let id = house.register("s", "avro", "\"int\"").await.expect("registers").schema_id;
+    let id = fixture.register("s", "avro", "\"int\"").await.expect("registers").schema_id;
     assert_eq!(
         code(registry.set_compatibility_mode(mode("s", "sideways")).await),
         Code::InvalidArgument
@@ -55,12 +55,12 @@ async fn every_refusal_has_its_code() {
     assert_eq!(code(registry.get_schema(by_id(id, Some(1))).await), Code::Ok);
     assert_eq!(code(registry.delete_schema_version(delete(2)).await), Code::NotFound);
 
-    house.create_topic("/default/t").await;
+    fixture.create_topic("/default/t").await;
     let get =
         || Request::new(proto::GetTopicSchemaConfigRequest { topic_name: "/default/t".into() });
     assert_eq!(code(registry.get_topic_schema_config(get()).await), Code::NotFound);
     let failed =
-        |answer: Result<(), Status>| answer.map_or_else(|status| status.code(), |()| Code::Ok);
+        |result: Result<(), Status>| result.map_or_else(|status| status.code(), |()| Code::Ok);
     for (topic, subject, policy, expected) in [
         ("/default/t", "none", "warn", Code::NotFound),
         ("/default/u", "s", "warn", Code::NotFound),
@@ -68,44 +68,47 @@ async fn every_refusal_has_its_code() {
         ("/default", "s", "warn", Code::InvalidArgument),
     ] {
         assert_eq!(
-            failed(house.configure(topic, subject, policy, false).await),
+            failed(fixture.configure(topic, subject, policy, false).await),
             expected,
             "{topic}"
         );
     }
     assert_eq!(
-        failed(house.set_policy("/default/t", "warn", false).await),
+        failed(fixture.set_policy("/default/t", "warn", false).await),
         Code::FailedPrecondition
     );
-    assert_eq!(failed(house.configure("/default/t", "s", "Enforce", true).await), Code::Ok);
-    assert_eq!(failed(house.set_policy("/default/t", "panic", false).await), Code::InvalidArgument);
-    let config = registry.get_topic_schema_config(get()).await.expect("is there").into_inner();
+    assert_eq!(failed(fixture.configure("/default/t", "s", "Enforce", true).await), Code::Ok);
+    assert_eq!(
+        failed(fixture.set_policy("/default/t", "panic", false).await),
+        Code::InvalidArgument
+    );
+    let config = registry.get_topic_schema_config(get()).await.expect("exists").into_inner();
     assert_eq!(
         (config.schema_subject.as_str(), config.validation_policy.as_str()),
         ("s", "enforce")
     );
     assert_eq!((config.enable_payload_validation, config.schema_id), (true, id));
-    // Its topics would have no schema left.
+    // The last version cannot be deleted while a topic uses the subject.
     assert_eq!(code(registry.delete_schema_version(delete(1)).await), Code::FailedPrecondition);
 }
 
 #[tokio::test]
-async fn the_lists_show_what_is_there_and_the_history_what_was() {
-    let house = House::open().await;
-    house.register("b/c", "json", "true").await.expect("registers");
-    house.register("a", "string", "").await.expect("registers");
-    house.set_mode("a", "FULL").await;
-    let listed = house.registry.list_subjects(Request::new(proto::ListSubjectsRequest {}));
+async fn lists_show_current_subjects_and_the_history_shows_deleted_ones() {
+    let fixture = Fixture::open().await;
+    fixture.register("b/c", "json", "true").await.expect("registers");
+    fixture.register("a", "string", "").await.expect("registers");
+    fixture.set_mode("a", "FULL").await;
+    let listed = fixture.registry.list_subjects(Request::new(proto::ListSubjectsRequest {}));
     let listed: Vec<String> = listed
         .await
         .expect("lists")
         .into_inner()
         .subjects
         .into_iter()
-        .map(|one| {
+        .map(|entry| {
             format!(
                 "{} {} {} {}",
-                one.subject, one.schema_type, one.latest_version, one.compatibility_mode
+                entry.subject, entry.schema_type, entry.latest_version, entry.compatibility_mode
             )
         })
         .collect();
@@ -114,38 +117,41 @@ async fn the_lists_show_what_is_there_and_the_history_what_was() {
     let mut request =
         Request::new(proto::DeleteSchemaVersionRequest { subject: "a".into(), version: 1 });
     request.metadata_mut().insert("x-danube-actor", "bob".parse().expect("text"));
-    house.registry.delete_schema_version(request).await.expect("is deleted");
+    fixture.registry.delete_schema_version(request).await.expect("is deleted");
     let latest = proto::GetLatestSchemaRequest { subject: "a".into() };
-    assert_eq!(code(house.registry.get_latest_schema(Request::new(latest)).await), Code::NotFound);
+    assert_eq!(
+        code(fixture.registry.get_latest_schema(Request::new(latest)).await),
+        Code::NotFound
+    );
     let request = control::ListSchemaHistoryRequest { subject: Some("a".into()), topic: None };
-    let history = danube_broker_registry::control::history(&house.parts.schemas, request)
+    let history = danube_broker_registry::control::history(&fixture.parts.schemas, request)
         .await
         .expect("is kept");
-    let told: Vec<String> =
+    let events: Vec<String> =
         history.entries.iter().map(|line| format!("{} by {}", line.event, line.by)).collect();
     assert_eq!(
-        told,
+        events,
         ["registered by danube-test", "compatibility_set by unknown", "deleted by bob"]
     );
     assert!(history.entries[1].from.contains("backward") && history.entries[1].to.contains("full"));
-    // Registered again it goes on where it was.
-    let again = house.register("a", "string", "").await.expect("registers");
+    // Version numbers continue when a deleted subject is registered again.
+    let again = fixture.register("a", "string", "").await.expect("registers");
     assert_eq!((again.version, again.is_new_version), (2, true));
 }
 
 #[tokio::test]
-async fn the_first_producer_brings_the_subject() {
-    let house = House::open().await;
+async fn the_first_producer_sets_the_subject_of_the_topic() {
+    let fixture = Fixture::open().await;
     let t = "/default/t";
     let latest = || VersionRef::UseLatest(true);
-    let status = house.producer(t, "p", Some(("s", latest()))).await.expect_err("not registered");
+    let status = fixture.producer(t, "p", Some(("s", latest()))).await.expect_err("not registered");
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert!(status.message().contains("not found"), "{status}");
-    assert!(house.parts.catalog.view().topic(&super::topic(t)).is_none(), "nothing is left behind");
+    assert!(fixture.parts.catalog.view().topic(&super::topic(t)).is_none(), "no topic was created");
 
-    house.register("s", "avro", "\"int\"").await.expect("registers");
-    house.register("s", "avro", "\"long\"").await.expect("registers");
-    house.register("other", "string", "").await.expect("registers");
+    fixture.register("s", "avro", "\"int\"").await.expect("registers");
+    fixture.register("s", "avro", "\"long\"").await.expect("registers");
+    fixture.register("other", "string", "").await.expect("registers");
     for (version, expected) in [
         (VersionRef::PinnedVersion(3), Code::FailedPrecondition),
         (VersionRef::MinVersion(3), Code::FailedPrecondition),
@@ -153,22 +159,22 @@ async fn the_first_producer_brings_the_subject() {
         (VersionRef::MinVersion(2), Code::Ok),
         (latest(), Code::Ok),
     ] {
-        let answer = house.producer(t, "p", Some(("s", version))).await;
+        let result = fixture.producer(t, "p", Some(("s", version))).await;
         assert_eq!(
-            answer.map_or_else(|status| status.code(), |_| Code::Ok),
+            result.map_or_else(|status| status.code(), |_| Code::Ok),
             expected,
             "{version:?}"
         );
     }
-    let status = house.producer(t, "q", Some(("other", latest()))).await.expect_err("another");
+    let status = fixture.producer(t, "q", Some(("other", latest()))).await.expect_err("another");
     assert_eq!(status.code(), Code::FailedPrecondition);
     assert!(
         status.message().contains("`s`") && status.message().contains("cannot use"),
         "{status}"
     );
-    house.producer(t, "plain", None).await.expect("a producer without a schema may come");
-    let view = house.parts.catalog.view();
-    let record = &view.topic(&super::topic(t)).expect("made").schema.history;
+    fixture.producer(t, "plain", None).await.expect("a producer without a schema is accepted");
+    let view = fixture.parts.catalog.view();
+    let record = &view.topic(&super::topic(t)).expect("created").schema.history;
     assert_eq!(record.len(), 1);
     assert_eq!(record[0].by, "producer p");
 }
