@@ -73,7 +73,7 @@ pub fn created_unless_exists<T>(
     match response {
         Err(status) if if_not_exists && status.code() == Code::AlreadyExists => Ok(None),
         Err(status) => Err(error(context, &status)),
-        Ok(made) => Ok(Some(made)),
+        Ok(created) => Ok(Some(created)),
     }
 }
 

@@ -145,7 +145,8 @@ fn describe_parse_error(
                 "file" => MANIFEST,
                 id => id,
             };
-            let shown = renamed.iter().find(|(own, _)| *own == id).map_or(id, |(_, shown)| shown);
+            let shown =
+                renamed.iter().find(|(op_name, _)| *op_name == id).map_or(id, |(_, shown)| shown);
             (argument.to_string(), shown)
         })
         .collect();

@@ -66,14 +66,14 @@ impl Op {
         }
         // References point to `#/$defs`, so the definitions must stay at the root.
         let definitions = schema.remove("$defs");
-        let mut whole = Map::new();
-        whole.insert("type".into(), "object".into());
-        whole.insert("properties".into(), json!({ "result": schema }));
-        whole.insert("required".into(), json!(["result"]));
+        let mut wrapper = Map::new();
+        wrapper.insert("type".into(), "object".into());
+        wrapper.insert("properties".into(), json!({ "result": schema }));
+        wrapper.insert("required".into(), json!(["result"]));
         if let Some(definitions) = definitions {
-            whole.insert("$defs".into(), definitions);
+            wrapper.insert("$defs".into(), definitions);
         }
-        whole
+        wrapper
     }
 
     /// Wraps a result, if necessary, so that it matches [`Op::output_schema`].
@@ -94,7 +94,8 @@ fn make_portable(schema: &mut Value) {
         name != "format" || !value.as_str().is_some_and(|format| format.contains("int"))
     });
     if let Some(Value::Array(types)) = members.get("type") {
-        let branches = types.iter().map(|one| json!({ "type": one })).collect::<Vec<_>>();
+        let branches =
+            types.iter().map(|type_name| json!({ "type": type_name })).collect::<Vec<_>>();
         members.remove("type");
         members.insert("anyOf".into(), branches.into());
     }
@@ -102,7 +103,10 @@ fn make_portable(schema: &mut Value) {
         |name: &String| matches!(name.as_str(), "description" | "title" | "default");
     if members.keys().all(is_annotation) {
         let types = ["object", "array", "string", "number", "boolean", "null"];
-        members.insert("anyOf".into(), types.map(|one| json!({ "type": one })).to_vec().into());
+        members.insert(
+            "anyOf".into(),
+            types.map(|type_name| json!({ "type": type_name })).to_vec().into(),
+        );
     }
     for (name, value) in members {
         match (name.as_str(), value) {

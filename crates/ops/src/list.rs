@@ -170,7 +170,7 @@ fn with_aliases(command: Command, noun: &str) -> Command {
 
 /// Returns the aliases of the command `name` in the group `noun`. The top-level group is `""`.
 pub(crate) fn aliases(noun: &str, name: &str) -> &'static [&'static str] {
-    let entry = ALIASES.iter().find(|(of, verb, _)| *of == noun && *verb == name);
+    let entry = ALIASES.iter().find(|(group, verb, _)| *group == noun && *verb == name);
     entry.map_or(&[], |(_, _, aliases)| aliases)
 }
 
@@ -183,8 +183,9 @@ pub fn commands(parent: Command) -> Command {
 fn add_subcommands(command: Command, noun: &str) -> Command {
     let nouns = NOUNS.iter().filter_map(|(name, about)| {
         let (within, last) = name.rsplit_once(' ').unwrap_or(("", name));
-        let own = || with_aliases(add_subcommands(Command::new(last).about(*about), name), noun);
-        (within == noun).then(own)
+        let subgroup =
+            || with_aliases(add_subcommands(Command::new(last).about(*about), name), noun);
+        (within == noun).then(subgroup)
     });
     let verbs = OPS.iter().filter(|op| op.spec.path.0 == noun).map(Op::cli_command);
     command
@@ -204,9 +205,9 @@ pub fn find(matches: &ArgMatches) -> Result<Call, clap::Error> {
         return Err(refusal);
     }
     let (mut words, mut last) = (Vec::new(), matches);
-    while let Some((word, of_word)) = last.subcommand() {
+    while let Some((word, sub_matches)) = last.subcommand() {
         words.push(word);
-        last = of_word;
+        last = sub_matches;
     }
     let verb = words.pop().unwrap_or_default();
     let noun = words.join(" ");
@@ -344,10 +345,10 @@ mod tests {
             "topic": "/default/jobs", "subscription": "workers", "to": "offset:80",
         });
         assert!(op.read(arguments).is_ok());
-        let wrong = serde_json::json!({
+        let invalid = serde_json::json!({
             "topic": "/default/jobs", "subscription": "workers", "to": "80",
         });
-        let error = op.read(wrong).expect_err("no position");
+        let error = op.read(invalid).expect_err("no position");
         assert!(error.message.contains("is not recognized"), "{error}");
     }
 }

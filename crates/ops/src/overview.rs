@@ -61,7 +61,7 @@ pub struct BrokerOverview {
     rows: Vec<TopicRow>,
 }
 
-/// Message rates and counts, up to about a second out of date.
+/// Message rates and counts of a broker or a topic, up to about a second out of date.
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct TrafficStats {
     in_per_s: f64,
@@ -217,7 +217,7 @@ impl From<control::TopicFigures> for TopicRow {
         let survives = match wire.delivery.as_str() {
             "Reliable" => WalSyncMode::parse(&wire.wal_sync_mode)
                 .map_or_else(|_| String::new(), |mode| level.survives(mode)),
-            _ => "nothing: messages go to whoever listens, and none is kept".to_owned(),
+            _ => "nothing: messages go only to connected consumers and are not stored".to_owned(),
         };
         TopicRow {
             survives,
@@ -267,9 +267,10 @@ impl Output for BrokerOverview {
             false => text += "\n\nNeeds attention:",
         }
         for line in &self.attention {
-            let of = line.subscription.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
+            let subscription_suffix =
+                line.subscription.as_ref().map(|name| format!(" {name}")).unwrap_or_default();
             let topic = if line.topic.is_empty() { "the log" } else { &line.topic };
-            text += &format!("\n  {topic}{of}: {}", one_line(&line.why));
+            text += &format!("\n  {topic}{subscription_suffix}: {}", one_line(&line.why));
         }
         if self.rows.is_empty() {
             return text;

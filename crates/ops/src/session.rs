@@ -33,7 +33,7 @@ pub struct Session {
     endpoint: Option<String>,
     /// The address to try if `endpoint` does not serve administration.
     fallback: Option<String>,
-    /// Set to `fallback` once the connection goes there.
+    /// The fallback address, set once the session has connected to it instead of `endpoint`.
     fallback_in_use: OnceLock<String>,
     credentials: Credentials,
     /// Name of the user or tool that the broker records in its change histories.
@@ -53,7 +53,7 @@ impl Session {
         Session { channel: OnceCell::new_with(Some(channel)), ..Session::default() }
     }
 
-    /// Connects to `fallback` instead if the endpoint is unreachable or serves only clients.
+    /// Sets an address to connect to if the endpoint is unreachable or has no admin API.
     #[must_use]
     pub fn with_fallback(self, fallback: &str) -> Session {
         Session { fallback: Some(fallback.to_owned()), ..self }
@@ -95,7 +95,7 @@ impl Session {
             Ok(channel) => !serves_administration(channel.clone()).await,
             Err(error) => error.kind == ErrorKind::Unreachable,
         };
-        // The port is popular with other gRPC servers, so accepting a connection is not enough.
+        // Other gRPC servers often use the fallback port, so check that it serves the admin API.
         if needs_fallback
             && let Ok(second) = channel::connect(fallback, &self.credentials).await
             && serves_administration(second.clone()).await
@@ -130,33 +130,33 @@ impl Session {
         Ok(TasksClient::new(self.channel().await?).max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
-    /// Returns a client for the topic admin service of the compatible API.
+    /// Returns a client for the topic admin service of the upstream-compatible API.
     pub async fn topics(&self) -> Result<TopicAdminClient, OpError> {
         Ok(TopicAdminClient::new(self.channel().await?))
     }
 
-    /// Returns a client for the schema registry of the compatible API.
+    /// Returns a client for the schema registry of the upstream-compatible API.
     pub async fn schemas(&self) -> Result<SchemaRegistryClient, OpError> {
         let client = SchemaRegistryClient::new(self.channel().await?);
         Ok(client.max_decoding_message_size(RESPONSE_LEN_MAX))
     }
 
-    /// Returns a client for the namespace admin service of the compatible API.
+    /// Returns a client for the namespace admin service of the upstream-compatible API.
     pub async fn namespaces(&self) -> Result<NamespaceAdminClient, OpError> {
         Ok(NamespaceAdminClient::new(self.channel().await?))
     }
 
-    /// Returns a client for the cluster admin service of the compatible API.
+    /// Returns a client for the cluster admin service of the upstream-compatible API.
     pub async fn cluster(&self) -> Result<ClusterAdminClient, OpError> {
         Ok(ClusterAdminClient::new(self.channel().await?))
     }
 
-    /// Returns a client for the broker admin service of the compatible API.
+    /// Returns a client for the broker admin service of the upstream-compatible API.
     pub async fn brokers(&self) -> Result<BrokerAdminClient, OpError> {
         Ok(BrokerAdminClient::new(self.channel().await?))
     }
 
-    /// Returns a client for the compatible API's service for roles, bindings and tokens.
+    /// Returns a client for the upstream-compatible API's service for roles, bindings and tokens.
     ///
     /// # Errors
     /// As [`channel::connect`].

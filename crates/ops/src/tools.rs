@@ -191,7 +191,7 @@ impl Op {
     pub fn destroys(&self, arguments: &Map<String, Value>) -> bool {
         let command = self.command();
         let line = cli_arguments(&command, arguments);
-        let is_given = |flag: &str| line.iter().any(|(known, _)| *known == Some(flag));
+        let is_given = |flag: &str| line.iter().any(|(long, _)| *long == Some(flag));
         let removes = self.spec.effect == Effect::Destructive
             || (self.spec.effect != Effect::Read && (is_given("prune") || is_given("replace")));
         removes && !is_given("dry-run")
@@ -263,8 +263,8 @@ pub fn tool(level: ToolAccess, name: &str) -> Option<Tool> {
     if let Some(found) = listed_tools(level).find(|tool| tool.name() == name) {
         return Some(found);
     }
-    let (_, known, renamed) = TOOL_ALIASES.iter().find(|(also, ..)| *also == name)?;
-    tools(level).find(|tool| tool.name() == *known).map(|tool| Tool { renamed, ..tool })
+    let (_, tool_name, renamed) = TOOL_ALIASES.iter().find(|(alias, ..)| *alias == name)?;
+    tools(level).find(|tool| tool.name() == *tool_name).map(|tool| Tool { renamed, ..tool })
 }
 
 impl Tool {
@@ -292,10 +292,10 @@ impl Tool {
             let names: Vec<&str> = names.iter().map(|name| self.exposed_name(name)).collect();
             about += &format!(". Needs one of: {}", names.join(", "));
         }
-        let also = TOOL_ALIASES.iter().filter(|(_, name, _)| Some(*name) == self.name);
-        let also: Vec<&str> = also.map(|(also, ..)| *also).collect();
-        if !also.is_empty() {
-            about += &format!(". Also known as {}", also.join(", "));
+        let aliases = TOOL_ALIASES.iter().filter(|(_, name, _)| Some(*name) == self.name);
+        let aliases: Vec<&str> = aliases.map(|(alias, ..)| *alias).collect();
+        if !aliases.is_empty() {
+            about += &format!(". Also known as {}", aliases.join(", "));
         }
         about
     }
@@ -307,8 +307,8 @@ impl Tool {
     }
 
     /// Maps an operation's argument name to the name that the tool exposes.
-    fn exposed_name<'a>(&self, own: &'a str) -> &'a str {
-        self.renamed.iter().find(|(known, _)| *known == own).map_or(own, |(_, shown)| shown)
+    fn exposed_name<'a>(&self, op_name: &'a str) -> &'a str {
+        self.renamed.iter().find(|(from, _)| *from == op_name).map_or(op_name, |(_, shown)| shown)
     }
 
     /// Returns the JSON Schema of the tool's arguments at an access level.
@@ -316,10 +316,11 @@ impl Tool {
         let mut schema = self.op.input_schema();
         let removes = self.op.can_destroy() || self.op.is_security_write();
         if let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) {
-            let own = std::mem::take(properties).into_iter();
-            let own = own.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
+            let op_properties = std::mem::take(properties).into_iter();
+            let op_properties = op_properties.filter(|(name, _)| !CONFIRM.contains(&name.as_str()));
             properties.extend(
-                own.map(|(name, property)| (self.exposed_name(&name).to_owned(), property)),
+                op_properties
+                    .map(|(name, property)| (self.exposed_name(&name).to_owned(), property)),
             );
             if level < ToolAccess::Destructive && removes {
                 properties.retain(|name, _| !DESTRUCTIVE_ARGUMENTS.contains(&name.as_str()));
@@ -345,13 +346,13 @@ impl Tool {
 
     /// Returns `arguments` with their secrets replaced, as [`Op::redact`] does.
     pub fn redact(&self, arguments: &Map<String, Value>) -> Map<String, Value> {
-        let own = |name: &str| {
+        let op_name = |name: &str| {
             let renamed = self.renamed.iter().find(|(_, shown)| *shown == name);
-            renamed.map_or(name, |(own, _)| own).to_owned()
+            renamed.map_or(name, |(op_name, _)| op_name).to_owned()
         };
-        let given = arguments.iter().map(|(name, value)| (own(name), value.clone()));
+        let given = arguments.iter().map(|(name, value)| (op_name(name), value.clone()));
         let redacted = self.op.redact(&given.collect());
-        arguments.keys().map(|name| (name.clone(), redacted[&own(name)].clone())).collect()
+        arguments.keys().map(|name| (name.clone(), redacted[&op_name(name)].clone())).collect()
     }
 
     /// Validates the arguments of a tool call and builds the operation call.
@@ -362,25 +363,26 @@ impl Tool {
     pub fn call(&self, level: ToolAccess, arguments: Map<String, Value>) -> Result<Call, OpError> {
         let name = self.name();
         let schema = self.input_schema(level);
-        let known = schema.get("properties").and_then(Value::as_object);
-        let mut own = Map::new();
+        let properties = schema.get("properties").and_then(Value::as_object);
+        let mut op_arguments = Map::new();
         let mut is_confirmed = false;
         for (argument, value) in arguments {
-            let is_known = known.is_some_and(|known| known.contains_key(&argument));
+            let is_known = properties.is_some_and(|properties| properties.contains_key(&argument));
             let renamed = self
                 .renamed
                 .iter()
-                .find(|(own, shown)| [*own, *shown].contains(&argument.as_str()));
+                .find(|(op_name, shown)| [*op_name, *shown].contains(&argument.as_str()));
             if CONFIRM.contains(&argument.as_str()) {
                 is_confirmed |= value == Value::Bool(true);
             } else if is_known || renamed.is_some() {
-                own.insert(renamed.map_or(argument, |(own, _)| (*own).to_owned()), value);
+                op_arguments
+                    .insert(renamed.map_or(argument, |(op_name, _)| (*op_name).to_owned()), value);
             } else if DESTRUCTIVE_ARGUMENTS.contains(&argument.as_str()) && self.op.can_destroy() {
                 return Err(OpError::usage(format!("`{argument}` of `{name}` is not allowed"))
                     .help("the operator can allow it with --allow-destructive"));
             } else {
                 let names: Vec<&str> =
-                    known.into_iter().flat_map(Map::keys).map(String::as_str).collect();
+                    properties.into_iter().flat_map(Map::keys).map(String::as_str).collect();
                 return Err(OpError::usage(format!(
                     "`{name}` has no argument `{}`; it has {}",
                     argument.escape_debug(),
@@ -388,19 +390,20 @@ impl Tool {
                 )));
             }
         }
-        let gives_rights = self.op.changes_permissions(&own);
-        if gives_rights && level < ToolAccess::Destructive {
+        let changes_permissions = self.op.changes_permissions(&op_arguments);
+        if changes_permissions && level < ToolAccess::Destructive {
             return Err(OpError::usage(format!("`{name}` is not allowed to change permissions"))
                 .help("the operator can allow it with --allow-destructive"));
         }
-        if (gives_rights || self.op.destroys(&own)) && !is_confirmed {
-            let what = if gives_rights { "changes permissions" } else { "destroys or moves data" };
+        if (changes_permissions || self.op.destroys(&op_arguments)) && !is_confirmed {
+            let what =
+                if changes_permissions { "changes permissions" } else { "destroys or moves data" };
             return Err(OpError::usage(format!("`{name}` {what} and was not confirmed"))
                 .help(format!("ask the user, then call it again with `{}: true`", CONFIRM[0])));
         }
         // Some operations have a `confirm` argument of their own.
-        own.insert(CONFIRM[1].to_owned(), is_confirmed.into());
-        self.op.read_as(&own, self.renamed)
+        op_arguments.insert(CONFIRM[1].to_owned(), is_confirmed.into());
+        self.op.read_as(&op_arguments, self.renamed)
     }
 }
 
@@ -433,7 +436,7 @@ mod tests {
     #[test]
     fn lower_levels_offer_fewer_tools() {
         let names = |level| tools(level).map(|tool| tool.name()).collect::<Vec<_>>();
-        let has = |level, name: &str| names(level).iter().any(|known| known == name);
+        let has = |level, name: &str| names(level).iter().any(|offered| offered == name);
         assert!(
             has(ToolAccess::ReadOnly, "describe_topic")
                 && !has(ToolAccess::ReadOnly, "create_topic")

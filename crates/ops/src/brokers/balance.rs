@@ -63,12 +63,12 @@ impl Operation for Balance {
                 return Err(channel::error("failed to read the cluster balance", &status));
             }
         };
-        let load = |of: danube_wire::proto::danube_admin::BrokerLoadInfo| BrokerLoad {
-            broker_id: of.broker_id,
-            load: of.load,
-            topic_count: of.topic_count,
-            is_overloaded: of.is_overloaded,
-            is_underloaded: of.is_underloaded,
+        let load = |info: danube_wire::proto::danube_admin::BrokerLoadInfo| BrokerLoad {
+            broker_id: info.broker_id,
+            load: info.load,
+            topic_count: info.topic_count,
+            is_overloaded: info.is_overloaded,
+            is_underloaded: info.is_underloaded,
         };
         Ok(LoadDistribution {
             assignment_strategy: response.assignment_strategy,

@@ -149,10 +149,10 @@ fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
-fn join_truncated(named: Vec<String>, total: u64) -> String {
-    match total.saturating_sub(named.len() as u64) {
-        0 => or_dash(&named.join(", ")),
-        more => format!("{} and {more} more", named.join(", ")),
+fn join_truncated(names: Vec<String>, total: u64) -> String {
+    match total.saturating_sub(names.len() as u64) {
+        0 => or_dash(&names.join(", ")),
+        more => format!("{} and {more} more", names.join(", ")),
     }
 }
 

@@ -43,7 +43,7 @@ pub struct Figures {
     /// Length of the history to show, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = WINDOW_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
-    /// Fail unless the connected broker has this ID
+    /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]
     broker: Option<u64>,
 }
@@ -130,9 +130,9 @@ impl From<MetricSeries> for Series {
 fn rates(history: &[MetricPoint]) -> Vec<Point> {
     let rate = |pair: &[MetricPoint]| {
         let [before, now] = pair else { return None };
-        let grown = if now.value < before.value { now.value } else { now.value - before.value };
+        let increase = if now.value < before.value { now.value } else { now.value - before.value };
         let seconds = now.timestamp_ms.saturating_sub(before.timestamp_ms).max(1) as f64 / 1_000.0;
-        Some(Point { at: now.timestamp_ms, value: grown / seconds })
+        Some(Point { at: now.timestamp_ms, value: increase / seconds })
     };
     history.windows(2).filter_map(rate).collect()
 }

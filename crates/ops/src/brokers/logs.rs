@@ -33,7 +33,7 @@ pub struct Logs {
     /// Maximum number of lines; the most recent are shown
     #[arg(long, value_name = "COUNT", default_value_t = LIMIT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Fail unless the connected broker has this ID
+    /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]
     broker: Option<u64>,
 }

@@ -20,7 +20,7 @@ pub struct Moves {}
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct MovesInProgress {
     total: u64,
-    /// The first 100 moves.
+    /// The topic moves in progress; at most 100 are listed.
     moves: Vec<PendingMove>,
 }
 

@@ -45,7 +45,7 @@ pub struct Unloaded {
     succeeded: u32,
     pending: u32,
     failed: u32,
-    /// The first 100 topics that have not moved.
+    /// The names of up to 100 topics that are still on the broker.
     failed_topics: Vec<String>,
 }
 
@@ -89,14 +89,14 @@ impl Output for Unloaded {
     fn text(&self) -> String {
         let Unloaded { broker_id, started, total, succeeded, pending, .. } = self;
         let moved = match started {
-            false => format!("of {total} topics of broker {broker_id}, {pending} would move"),
-            true => format!("of {total} topics of broker {broker_id}, {succeeded} have moved"),
+            false => format!("{pending} of {total} topics on broker {broker_id} would move"),
+            true => format!("moved {succeeded} of {total} topics off broker {broker_id}"),
         };
         match self.failed_topics.as_slice() {
             [] => moved,
             // One example is enough to start investigating.
             [first, ..] => {
-                format!("{moved}; {pending} have not, such as {first}: run the unload again")
+                format!("{moved}; {pending} remain, such as {first}; run the unload again")
             }
         }
     }

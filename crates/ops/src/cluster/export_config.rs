@@ -16,7 +16,7 @@ pub struct ExportConfig {
     /// Format of the configuration file
     #[arg(long, value_name = "FORMAT", value_parser = ["yaml", "json"], default_value = "yaml")]
     format: String,
-    /// Fail unless the connected broker has this ID
+    /// ID of the broker that you expect to reach; the command fails if another broker responds
     #[arg(long, value_name = "ID")]
     broker_id: Option<u64>,
 }

@@ -17,7 +17,7 @@ pub struct FinalizeUpgrade {}
 /// The result of finalizing an upgrade.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Finalized {
-    /// The cluster's format level.
+    /// The version of the data and protocol formats that the cluster now uses.
     level: u32,
 }
 

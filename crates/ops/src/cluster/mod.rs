@@ -27,7 +27,7 @@ pub use status::Status;
 pub use upgrade_status::UpgradeStatus;
 pub use wal::Wal;
 
-/// The settings now in effect.
+/// The cluster settings in effect after a configuration command.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct EffectiveSettings {
     /// Setting values, keyed by name.
@@ -38,8 +38,8 @@ impl EffectiveSettings {
     /// Parses the `message` field of a response. This broker sends a JSON object; the upstream
     /// broker sends plain text, which is kept under the key `message`.
     fn from_message(message: &str) -> EffectiveSettings {
-        let sentence = |_| Map::from_iter([("message".to_owned(), message.into())]);
-        EffectiveSettings { settings: serde_json::from_str(message).unwrap_or_else(sentence) }
+        let plain_text = |_| Map::from_iter([("message".to_owned(), message.into())]);
+        EffectiveSettings { settings: serde_json::from_str(message).unwrap_or_else(plain_text) }
     }
 }
 

@@ -8,14 +8,16 @@ use danube_catalog::access::{self, Effect};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Show the cluster's format level, and what remains to be done to reach the next one
+/// Show the cluster's format level (the version of its stored data and peer protocol), and the
+/// steps that remain in a rolling upgrade
 #[derive(Debug, clap::Args)]
 pub struct UpgradeStatus {}
 
 /// The progress of a rolling upgrade.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Upgrade {
-    /// The cluster's format level, which every member must support.
+    /// The version of the data and protocol formats that the cluster uses. Every member must
+    /// support it.
     level: u32,
     /// The highest format level that any broker supports.
     newest_level: u32,

@@ -20,7 +20,7 @@ pub struct Apply {
     /// Print the plan without changing anything; exits with code 10 if anything would change
     #[arg(long)]
     dry_run: bool,
-    /// Delete objects that the same owner declared earlier and no longer declares
+    /// Delete objects that an earlier manifest of the same owner declared and this one does not
     #[arg(long)]
     prune: bool,
     /// Restrict --prune to objects of this kind; repeatable

@@ -12,7 +12,7 @@ use danube_catalog::access::{self, Effect};
 pub struct Diff {
     #[command(flatten)]
     manifest: ManifestArgs,
-    /// Include objects that the same owner declared earlier and no longer declares
+    /// Also show objects that an earlier manifest of the same owner declared and this one does not
     #[arg(long)]
     prune: bool,
 }

@@ -87,13 +87,13 @@ impl Output for Drifts {
             }
         }
         match lines.is_empty() {
-            true => "no drift: everything is as it was declared".to_owned(),
+            true => "no drift: all objects match their manifests".to_owned(),
             false => lines.join("\n"),
         }
     }
 
     fn refused(&self) -> Option<String> {
         let count = self.drift.len();
-        (count > 0).then(|| format!("{count} objects are not as manifests declared them"))
+        (count > 0).then(|| format!("{count} objects differ from their manifests"))
     }
 }

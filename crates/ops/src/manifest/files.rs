@@ -26,7 +26,8 @@ pub struct ManifestArgs {
     /// Substitute environment variables written as ${NAME}
     #[arg(long)]
     env: bool,
-    /// Owner of the manifest [default: the owner named in the manifest, else apply]
+    /// Name under which the manifest's objects are tracked for pruning and drift [default: the
+    /// owner named in the manifest, else apply]
     #[arg(long, value_name = "NAME")]
     pub(super) owner: Option<String>,
 }
@@ -64,9 +65,9 @@ impl ManifestArgs {
         let text = if is_stdin { stdin()? } else { contents(path, &name)? };
         let text = if self.env { substitute(&text, &name)? } else { text };
         // Ignore parse errors here: the broker reports them together with all other problems.
-        let named = manifest::read(&name, &text).map(|documents| Manifest::files(&documents));
+        let referenced = manifest::read(&name, &text).map(|documents| Manifest::files(&documents));
         let base_dir = path.parent().filter(|_| !is_stdin).unwrap_or(Path::new(""));
-        for file in named.unwrap_or_default() {
+        for file in referenced.unwrap_or_default() {
             if let std::collections::hash_map::Entry::Vacant(entry) =
                 read.definitions.entry(file.clone())
             {

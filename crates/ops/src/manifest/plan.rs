@@ -57,7 +57,8 @@ pub struct Plan {
     /// Number of plan steps for each action.
     summary: PlanSummary,
     items: Vec<PlanStep>,
-    /// Objects that the owner declared earlier and no longer declares; `--prune` deletes them.
+    /// Objects that an earlier manifest of the same owner declared and this one does not; `--prune`
+    /// deletes them.
     undeclared: Vec<String>,
     #[serde(skip)]
     pub(super) is_diff: bool,
@@ -73,9 +74,9 @@ struct PlanSummary {
     prune: usize,
     conflict: usize,
     blocked: usize,
-    /// Manifest entries that were only validated locally, without a broker.
+    /// Number of manifest entries that were only validated locally, without a broker.
     valid: usize,
-    /// Planned steps that were not carried out.
+    /// Number of planned steps that were not carried out.
     not_done: usize,
 }
 
@@ -226,31 +227,31 @@ impl Plan {
 /// Summarizes the planned changes, or the completed ones if `is_applied`.
 fn message(items: &[PlanStep], is_applied: bool) -> String {
     let count = |word| items.iter().filter(|item| item.label() == word).count();
-    let mut words = Vec::new();
+    let mut parts = Vec::new();
     for (action, done) in ACTION_PAST_TENSES {
         match if is_applied { count(done) } else { count(action) } {
             0 if action == "replace" => {}
-            count if is_applied => words.push(format!("{count} {done}")),
-            count => words.push(format!("{count} to {action}")),
+            count if is_applied => parts.push(format!("{count} {done}")),
+            count => parts.push(format!("{count} to {action}")),
         }
     }
-    words.push(format!("{} unchanged", count("unchanged")));
-    words.join(", ")
+    parts.push(format!("{} unchanged", count("unchanged")));
+    parts.join(", ")
 }
 
 impl PlanStep {
     fn from_proto(wire: control::PlanItem) -> PlanStep {
-        let given = |text: String| (!text.is_empty()).then_some(text);
+        let non_empty = |text: String| (!text.is_empty()).then_some(text);
         PlanStep {
             at: source_location(wire.file.as_deref(), wire.line),
             action: wire.action,
             kind: wire.kind,
             name: wire.name,
             fields: wire.fields.into_iter().map(FieldDiff::from_proto).collect(),
-            why: given(wire.why),
+            why: non_empty(wire.why),
             warnings: wire.warnings,
-            result: given(wire.result),
-            error: given(wire.error),
+            result: non_empty(wire.result),
+            error: non_empty(wire.error),
         }
     }
 

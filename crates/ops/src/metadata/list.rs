@@ -41,7 +41,9 @@ impl Operation for List {
         let response = call(control.list_documents(ListDocumentsRequest { prefix })).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         let documents = response.documents.into_iter();
-        Ok(Documents(documents.map(|one| (one.key, parse_document(&one.json))).collect()))
+        Ok(Documents(
+            documents.map(|document| (document.key, parse_document(&document.json))).collect(),
+        ))
     }
 }
 

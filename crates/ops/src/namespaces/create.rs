@@ -46,8 +46,8 @@ impl Operation for Create {
         let request = NamespaceRequest { name: name.to_string() };
         let response = call(namespaces.create_namespace(session.request(request))).await;
         let context = format!("namespace `{name}` cannot be created");
-        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        Ok(Created { created: made.map(|_| name.clone()), namespace: name })
+        let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        Ok(Created { created: outcome.map(|_| name.clone()), namespace: name })
     }
 }
 

@@ -179,9 +179,9 @@ impl Output for CompatibilityReport {
         let mut lines = vec![self.headline()];
         let mut heading = None;
         for found in &self.breaks {
-            let own = (found.version, found.direction.as_str());
-            if heading != Some(own) {
-                heading = Some(own);
+            let current = (found.version, found.direction.as_str());
+            if heading != Some(current) {
+                heading = Some(current);
                 lines.push(String::new());
                 lines.push(format!(
                     "{} version {}:",
@@ -268,7 +268,7 @@ mod tests {
             versions: vec![1, 2],
             ..Default::default()
         };
-        let verdict = CompatibilityReport::from_proto("orders".into(), wire);
+        let report = CompatibilityReport::from_proto("orders".into(), wire);
         expect![[r#"
             INCOMPATIBLE: orders (2 versions, 1 to 2), mode full
 
@@ -291,14 +291,15 @@ mod tests {
 
             warning, version 2: M.1  [deleted]
                 reserve the number"#]]
-        .assert_eq(&verdict.text());
+        .assert_eq(&report.text());
         assert_eq!(
-            verdict.refused().as_deref(),
+            report.refused().as_deref(),
             Some("subject `orders` would reject the definition: 3 incompatibilities")
         );
-        let fine = CheckSchemaResponse { compatible: true, same_as: Some(3), ..Default::default() };
-        let fine = CompatibilityReport::from_proto("orders".into(), fine);
-        assert_eq!(fine.text(), "compatible: equivalent to version 3 of orders");
-        assert_eq!(fine.refused(), None);
+        let compatible =
+            CheckSchemaResponse { compatible: true, same_as: Some(3), ..Default::default() };
+        let compatible = CompatibilityReport::from_proto("orders".into(), compatible);
+        assert_eq!(compatible.text(), "compatible: equivalent to version 3 of orders");
+        assert_eq!(compatible.refused(), None);
     }
 }

@@ -48,7 +48,7 @@ impl Operation for ListSubjects {
             subject: wire.subject,
             schema_type: wire.schema_type,
             latest_version: wire.latest_version,
-            // Only this message of the compatible API has the mode in upper case.
+            // Unlike the other schema RPCs, `ListSubjects` returns the mode in upper case.
             compatibility_mode: wire.compatibility_mode.to_ascii_lowercase(),
             schema_id: wire.schema_id,
             tags: wire.tags,

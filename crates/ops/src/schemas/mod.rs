@@ -24,7 +24,7 @@ pub use versions::Versions;
 use danube_core::WallMs;
 use danube_core::position::Rfc3339;
 
-/// Formats a timestamp of the compatible API, which is in seconds since the Unix epoch.
+/// Formats a timestamp in seconds since the Unix epoch, the unit of the upstream-compatible API.
 fn at_seconds(seconds: u64) -> String {
     Rfc3339(WallMs(seconds.saturating_mul(1_000))).to_string()
 }

@@ -93,8 +93,8 @@ impl Output for AccessDecision {
             return "yes: the broker's configuration gives this principal full access".to_owned();
         }
         let by = self.grants.iter().map(|grant| {
-            let place = format_scope(&grant.scope, &grant.resource);
-            format!("yes: binding {} gives {} on {place}", grant.binding, grant.roles.join(", "))
+            let scope = format_scope(&grant.scope, &grant.resource);
+            format!("yes: binding {} gives {} on {scope}", grant.binding, grant.roles.join(", "))
         });
         by.collect::<Vec<_>>().join("\n")
     }

@@ -14,7 +14,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Cancel a tree of tasks: running tasks are interrupted and the rest never start
+/// Cancel a tree of tasks (a root and all its descendants): running tasks are interrupted and the
+/// rest never start
 #[derive(Debug, clap::Args)]
 pub struct Cancel {
     /// Root of the tree: the x-danube-root-msg-id attribute of its messages, or a task such as
@@ -101,7 +102,7 @@ impl Cancel {
 #[derive(Debug, Default, Serialize, JsonSchema)]
 pub struct Cancelled {
     root: String,
-    /// Topics on which no task of the tree will start any more.
+    /// Topics on which the cancellation was recorded, so that no further task of the tree starts.
     topics: BTreeSet<String>,
     /// Number of running tasks that were interrupted.
     interrupted: u32,

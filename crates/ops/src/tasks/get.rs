@@ -56,7 +56,7 @@ impl Output for TaskDetails {
 }
 
 fn lines(task: &Task) -> String {
-    let facts = [
+    let fields = [
         ("task", Some(task.id.clone())),
         ("subscription", task.subscription.clone()),
         ("state", Some(task.state.clone())),
@@ -77,7 +77,7 @@ fn lines(task: &Task) -> String {
         ("priority", task.priority.clone()),
         ("published", task.published.map(time)),
     ];
-    let present = facts
+    let present = fields
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name:<14}{}", one_line(&value?))));
     present.collect::<Vec<_>>().join("\n")

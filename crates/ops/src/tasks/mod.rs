@@ -43,11 +43,11 @@ struct TaskArg {
 
 impl TaskArg {
     fn id(&self) -> Result<TaskId, OpError> {
-        let whole = match self.task.rsplit_once('@') {
+        let qualified = match self.task.rsplit_once('@') {
             Some((topic, offset)) => format!("{}@{offset}", topic_name(topic)?),
             None => self.task.clone(),
         };
-        Ok(whole.parse()?)
+        Ok(qualified.parse()?)
     }
 }
 
@@ -93,7 +93,8 @@ pub struct Task {
     checkpoint_bytes: u32,
     root: Option<String>,
     parent: Option<String>,
-    /// The task's fairness key, or its routing key if it has none.
+    /// The key by which the queue shares capacity fairly between tasks: the task's fairness key, or
+    /// its routing key if it has none.
     key: Option<String>,
     priority: Option<String>,
     published: Option<u64>,
@@ -133,7 +134,8 @@ pub struct TaskList {
     tasks: Vec<Task>,
     /// Number of scanned tasks in each state.
     states: BTreeMap<String, u64>,
-    /// Descriptions of what could not be searched, so the list may be incomplete.
+    /// The topics or brokers that could not be searched. If there are any, the list may be
+    /// incomplete.
     gaps: Vec<String>,
 }
 
@@ -189,7 +191,7 @@ impl Output for TaskList {
     }
 }
 
-/// A task that was parked or resumed.
+/// The result of parking (suspending) or resuming a task.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct TaskStateChange {
     task: String,

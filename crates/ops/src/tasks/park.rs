@@ -9,22 +9,23 @@ use danube_catalog::access::{self, Effect};
 use danube_core::quantity::duration_ms;
 use danube_wire::proto::task::ParkTaskRequest;
 
-/// Suspend a task until it is resumed; a worker that is running it loses its lease, and no attempt
-/// is used up
+/// Park (suspend) a task until it is resumed; a worker that is running it loses its lease, which
+/// does not count as a failed attempt
 #[derive(Debug, clap::Args)]
 pub struct Park {
     #[command(flatten)]
     task: TaskArg,
-    /// Park the task only in this subscription
+    /// Suspend the task only for this subscription; other subscriptions of the topic still process
+    /// it
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
-    /// What the task is waiting for
+    /// Reason for suspending the task, shown in task listings
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Resume the task automatically after this long, such as 30m, 12h or 7d
     #[arg(long, value_name = "DURATION")]
     at_most: Option<String>,
-    /// Answer that the task receives if --at-most expires
+    /// Answer to pass to the worker if the task is resumed because --at-most expired
     #[arg(long, value_name = "TEXT", requires = "at_most")]
     default: Option<String>,
 }

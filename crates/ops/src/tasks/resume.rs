@@ -8,7 +8,7 @@ use crate::session::Session;
 use danube_catalog::access::{self, Effect};
 use danube_wire::proto::task::ResumeTaskRequest;
 
-/// Resume a parked task
+/// Resume a task that was parked (suspended), so that it is delivered to a worker again
 #[derive(Debug, clap::Args)]
 pub struct Resume {
     #[command(flatten)]
@@ -16,7 +16,7 @@ pub struct Resume {
     /// Answer to pass to the worker that continues the task
     #[arg(long, value_name = "TEXT")]
     answer: Option<String>,
-    /// Resume the task only in this subscription
+    /// Resume the task only for this subscription; it stays suspended for the others
     #[arg(short, long, value_name = "NAME")]
     subscription: Option<String>,
 }

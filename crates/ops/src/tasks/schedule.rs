@@ -11,7 +11,7 @@ use danube_wire::proto::task::{self as wire, SetScheduleRequest};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Publish a message on a recurring schedule, once for each scheduled time
+/// Create or replace a schedule that publishes one message at each scheduled time
 #[derive(Debug, clap::Args)]
 pub struct Schedule {
     #[command(flatten)]

@@ -52,8 +52,10 @@ fn order_as_tree(mut tasks: Vec<Task>) -> Vec<Task> {
     let mut ordered = Vec::new();
     while let Some((_, mut stack)) = children.pop_first() {
         while let Some(task) = stack.pop() {
-            let own = children.remove(&Some(task.id.clone())).unwrap_or_default();
-            stack.extend(own.into_iter().map(|child| Task { depth: task.depth + 1, ..child }));
+            let direct_children = children.remove(&Some(task.id.clone())).unwrap_or_default();
+            stack.extend(
+                direct_children.into_iter().map(|child| Task { depth: task.depth + 1, ..child }),
+            );
             ordered.push(task);
         }
     }

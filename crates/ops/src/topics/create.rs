@@ -90,8 +90,8 @@ impl Operation for Create {
         let mut control = session.control().await?;
         let response = call(control.create_topic(session.request(request))).await;
         let context = format!("topic `{topic}` cannot be created");
-        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        let created = made.map(|response| response.topics).unwrap_or_default();
+        let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        let created = outcome.map(|response| response.topics).unwrap_or_default();
         Ok(Created { created, topic: topic.to_string() })
     }
 }

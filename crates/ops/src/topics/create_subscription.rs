@@ -58,8 +58,8 @@ impl Operation for CreateSubscription {
         let mut control = session.control().await?;
         let response = call(control.create_subscription(session.request(request))).await;
         let context = format!("subscription `{subscription}` of `{topic}` cannot be created");
-        let made = channel::created_unless_exists(&context, self.if_not_exists, response)?;
-        let topics = made.map(|response| response.topics).unwrap_or_default();
+        let outcome = channel::created_unless_exists(&context, self.if_not_exists, response)?;
+        let topics = outcome.map(|response| response.topics).unwrap_or_default();
         Ok(Created { subscription: subscription.to_string(), topics })
     }
 }

@@ -51,14 +51,14 @@ impl Operation for Delete {
             channel::error(&format!("topic `{topic}` cannot be deleted"), &status)
         })?;
         // Ignore errors: the dead-letter topic may not exist.
-        let left = match topic.dead_letter() {
+        let dlq_description = match topic.dead_letter() {
             Ok(dlq) => describe_topic(&dlq, session).await.ok(),
             Err(_) => None,
         };
         let has_messages = |described: &DescribeTopicResponse| {
             described.partitions.iter().any(|part| part.next_offset > part.start_offset)
         };
-        let dead_letters = left.filter(has_messages).map(|described| described.name);
+        let dead_letters = dlq_description.filter(has_messages).map(|described| described.name);
         Ok(Deleted { deleted: topic, dead_letters })
     }
 }

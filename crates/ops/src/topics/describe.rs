@@ -63,7 +63,8 @@ pub struct DescribedTopic {
     subscriptions: Vec<DescribedSubscription>,
 }
 
-/// The topic's intent and the settings that were stored with it.
+/// The topic's intent (a preset of delivery, durability and retention settings) and the values that
+/// were stored for it.
 #[derive(Debug, Serialize, JsonSchema)]
 struct DescribedIntent {
     #[serde(skip)]

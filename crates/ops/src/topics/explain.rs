@@ -123,15 +123,19 @@ pub(crate) fn settings_table(settings: &[Setting]) -> String {
 
 impl Output for Explanation {
     fn text(&self) -> String {
-        let of = match self.partitions {
+        let partition_suffix = match self.partitions {
             0 => String::new(),
             count => format!(" ({count} partitions)"),
         };
-        let mut text = format!("Topic: {}{of}\n\n{}", self.topic, settings_table(&self.settings));
+        let mut text = format!(
+            "Topic: {}{partition_suffix}\n\n{}",
+            self.topic,
+            settings_table(&self.settings)
+        );
         for (name, explained) in &self.subscriptions {
-            let but = if explained.is_awaited { ", which does not exist yet" } else { "" };
+            let suffix = if explained.is_awaited { ", which does not exist yet" } else { "" };
             text += &format!(
-                "\n\nSubscription: {name}{but}\n\n{}",
+                "\n\nSubscription: {name}{suffix}\n\n{}",
                 settings_table(&explained.settings)
             );
             if let Some(failures) = &explained.failures {

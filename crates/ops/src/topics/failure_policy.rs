@@ -74,8 +74,9 @@ impl SubscriptionFailurePolicyView {
         for (field, source) in &self.source {
             fields.entry(source).or_default().push(field);
         }
-        let one = |(source, fields): (&str, Vec<&str>)| format!("{source} ({})", fields.join(", "));
-        fields.into_iter().rev().map(one).collect::<Vec<_>>().join(", ")
+        let format_group =
+            |(source, fields): (&str, Vec<&str>)| format!("{source} ({})", fields.join(", "));
+        fields.into_iter().rev().map(format_group).collect::<Vec<_>>().join(", ")
     }
 }
 

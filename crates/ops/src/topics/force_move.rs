@@ -70,7 +70,8 @@ impl Operation for ForceMove {
 
 impl Output for ForceMoved {
     fn text(&self) -> String {
-        let moved = format!("{} topics continue without broker {}", self.topics, self.broker_id);
+        let moved =
+            format!("{} topics were reassigned from broker {}", self.topics, self.broker_id);
         match self.pending {
             0 => moved,
             pending => {

@@ -45,7 +45,7 @@ impl Operation for GetFailurePolicy {
             ))
             .help(format!("list its subscriptions: danube ctl topics subscriptions {topic}")));
         }
-        let of = |policy| {
+        let to_view = |policy| {
             SubscriptionFailurePolicyView::new(
                 &topic,
                 &subscription,
@@ -53,7 +53,7 @@ impl Operation for GetFailurePolicy {
                 found.subscription_exists,
             )
         };
-        let policy = found.policy.map(of);
+        let policy = found.policy.map(to_view);
         let policy = policy.map(|policy| policy.with_sources(found.sources));
         Ok(OptionalFailurePolicy { policy, asked: (topic, subscription) })
     }

@@ -40,7 +40,7 @@ pub struct Peek {
     /// Maximum number of messages, over all partitions
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = COUNT_DEFAULT, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     count: u32,
-    /// JSON representation of Avro values [default: natural]
+    /// How to show Avro values as JSON [default: natural]
     #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
 }

@@ -48,7 +48,7 @@ pub struct Publish {
     /// Version of --schema-subject to use [default: the latest]
     #[arg(long, value_name = "N", requires = "schema_subject")]
     schema_version: Option<u32>,
-    /// JSON representation of Avro values [default: natural]
+    /// JSON form in which --message gives an Avro value [default: natural]
     #[arg(long, value_name = "FORM", value_parser = choices::avro_json())]
     avro_json: Option<String>,
 }

@@ -98,12 +98,12 @@ impl Purged {
 
 impl Output for Purged {
     fn text(&self) -> String {
-        let did = if self.dry_run { "would remove" } else { "removed" };
+        let verb = if self.dry_run { "would remove" } else { "removed" };
         let done = self.partitions.iter().filter(|partition| partition.error.is_none());
         let lines = done.map(|PartitionPurge { topic, old_start, new_start, .. }| {
             match new_start - old_start {
-                0 => format!("{did} nothing of {topic}"),
-                _ => format!("{did} offsets {old_start} to {} of {topic}", new_start - 1),
+                0 => format!("{verb} nothing of {topic}"),
+                _ => format!("{verb} offsets {old_start} to {} of {topic}", new_start - 1),
             }
         });
         lines.collect::<Vec<_>>().join("\n")

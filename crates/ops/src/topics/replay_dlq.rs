@@ -139,8 +139,8 @@ impl Operation for ReplayDlq {
         let started = Instant::now();
         loop {
             let done = replay.replayed;
-            let left = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(done));
-            request.limit = batch_len(self.rate, left);
+            let remaining = self.limit.map_or(u64::MAX, |limit| limit.saturating_sub(done));
+            request.limit = batch_len(self.rate, remaining);
             let response = match send_batch(&mut control, &request).await {
                 Ok(response) => response,
                 Err(status) => {
@@ -190,9 +190,9 @@ impl ReplayDlq {
 }
 
 /// Returns the number of dead letters to ask for in the next request.
-fn batch_len(rate: Option<u32>, left: u64) -> u32 {
+fn batch_len(rate: Option<u32>, remaining: u64) -> u32 {
     let step = rate.map_or(BATCH_LEN, |rate| (rate / STEPS_PER_SECOND).clamp(1, BATCH_LEN));
-    u32::try_from(left).unwrap_or(u32::MAX).min(step)
+    u32::try_from(remaining).unwrap_or(u32::MAX).min(step)
 }
 
 /// Sends one replay request. Retries while the broker is unavailable or another replay is running.
@@ -280,9 +280,9 @@ impl Output for ReplayReport {
         if self.dry_run && !self.letters.is_empty() {
             lines.push(table(&self.letters).render());
         }
-        let did = if self.dry_run { "would replay" } else { "replayed" };
+        let verb = if self.dry_run { "would replay" } else { "replayed" };
         lines.push(format!(
-            "{did} {} dead letters of {}; skipped: {} replayed before, {} not matching",
+            "{verb} {} dead letters of {}; skipped: {} replayed before, {} not matching",
             self.replayed, self.topic, self.replayed_before, self.not_matching
         ));
         lines.join("\n")
@@ -385,10 +385,10 @@ mod tests {
 
     #[test]
     fn a_rate_makes_small_batches() {
-        for (rate, left, len) in
+        for (rate, remaining, len) in
             [(None, u64::MAX, 50), (None, 7, 7), (Some(200), 1_000, 20), (Some(3), 9, 1)]
         {
-            assert_eq!(batch_len(rate, left), len, "{rate:?} {left}");
+            assert_eq!(batch_len(rate, remaining), len, "{rate:?} {remaining}");
         }
         assert_eq!("a=b=c".parse(), Ok(KeyValueArg { key: "a".into(), value: "b=c".into() }));
         assert!("a".parse::<KeyValueArg>().is_err() && "=b".parse::<KeyValueArg>().is_err());

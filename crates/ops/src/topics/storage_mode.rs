@@ -18,7 +18,8 @@ use serde::Serialize;
 pub struct StorageMode {
     #[command(flatten)]
     topic: TopicArg,
-    /// Storage mode: local means persistence level wal, cloud_tiered means wal_shipped
+    /// Storage mode: local keeps messages only on the broker's disk (persistence level wal);
+    /// cloud_tiered also uploads them (wal_shipped)
     #[arg(long, value_name = "MODE", value_parser = choices::storage_mode())]
     mode: String,
     /// Proceed even if this weakens the topic's current persistence guarantee

@@ -28,8 +28,7 @@ pub struct Enable {
     /// What to do with a publish when the replicas time out: fail rejects it, ack accepts it
     #[arg(long, value_name = "WORD", value_parser = ["fail", "ack"])]
     on_wait_timeout: Option<String>,
-    /// Accepted for compatibility with the upstream Danube project; this buffer holds only data
-    /// that is not yet in remote storage
+    /// Has no effect; accepted for compatibility with the upstream Danube project
     #[arg(long, value_name = "N")]
     max_cached_segments: Option<u32>,
 }

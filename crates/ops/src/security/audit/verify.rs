@@ -22,8 +22,8 @@ const FAULTS_MAX: usize = 20;
 /// Verify the audit log's hash chain, to detect lines that were changed, removed or inserted
 #[derive(Debug, clap::Args)]
 pub struct Verify {
-    /// Seal printed by an earlier run of this command; used to detect lines removed from the end of
-    /// the log
+    /// Seal (last line number and hash) printed by an earlier run of this command; detects lines
+    /// removed from the end of the log
     #[arg(long, value_name = "NUMBER:HASH")]
     seal: Option<Seal>,
     /// Verify this broker's audit log; in a cluster each broker has its own [default: the connected
@@ -82,14 +82,14 @@ struct ChainVerifier {
 impl ChainVerifier {
     fn verify_line(&mut self, offset: u64, line: &[u8]) {
         self.report.lines += 1;
-        let followed = match &mut self.chain {
+        let verified = match &mut self.chain {
             Some(chain) => chain.verify_next(line).map(drop),
             None => AuditChain::after(line).map(|chain| {
                 self.report.first = chain.end().0;
                 self.chain = Some(chain);
             }),
         };
-        if let Err(why) = followed {
+        if let Err(why) = verified {
             self.fault(offset, &why);
         }
         let Some((number, hash)) = self.chain.as_ref().map(AuditChain::end) else { return };
@@ -186,8 +186,8 @@ mod tests {
     }
 
     fn verify(lines: &[&[u8]], seal: Option<&str>) -> AuditVerification {
-        let wanted = seal.map(|seal| seal.parse().expect("a seal"));
-        let mut reader = ChainVerifier { expected_seal: wanted, ..ChainVerifier::default() };
+        let expected = seal.map(|seal| seal.parse().expect("a seal"));
+        let mut reader = ChainVerifier { expected_seal: expected, ..ChainVerifier::default() };
         (0..).zip(lines).for_each(|(offset, line)| reader.verify_line(offset, line));
         reader.finish()
     }
@@ -195,12 +195,13 @@ mod tests {
     #[test]
     fn a_seal_detects_truncation() {
         let lines = golden();
-        let whole = verify(&lines, None);
-        assert_eq!((whole.lines, whole.first, whole.refused()), (3, 1, None));
-        let seal = whole.seal.expect("there are lines");
+        let intact = verify(&lines, None);
+        assert_eq!((intact.lines, intact.first, intact.refused()), (3, 1, None));
+        let seal = intact.seal.expect("there are lines");
         assert_eq!(verify(&lines, Some(&seal)).refused(), None);
-        let cut = verify(&lines[..2], Some(&seal)).refused().expect("the last line is missing");
-        assert!(cut.contains("line 3, which was sealed, is missing"), "{cut}");
+        let truncated =
+            verify(&lines[..2], Some(&seal)).refused().expect("the last line is missing");
+        assert!(truncated.contains("line 3, which was sealed, is missing"), "{truncated}");
         let other = format!("2:{}", seal.split_once(':').expect("two parts").1);
         assert!(
             verify(&lines, Some(&other))

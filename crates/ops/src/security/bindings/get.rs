@@ -32,8 +32,9 @@ impl Operation for Get {
         let response = call(security.get_binding(session.request(request))).await;
         let response = response.map_err(|status| channel::error(&context, &status))?;
         let binding = response.binding;
-        let binding =
-            binding.ok_or_else(|| OpError::refused(format!("{context}: it is missing")))?;
+        let binding = binding.ok_or_else(|| {
+            OpError::refused(format!("{context}: the broker's response is empty"))
+        })?;
         Ok(binding.into())
     }
 }

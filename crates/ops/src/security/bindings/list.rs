@@ -20,7 +20,7 @@ pub struct List {
     /// Show only bindings with this scope
     #[arg(long, value_name = "SCOPE", value_parser = choices::scope())]
     scope: Option<String>,
-    /// The namespace or topics of that scope, exactly as the bindings name them
+    /// Show only bindings on this namespace or topic pattern, written exactly as in the binding
     #[arg(long, value_name = "RESOURCE", default_value = "", requires = "scope")]
     resource: String,
     /// Show only this principal's bindings: `ann` or `user:ann`

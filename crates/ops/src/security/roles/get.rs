@@ -30,8 +30,9 @@ impl Operation for Get {
         let context = format!("role `{}` cannot be read", self.name);
         let response = call(security.get_role(session.request(GetRoleRequest { name: self.name })));
         let response = response.await.map_err(|status| channel::error(&context, &status))?;
-        let role =
-            response.role.ok_or_else(|| OpError::refused(format!("{context}: it is missing")))?;
+        let role = response.role.ok_or_else(|| {
+            OpError::refused(format!("{context}: the broker's response is empty"))
+        })?;
         Ok(role.into())
     }
 }
