@@ -146,8 +146,8 @@ impl UploadSupervisor {
         let buffering = self.run_write_buffer(location.to_string(), run, rx.clone());
         self.shared.set(UploadState::Uploading(ActiveUpload {
             progress: rx,
-            health: health,
-            flush_requested: flush_requested,
+            health,
+            flush_requested,
             costs,
             states,
         }));
