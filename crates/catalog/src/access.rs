@@ -75,8 +75,9 @@ impl Permission {
     /// [`Invalid`](crate::FaultKind::Invalid), listing the valid names.
     pub fn parse(text: &str) -> Result<Permission, Fault> {
         let bare = text.replace(['-', '_'], "");
-        let found =
-            Permission::ALL.into_iter().find(|one| one.as_str().eq_ignore_ascii_case(&bare));
+        let found = Permission::ALL
+            .into_iter()
+            .find(|permission| permission.as_str().eq_ignore_ascii_case(&bare));
         found.ok_or_else(|| {
             let names = Permission::ALL.map(Permission::as_str).join(", ");
             Fault::invalid(format!(
@@ -381,7 +382,7 @@ mod tests {
         let methods: BTreeSet<&str> = methods.collect();
         let rows: BTreeSet<&str> = CALLS.iter().map(|row| row.call).collect();
         assert_eq!(rows, methods);
-        assert_eq!(rows.len(), CALLS.len(), "each once");
+        assert_eq!(rows.len(), CALLS.len(), "no RPC has two rows");
     }
 
     #[test]

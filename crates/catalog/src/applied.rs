@@ -190,9 +190,9 @@ pub struct TrailEntry {
 }
 
 impl TrailEntry {
-    /// Returns whether this entry records a change to `key`. Write buffer and local log changes are
-    /// stored under the storage key, although manifests do not declare them there, so they are told
-    /// apart by the kind of change.
+    /// Returns whether this entry records a change to the object `key`. Changes to the write buffer
+    /// and to the WAL settings are logged under [`ObjectKey::Storage`] too, so the kind of change
+    /// is checked as well.
     pub fn is_about(&self, key: &ObjectKey) -> bool {
         match self.change.as_str() {
             "configure_write_buffer" => *key == ObjectKey::WriteBuffer,
@@ -241,10 +241,10 @@ impl Catalog {
         self.applied.trail.values()
     }
 
-    pub(crate) fn append_to_trail(&mut self, line: TrailEntry) {
+    pub(crate) fn append_to_trail(&mut self, entry: TrailEntry) {
         let number = self.applied.next_line;
         self.applied.next_line += 1;
-        self.applied.trail.insert_mut(number, line);
+        self.applied.trail.insert_mut(number, entry);
         if let Some(old) = number.checked_sub(TRAIL_LEN_MAX as u64) {
             self.applied.trail.remove_mut(&old);
         }

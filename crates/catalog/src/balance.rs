@@ -121,11 +121,12 @@ fn factors(catalog: &Catalog, reports: &BTreeMap<NodeId, BrokerLoadReport>) -> [
         "weighted_load" => {
             let most =
                 |of: fn(&BrokerLoadReport) -> f64| reports.values().map(of).fold(0.0, f64::max);
-            let [topics, cpu, memory] = match (most(|report| report.cpu), most(|it| it.memory)) {
-                (cpu, memory) if cpu.max(memory) <= SCARCE_PERCENT => [1.0 / 3.0; 3],
-                (cpu, memory) if cpu >= memory => [0.25, 0.5, 0.25],
-                _ => [0.25, 0.25, 0.5],
-            };
+            let [topics, cpu, memory] =
+                match (most(|report| report.cpu), most(|report| report.memory)) {
+                    (cpu, memory) if cpu.max(memory) <= SCARCE_PERCENT => [1.0 / 3.0; 3],
+                    (cpu, memory) if cpu >= memory => [0.25, 0.5, 0.25],
+                    _ => [0.25, 0.25, 0.5],
+                };
             let activity: f64 =
                 reports.values().flat_map(BrokerLoadReport::shares).map(|share| share.1).sum();
             // Normalize to a percentage of the cluster's total topic load.

@@ -30,8 +30,8 @@ pub struct Broker {
     /// When the broker became unreachable; `None` while it is reachable.
     #[serde(rename = "away_since", default, skip_serializing_if = "Option::is_none")]
     pub unreachable_since: Option<WallMs>,
-    /// The last incarnation (process start) of this broker that opened its log; 0 if none has. For
-    /// a formerly standalone broker, the catalog's own `log_opened` applies instead.
+    /// The last incarnation (process start) of this broker that opened its message log; 0 if none
+    /// has. A broker that used to be standalone keeps using [`Catalog::log_opened`] instead.
     #[serde(default = "no_start", skip_serializing_if = "is_no_start")]
     pub log_opened: Incarnation,
     /// The highest catalog format level that this broker supports.

@@ -31,10 +31,10 @@ impl Catalog {
     /// Returns whether `broker` owns a topic that has no successor yet and that
     /// [`LoseBroker`](crate::change::LoseBroker) could assign to another broker.
     pub fn has_topics_awaiting_failover(&self, broker: NodeId) -> bool {
-        let is_free = |topic: &Topic| topic.owner == broker && topic.is_stateless();
-        let has_free = || self.topics().any(|(_, topic)| is_free(topic));
+        let is_stateless = |topic: &Topic| topic.owner == broker && topic.is_stateless();
+        let has_stateless = || self.topics().any(|(_, topic)| is_stateless(topic));
         self.least_loaded(Some(broker)).is_some()
-            && (has_free() || !self.plan_failover(broker, false, fails_over).is_empty())
+            && (has_stateless() || !self.plan_failover(broker, false, fails_over).is_empty())
     }
 
     /// Returns the topics of `broker` that cannot fail over because only its disk has their

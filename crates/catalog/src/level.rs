@@ -1,5 +1,5 @@
-//! The catalog's format level: the version number of its commands and snapshots. A broker refuses to
-//! read either at a level above its own.
+//! The catalog's format level: the version number of its commands and snapshots. A broker refuses
+//! to read either at a level above its own.
 
 use danube_core::fault::{Fault, FaultKind};
 

@@ -124,7 +124,7 @@ pub struct Catalog {
     incarnation: Incarnation,
     /// The last incarnation (process start) of the standalone broker that opened its log.
     log_opened: Incarnation,
-    /// Number of times that a replacement was accepted for a lost log.
+    /// Number of times that an operator accepted the loss of a broker's message log.
     logs_lost: u64,
     namespaces: Map<NamespaceName, Namespace>,
     /// The partition count of each topic that was created as partitioned. The partitions themselves
@@ -244,7 +244,9 @@ impl Catalog {
             Some(touched) => touched.collect(),
             None => self.diff_topics(before),
         };
-        let limited = self.namespaces().filter(|(name, now)| before.namespace(name) != Some(*now));
+        let limited = self
+            .namespaces()
+            .filter(|(name, namespace)| before.namespace(name) != Some(*namespace));
         let limited = limited.flat_map(|(name, _)| self.topics_in(name));
         affected.extend(limited.map(|(_, topic)| topic.id));
         if self.schemas_changed_since(before) {
@@ -534,7 +536,7 @@ impl Catalog {
     /// every subject has a version.
     fn evict_oldest_empty_subject(&mut self) -> bool {
         let empty = self.subjects.iter().filter(|(_, subject)| subject.versions.is_empty());
-        let oldest = empty.min_by_key(|(_, subject)| subject.history.last().map(|line| line.at));
+        let oldest = empty.min_by_key(|(_, subject)| subject.history.last().map(|entry| entry.at));
         let Some((name, id)) = oldest.map(|(name, subject)| (name.clone(), subject.id)) else {
             return false;
         };

@@ -15,8 +15,8 @@ pub struct Namespace {
     pub created_at: WallMs,
     /// The limits that the namespace sets for its topics.
     pub policies: Limits,
-    /// The per-scope values of the limits that the namespace's own administrators have set. Needs
-    /// format level 16.
+    /// For each limit in `policies` that a namespace administrator has set: that value, and the
+    /// ceiling that a cluster administrator set, if any. Needs format level 16.
     #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
     pub limits_by_scope: ScopedLimits,
 }

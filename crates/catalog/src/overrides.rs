@@ -39,8 +39,9 @@ pub struct TopicOverrides {
     pub dead_letter_topic: Option<TopicName>,
     #[serde(default, skip_serializing_if = "Limits::is_empty")]
     pub limits: Limits,
-    /// The per-scope values of the limits that namespace or topic administrators have set. Needs
-    /// format level 16.
+    /// For each entry of `limits` that a namespace or topic administrator has set: the value set by
+    /// each kind of administrator (cluster, namespace, topic). It is kept so that a value set with
+    /// wider rights stays a ceiling for the others. Needs format level 16.
     #[serde(default, skip_serializing_if = "ScopedLimits::is_empty")]
     pub limits_by_scope: ScopedLimits,
     /// User-defined key-value labels, which the broker does not interpret.
@@ -91,8 +92,8 @@ impl TopicOverrides {
         self.limits_by_scope.update(&mut self.limits, limit, change);
     }
 
-    /// Copies every value that is set in `set` into these overrides, recording its limits as set
-    /// with the scope `authority`.
+    /// Copies every value that is set in `set` into these overrides. Its limits are recorded as set
+    /// by an administrator whose rights have the scope `authority`.
     pub fn merge(&mut self, set: &TopicOverrides, authority: Authority) {
         self.wal_sync_mode = set.wal_sync_mode.or(self.wal_sync_mode);
         self.persistence = set.persistence.or(self.persistence);

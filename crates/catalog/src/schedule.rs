@@ -181,8 +181,8 @@ mod tests {
         let mut last = time(from);
         let polls = (last.0..last.0 + hours * 3_600_000).step_by(420_000);
         let fired =
-            polls.filter_map(|now| schedule.due(last, WallMs(now)).inspect(|it| last = *it));
-        fired.map(|it| format!("{}\n", Rfc3339(it))).collect()
+            polls.filter_map(|now| schedule.due(last, WallMs(now)).inspect(|time| last = *time));
+        fired.map(|time| format!("{}\n", Rfc3339(time))).collect()
     }
 
     #[test]
@@ -247,6 +247,6 @@ mod tests {
             schedule `s`: `Vienna` is not a time zone, such as Europe/Vienna
             schedule `s`: `5ms` is not a duration of at least 1s, such as 30s, 5m or 1d
             schedule `s`: set either `every`, or `cron` with an optional `timezone`"#]]
-            .assert_eq(&wrong.map(|it| it.check("s").expect_err("wrong").message).join("\n"));
+            .assert_eq(&wrong.map(|schedule| schedule.check("s").expect_err("wrong").message).join("\n"));
     }
 }

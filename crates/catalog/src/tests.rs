@@ -229,7 +229,12 @@ fn a_large_snapshot_is_compressed_once_every_broker_can_read_that() {
     assert!(packed.len() * 4 < plain.len(), "{} of {}", packed.len(), plain.len());
     assert_eq!(Catalog::decode(&packed), Ok(catalog));
     packed.drain(500..600);
-    assert!(Catalog::decode(&packed).expect_err("cut").message.contains("is damaged"));
+    assert!(
+        Catalog::decode(&packed)
+            .expect_err("the snapshot is corrupt")
+            .message
+            .contains("is damaged")
+    );
 }
 
 #[test]
@@ -311,7 +316,11 @@ fn partitions_are_sorted_by_index_and_exclude_similar_names() {
     assert_eq!(names("/default/t-part-2"), ["/default/t-part-2"]);
     assert_eq!(names("/default/none"), Vec::<String>::new());
     assert_eq!(names(&format!("/default/{}", "x".repeat(255))), Vec::<String>::new());
-    assert_eq!(catalog.partition_count(&topic("/default/t")), None, "made one by one");
+    assert_eq!(
+        catalog.partition_count(&topic("/default/t")),
+        None,
+        "the partitions were created individually"
+    );
 }
 
 #[test]
@@ -332,12 +341,12 @@ fn a_namespace_lists_its_own_topics() {
 #[test]
 fn a_dead_letter_topic_inherits_the_durability_of_its_source() {
     let catalog = sample();
-    let dead_letters = catalog.topic(&topic("/default/jobs-dlq")).expect("made along");
+    let dead_letters = catalog.topic(&topic("/default/jobs-dlq")).expect("created with its source");
     assert_eq!(dead_letters.wal_sync_mode(), WalSyncMode::FsyncBatch);
     assert_eq!(dead_letters.delivery, Delivery::Reliable);
     expect![[r#"{"intent":"event_stream","delivery":"Reliable","wal_sync_mode":"fsync_batch","max_retries":3,"backoff_ms":500,"poison_policy":"block","dlq_suffix":null,"persistence":"wal"}"#]]
         .assert_eq(&serde_json::to_string(&dead_letters.settings).expect("plain data"));
-    let plain = catalog.topic(&topic("/default/jobs-2")).expect("made");
+    let plain = catalog.topic(&topic("/default/jobs-2")).expect("it exists");
     assert_eq!(plain.wal_sync_mode(), WalSyncMode::OsCacheFlush, "the default without an intent");
 }
 
@@ -363,13 +372,13 @@ fn a_subscription_inherits_once_and_keeps_what_was_set() {
     apply(&mut catalog, 21, attach(TopicId(2), "w-2"));
     for name in ["/default/jobs-part-0", "/default/jobs-part-1"] {
         assert_eq!(policy(&catalog, name, "workers"), Some(own.clone()), "{name}");
-        let topic = catalog.topic(&topic(name)).expect("made");
+        let topic = catalog.topic(&topic(name)).expect("it exists");
         assert_eq!(topic.pending_policies.size(), 0);
     }
 
     // A non-reliable topic has no failure policy, and a topic without an intent gets the default
     // one.
-    let id = |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect("made").id;
+    let id = |catalog: &Catalog, name: &str| catalog.topic(&topic(name)).expect("it exists").id;
     let (live, plain) = (id(&catalog, "/default/live"), id(&catalog, "/default/jobs-2"));
     apply(&mut catalog, 22, attach(live, "w-1"));
     apply(&mut catalog, 23, attach(plain, "w-1"));
@@ -383,12 +392,13 @@ fn only_the_latest_consumers_are_remembered() {
     for at in 0..CONSUMERS_MAX as u64 + 1 {
         apply(&mut catalog, 100 + at, attach(TopicId(1), &format!("c-{at}")));
     }
-    let (_, topic) = catalog.topic_by_id(TopicId(1)).expect("made");
+    let (_, topic) = catalog.topic_by_id(TopicId(1)).expect("it exists");
     let knows = |name: &str| {
         let name = ConsumerName::parse(name).expect("well formed");
         topic.knows_consumer(&subscription("workers"), SubscriptionType::Shared, &name, &[])
     };
-    let consumers = &topic.subscriptions.get(&subscription("workers")).expect("made").consumers;
+    let consumers =
+        &topic.subscriptions.get(&subscription("workers")).expect("it exists").consumers;
     assert_eq!(consumers.size(), CONSUMERS_MAX);
     assert!(!knows("w-1") && !knows("c-0"), "the oldest are evicted");
     assert!(knows("c-1") && knows(&format!("c-{CONSUMERS_MAX}")));
@@ -398,13 +408,13 @@ fn only_the_latest_consumers_are_remembered() {
 fn a_recreated_topic_gets_a_new_id_and_no_old_state() {
     let mut catalog = sample();
     let name = topic("/default/jobs-2");
-    let first = catalog.topic(&name).expect("made").id;
+    let first = catalog.topic(&name).expect("it exists").id;
     apply(&mut catalog, 30, DeleteTopic { name: name.clone() }.into());
     assert_eq!(catalog.topic_by_id(first), None);
     apply(&mut catalog, 31, create("/default/jobs-2", None, None));
-    let second = catalog.topic(&name).expect("made");
+    let second = catalog.topic(&name).expect("it exists");
     assert!(second.id > first);
-    assert_eq!(second.pending_policies.size(), 0, "nothing is left of the first");
+    assert_eq!(second.pending_policies.size(), 0, "the deleted topic's policies are gone");
 }
 
 #[test]
@@ -441,12 +451,12 @@ fn affected_since_falls_back_to_a_full_comparison() {
     apply(&mut now, 3, create("/default/c", Some(1_000), None));
     assert!(
         now.recent_changes.since(&first.recent_changes).is_none(),
-        "so many are not remembered"
+        "the change history does not reach back that far"
     );
     assert_eq!(now.affected_since(&first), ids(1_001..=3_000));
     assert_eq!(now.affected_since(&start), ids(1..=3_000));
     assert_eq!(now.affected_since(&now), BTreeSet::new());
-    let read = Catalog::decode(&now.encode()).expect("our own");
+    let read = Catalog::decode(&now.encode()).expect("the snapshot decodes");
     assert_eq!(
         read.affected_since(&now),
         ids(1..=3_000),

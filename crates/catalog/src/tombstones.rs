@@ -113,6 +113,6 @@ mod tests {
             all.add(&root, "", WallMs(1), WallMs(0));
         }
         assert_eq!(all.displaced_by("7"), None);
-        assert_eq!(all.displaced_by("new").map(|it| &*it.root), Some("0"));
+        assert_eq!(all.displaced_by("new").map(|tombstone| &*tombstone.root), Some("0"));
     }
 }

@@ -90,9 +90,9 @@ impl WriteBuffer {
         WriteBuffer { endpoints: self.endpoints.iter().map(bare).collect(), ..self.clone() }
     }
 
-    /// Returns [`without_credentials`](Self::without_credentials) with the query strings of the
-    /// endpoint URLs also redacted. Use this for output. The other method cannot do this itself,
-    /// because its result is stored with applied manifests.
+    /// Returns a copy for display, with the credentials removed from the endpoint URLs and their
+    /// query strings redacted. [`without_credentials`](Self::without_credentials) must keep the
+    /// query strings, because its result is stored with applied manifests.
     #[must_use]
     pub fn redacted(&self) -> WriteBuffer {
         let shown = self.without_credentials();

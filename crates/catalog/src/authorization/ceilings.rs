@@ -1,5 +1,5 @@
-//! Rejects requests that would raise or remove a limit that was set with a wider [`Authority`] than
-//! the requester's.
+//! Enforces limit ceilings: a namespace or topic administrator cannot raise or remove a limit that
+//! an administrator with a wider scope ([`Authority`]) has set.
 
 use crate::change::Change;
 use crate::limits::{Authority, Limit, Limits, ScopedLimit, exceeds};

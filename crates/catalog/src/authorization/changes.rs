@@ -58,7 +58,8 @@ impl Catalog {
                     OwnedTarget::Topic(branch.source.clone()),
                     &branch.target,
                 ));
-                // The branch inherits this setting, so its creator could write there through it.
+                // The branch inherits the source's dead-letter topic, which lets its creator write
+                // to that topic indirectly.
                 let source = self.first_partition(&branch.source);
                 let inherited = source.and_then(|topic| topic.overrides.dead_letter_topic.as_ref());
                 required.extend(inherited.map(produce_requirement));

@@ -15,12 +15,13 @@ impl Catalog {
         super_admins: &[PrincipalName],
     ) -> Option<String> {
         let creator = self.first_partition(topic)?.overrides.schedule_creators.get(name)?;
-        let who = &creator.principal;
+        let principal = &creator.principal;
         if self.is_revoked(&creator.subject, creator.issued_at) {
-            return Some(format!("the token of its creator `{who}` was revoked"));
+            return Some(format!("the token of its creator `{principal}` was revoked"));
         }
         let may_publish = super_admins.contains(&creator.subject)
-            || self.allows(who, Permission::Produce, Target::Topic(topic));
-        (!may_publish).then(|| format!("its creator `{who}` lacks Produce on topic `{topic}`"))
+            || self.allows(principal, Permission::Produce, Target::Topic(topic));
+        (!may_publish)
+            .then(|| format!("its creator `{principal}` lacks Produce on topic `{topic}`"))
     }
 }

@@ -30,7 +30,7 @@ impl Cluster {
 
     fn apply(&mut self, node: u64, change: impl Into<Change>) {
         let command = Command::new(change.into(), WallMs(self.now)).from_node(NodeId(node));
-        self.catalog.apply(&command).expect("taken");
+        self.catalog.apply(&command).expect("the change is accepted");
     }
 
     fn join(&mut self, node: u64) {
@@ -56,14 +56,14 @@ impl Cluster {
                 implicit,
             },
         );
-        self.catalog.topic(&name).expect("made").owner.0
+        self.catalog.topic(&name).expect("it exists").owner.0
     }
 
     /// Builds a load report for each broker. `cpu` gives each topic's CPU use in percent.
     fn reports(&self, cpu: impl Fn(&Topic) -> f64) -> BTreeMap<NodeId, BrokerLoadReport> {
         let idle = BrokerLoadReport { cpu: IDLE_PERCENT, ..BrokerLoadReport::default() };
         let mut reports: BTreeMap<_, _> =
-            self.catalog.brokers().map(|(it, _)| (it, idle.clone())).collect();
+            self.catalog.brokers().map(|(node, _)| (node, idle.clone())).collect();
         for (_, topic) in self.catalog.topics() {
             let report = reports.get_mut(&topic.owner).expect("a broker");
             report.cpu += cpu(topic);
@@ -80,11 +80,11 @@ impl Cluster {
         let mut moved = Vec::new();
         for _ in 0..reports {
             self.now += 30_000;
-            let scales = LoadModel::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
+            let model = LoadModel::new(&self.catalog, &self.reports(|topic| cpu(self.now, topic)));
             let (busy, moves) =
-                (scales.busy_flag_changes(), self.balancer.decide(scales, WallMs(self.now)));
+                (model.busy_flag_changes(), self.balancer.decide(model, WallMs(self.now)));
             busy.into_iter().for_each(|change| self.apply(7, change));
-            for (_, assign) in moves.into_iter().flat_map(|it| it.topics) {
+            for (_, assign) in moves.into_iter().flat_map(|planned| planned.topics) {
                 moved.push(assign.topic.0);
                 self.apply(7, AssignTopic { is_free: true, ..assign });
             }
@@ -104,15 +104,17 @@ fn hot(_: u64, topic: &Topic) -> f64 {
 
 #[test]
 fn a_day_of_noise_moves_nothing() {
-    for (strategy, profile) in STRATEGIES.into_iter().flat_map(|it| PROFILES.map(|of| (it, of))) {
+    for (strategy, profile) in
+        STRATEGIES.into_iter().flat_map(|name| PROFILES.map(|profile| (name, profile)))
+    {
         let (assignment_strategy, profile) = (Some(strategy.into()), Some(profile.into()));
         let mut cluster =
             Cluster::new(30, LoadManager { assignment_strategy, profile, ..rebalancing_enabled() });
         // Each broker's load varies by up to 20 % in either direction.
         let noisy = |now: u64, topic: &Topic| {
-            let chance =
+            let noise =
                 (now * topic.owner.0).wrapping_pow(3).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
-            5.0 * (0.8 + (chance % 401) as f64 / 1000.0)
+            5.0 * (0.8 + (noise % 401) as f64 / 1000.0)
         };
         assert_eq!(cluster.run(24 * REPORTS_PER_HOUR, noisy), [0; 0], "{strategy}");
     }
@@ -125,10 +127,10 @@ fn hot_topics_are_spread_once_and_then_stay() {
             9,
             LoadManager { assignment_strategy: Some(strategy.into()), ..rebalancing_enabled() },
         );
-        assert_eq!(cluster.run(9, hot), [0; 0], "they are too young");
+        assert_eq!(cluster.run(9, hot), [0; 0], "the topics are below the minimum age");
         assert!(!cluster.run(REPORTS_PER_HOUR, hot).is_empty());
-        let scales = LoadModel::new(&cluster.catalog, &cluster.reports(|topic| hot(0, topic)));
-        assert!(scales.imbalance() < 0.3, "{strategy}: {:?}", scales.loads);
+        let model = LoadModel::new(&cluster.catalog, &cluster.reports(|topic| hot(0, topic)));
+        assert!(model.imbalance() < 0.3, "{strategy}: {:?}", model.loads);
         assert_eq!(cluster.run(24 * REPORTS_PER_HOUR, hot), [0; 0]);
     }
 }

@@ -9,15 +9,16 @@ use danube_core::name::{SubscriptionName, TopicName};
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted without any message"];
+pub(super) const OUTCOMES: &[&str] = &["accepted", "accepted empty log"];
 
-/// Offsets skipped per lost log: more than a topic uses between two losses. 8,191 such gaps stay
-/// below 2^53, so every client can represent them exactly.
-pub(super) const OFFSETS: u64 = 1 << 40;
+/// Number of offsets skipped each time a broker's message log is lost. It exceeds what a topic can
+/// use between two losses, so no offset is reused. 8,191 such gaps stay below 2^53, so every client
+/// can represent the offsets exactly.
+pub(super) const LOST_LOG_OFFSET_GAP: u64 = 1 << 40;
 const LOSSES_MAX: u64 = 8_191;
 /// IDs skipped after a lost log. An outdated catalog could otherwise reuse topic, schema or
 /// subscription IDs that the log already contains.
-const NUMBERS: u32 = 1 << 20;
+const LOST_LOG_ID_GAP: u32 = 1 << 20;
 
 /// Adopts a log that does not match the catalog, after an operator has accepted the data loss.
 /// Offsets and IDs jump ahead so that none is reused.
@@ -47,33 +48,34 @@ impl AcceptLog {
             let why = "too many logs were lost: no offsets are left; begin a new data directory";
             return Err(Fault::new(FaultKind::Exhausted, why));
         }
-        let first = Offset(catalog.logs_lost * OFFSETS);
+        let first = Offset(catalog.logs_lost * LOST_LOG_OFFSET_GAP);
         catalog.incarnation = catalog.incarnation.max(self.last_start);
         match catalog.brokers.get_mut(&stamp.node).filter(|_| !stamp.node.is_alone()) {
             Some(broker) => broker.log_opened = self.last_start,
             None => catalog.log_opened = self.last_start,
         }
-        catalog.next_topic.0 = catalog.next_topic.0.saturating_add(NUMBERS);
-        catalog.next_schema.0 = catalog.next_schema.0.saturating_add(NUMBERS.into());
+        catalog.next_topic.0 = catalog.next_topic.0.saturating_add(LOST_LOG_ID_GAP);
+        catalog.next_schema.0 = catalog.next_schema.0.saturating_add(LOST_LOG_ID_GAP.into());
         let reliable = |(name, topic): (&TopicName, &crate::Topic)| {
-            let is_in_it = topic.delivery == Delivery::Reliable && topic.owner == stamp.node;
-            is_in_it.then(|| name.clone())
+            let is_affected = topic.delivery == Delivery::Reliable && topic.owner == stamp.node;
+            is_affected.then(|| name.clone())
         };
         let names: Vec<TopicName> = catalog.topics().filter_map(reliable).collect();
         for name in names {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             // Failovers also skip offsets, so the topic may already be past `first`.
-            let first = first.max(topic.first_offset.plus(OFFSETS));
+            let first = first.max(topic.first_offset.plus(LOST_LOG_OFFSET_GAP));
             topic.first_offset = first;
             let next = &mut topic.next_subscription.0;
-            *next = next.saturating_add(NUMBERS);
+            *next = next.saturating_add(LOST_LOG_ID_GAP);
             let subscriptions: Vec<SubscriptionName> = match self.is_empty {
                 true => topic.subscriptions.keys().cloned().collect(),
                 false => Vec::new(),
             };
             for subscription in subscriptions {
-                let known = topic.subscriptions.get_mut(&subscription).expect("listed just now");
-                known.start = first;
+                let record =
+                    topic.subscriptions.get_mut(&subscription).expect("the name was listed above");
+                record.start = first;
             }
         }
         Ok(Outcome::LogAccepted { first_offset: first })

@@ -41,34 +41,35 @@ pub struct AddPartitions {
 
 impl AddPartitions {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        let (base, wanted) = (&self.topic, self.partitions);
-        if wanted > PARTITIONS_MAX {
+        let (base, requested) = (&self.topic, self.partitions);
+        if requested > PARTITIONS_MAX {
             return Err(Fault::invalid(format!(
-                "topic `{base}` cannot have `{wanted}` partitions; give at most {PARTITIONS_MAX}"
+                "topic `{base}` cannot have `{requested}` partitions; give at most {PARTITIONS_MAX}"
             )));
         }
         let first = catalog.partitions(base).into_iter().next();
         let first = first.filter(|first| first != base).and_then(|first| catalog.topic(&first));
         let (Some(first), Some(count)) = (first.cloned(), catalog.partition_count(base)) else {
             return Err(Fault::precondition(format!(
-                "topic `{base}` was not made with a number of partitions, so none can be added"
+                "topic `{base}` was not created with a partition count, so partitions cannot be \
+                 added"
             )));
         };
-        if wanted < count {
+        if requested < count {
             return Err(Fault::precondition(format!(
-                "topic `{base}` has {count} partitions; they cannot become {wanted}, since that \
-                 would lose messages"
+                "topic `{base}` has {count} partitions; reducing them to {requested} would lose \
+                 messages"
             )));
         }
         let mut created = Vec::new();
-        for index in count..wanted {
+        for index in count..requested {
             let name = base.with_partition(index)?;
             created.push(
                 catalog
                     .insert_topic(&name, stamp.node, |id| new_partition_like(&first, id, stamp))?,
             );
         }
-        catalog.set_partition_count(base.clone(), wanted);
+        catalog.set_partition_count(base.clone(), requested);
         let view = &*catalog;
         let topics = view.partitions(base).into_iter();
         let topics = topics.filter_map(|name| Some(TopicRef { id: view.topic(&name)?.id, name }));
@@ -77,18 +78,18 @@ impl AddPartitions {
 }
 
 fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
-    let made = Topic::new(
+    let base = Topic::new(
         id,
         stamp.at,
         first.delivery,
         first.settings.clone(),
         first.schema_subject.clone(),
     );
-    let fresh = |known: &Subscription| Subscription {
+    let fresh = |subscription: &Subscription| Subscription {
         start: Offset(0),
         created_at: stamp.at,
         consumers: Map::new_sync(),
-        ..known.clone()
+        ..subscription.clone()
     };
     Topic {
         schema: first.schema.clone(),
@@ -97,10 +98,10 @@ fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp
         subscriptions: first
             .subscriptions
             .iter()
-            .map(|(name, known)| (name.clone(), fresh(known)))
+            .map(|(name, subscription)| (name.clone(), fresh(subscription)))
             .collect(),
         pending_policies: first.pending_policies.clone(),
         next_subscription: first.next_subscription,
-        ..made
+        ..base
     }
 }

@@ -1,9 +1,9 @@
-//! Rules that a change must meet before it is proposed, whichever interface it comes from.
+//! Validation that a catalog change must pass before it is proposed to Raft, whichever API it
+//! comes from.
 //!
-//! They are not part of applying a change: a stored log, and a cluster whose brokers run different
-//! versions, must end in the same state under every version. A new rule for an existing change
-//! therefore belongs here. The consensus layer checks every proposal, and the planner of manifests
-//! every step.
+//! These checks do not run when a change is applied, because every broker version must replay a
+//! stored log to the same state. A new rule for an existing change therefore belongs here. The
+//! consensus layer checks every proposal, and the manifest planner checks every step.
 
 use super::{
     BranchTopic, Change, ConfigureLoadManager, ConfigureTopic, CreateTopic, SetFailurePolicy,
@@ -17,7 +17,7 @@ use danube_core::quantity::duration_ms;
 use danube_core::task::{QueuePolicy, TaskOptions};
 
 impl Catalog {
-    /// Checks that `change` may be proposed. Applying it can still refuse it.
+    /// Checks that `change` may be proposed to Raft. It can still be rejected when it is applied.
     ///
     /// # Errors
     /// `Invalid`, `NotFound` or `Precondition`, with the reason.
@@ -143,7 +143,8 @@ impl Catalog {
         }
     }
 
-    /// Refuses a dead-letter topic that only brokers may write, or that could not be created by name.
+    /// Rejects a dead-letter topic that is in the reserved system namespace, or whose name is that
+    /// of a partition that does not exist.
     fn admit_dead_letter_topic(&self, target: &TopicName) -> Result<(), Fault> {
         if target.namespace().as_str() == SYSTEM_NAMESPACE {
             return Err(Fault::precondition(format!(
@@ -153,8 +154,8 @@ impl Catalog {
         }
         if target.partition().is_some() && self.topic(target).is_none() {
             return Err(Fault::precondition(format!(
-                "`{target}` cannot be a dead-letter topic: names ending in `-part-<number>` are for \
-                 partitions; name another topic"
+                "`{target}` cannot be a dead-letter topic: names ending in `-part-<number>` are \
+                 for partitions; name another topic"
             )));
         }
         Ok(())
@@ -165,7 +166,8 @@ impl Catalog {
     }
 }
 
-/// Refuses settings that need a dead-letter topic whose name would be too long.
+/// Rejects a topic whose intent needs a dead-letter topic, if appending `-dlq` would make the name
+/// too long.
 fn check_dead_letter_name(
     name: &TopicName,
     settings: Option<&StreamSettings>,

@@ -57,19 +57,19 @@ impl AdoptSchemaSubject {
         if catalog.subject(self.subject.as_str()).is_none() {
             return Err(unknown_subject(&self.subject));
         }
-        let mut bare = catalog.partitions(&self.topic.base());
-        bare.retain(|name| catalog.topic(name).is_some_and(|topic| topic.schema_subject.is_none()));
-        Ok(update_schema_config(catalog, bare, stamp, &self.by, |now| SchemaConfig {
-            subject: Some(self.subject.as_str().into()),
-            ..now
+        let mut without_subject = catalog.partitions(&self.topic.base());
+        without_subject
+            .retain(|name| catalog.topic(name).is_some_and(|topic| topic.schema_subject.is_none()));
+        Ok(update_schema_config(catalog, without_subject, stamp, &self.by, |current| {
+            SchemaConfig { subject: Some(self.subject.as_str().into()), ..current }
         }))
     }
 }
 
 /// Returns the error for a producer whose schema subject differs from the topic's.
-pub fn other_subject(topic: &TopicName, wanted: &SubjectName, has: &str) -> Fault {
+pub fn other_subject(topic: &TopicName, wanted: &SubjectName, actual: &str) -> Fault {
     Fault::precondition(format!(
-        "topic `{topic}` has schema subject `{has}` and cannot use `{wanted}`; use that subject, or \
-         let an administrator set another with `topics configure-schema`"
+        "topic `{topic}` has schema subject `{actual}` and cannot use `{wanted}`; use that \
+         subject, or let an administrator set another with `topics configure-schema`"
     ))
 }

@@ -15,7 +15,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "refused",
     "forgotten",
     "too many steps: invalid",
-    "steps in a step: invalid",
+    "nested steps: invalid",
 ];
 
 /// Maximum number of plan steps in one command.
@@ -47,7 +47,7 @@ pub struct ApplySteps {
     pub owner: String,
     /// Identity of the requester, as determined by the broker.
     pub by: String,
-    /// At most [`APPLY_STEPS_MAX`].
+    /// The plan steps to apply, at most [`APPLY_STEPS_MAX`].
     pub steps: Vec<ApplyStep>,
 }
 
@@ -93,7 +93,7 @@ impl ApplySteps {
         }
         let nested = self.steps.iter().flat_map(|step| &step.changes);
         if nested.into_iter().any(|change| matches!(change, Change::ApplySteps(_))) {
-            return Err(Fault::invalid("a step of a plan cannot have steps of its own"));
+            return Err(Fault::invalid("plan steps cannot be nested"));
         }
         let results = self.steps.iter().map(|step| self.apply_step(catalog, stamp, step)).collect();
         Ok(Outcome::StepsApplied { results })

@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
-    "given",
-    "given when it is released",
-    "stays",
+    "assigned",
+    "move pending",
+    "move cancelled",
     "unknown topic: not_found",
-    "assigned meanwhile: retry",
-    "fails over: retry",
+    "stale epoch: retry",
+    "failover in progress: retry",
 ];
 
 /// Assigns a topic to a broker, either immediately or once its owner releases it. Each change of
@@ -43,20 +43,23 @@ pub struct AssignTopic {
 impl AssignTopic {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let assigned_at = (catalog.level() >= super::TASKS_LEVEL).then_some(stamp.at);
-        let names_move = catalog.level() >= super::HANDOVER_LEVEL;
+        let identifies_move = catalog.level() >= super::HANDOVER_LEVEL;
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
         if let Some(failover) = topic.failover {
             return Err(Fault::retry(format!(
-                "topic `{name}` cannot be assigned: broker {} is taking it over; try again after that",
+                "topic `{name}` cannot be assigned: broker {} is taking it over; try again after \
+                 that",
                 failover.successor
             )));
         }
         if self.is_free {
             catalog.transfer_ownership(&name, self.to);
-        } else if !(names_move && topic.moving_to == Some(self.to)) {
+        } else if !(identifies_move && topic.moving_to == Some(self.to)) {
             // The timestamp identifies the move, so it must increase despite clock skew.
-            let later =
-                topic.assigned_at.filter(|_| names_move).map(|at| WallMs(at.0.saturating_add(1)));
+            let later = topic
+                .assigned_at
+                .filter(|_| identifies_move)
+                .map(|at| WallMs(at.0.saturating_add(1)));
             topic.moving_to = Some(self.to).filter(|to| *to != topic.owner);
             topic.assigned_at = assigned_at.max(later);
         }
@@ -76,7 +79,7 @@ pub(super) fn at_epoch(
         )));
     };
     let name = name.clone();
-    let topic = catalog.topic_mut(&name).expect("it was found by its number");
+    let topic = catalog.topic_mut(&name).expect("it was found by its ID");
     if topic.epoch != epoch {
         return Err(Fault::retry(format!(
             "topic `{name}` cannot be assigned: it is in epoch {}, not {epoch}; look up its \

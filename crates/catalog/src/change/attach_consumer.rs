@@ -13,7 +13,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "subscription created",
     "consumer added",
     "filters changed",
-    "kind adopted",
+    "subscription type changed",
     "unchanged",
     "unknown topic: not_found",
     "filters: invalid",
@@ -72,21 +72,29 @@ impl AttachConsumer {
         let name = name.clone();
         self.check_filters(&name)?;
         let level = catalog.level;
-        let topic = catalog.topic_mut(&name).expect("it was found by its number");
-        let known =
+        let topic = catalog.topic_mut(&name).expect("it was found by its ID");
+        let is_recorded =
             topic.knows_consumer(&self.subscription, self.kind, &self.consumer, &self.key_filters);
         let attachment = match topic.subscriptions.contains_key(&self.subscription) {
-            true if known => Attachment::Unchanged,
+            true if is_recorded => Attachment::Unchanged,
             true => Attachment::Updated,
             false => {
-                let made = (stamp.at, level);
-                topic.subscribe(&name, &self.subscription, self.kind, self.start, made)?;
+                let stamp_and_level = (stamp.at, level);
+                topic.subscribe(
+                    &name,
+                    &self.subscription,
+                    self.kind,
+                    self.start,
+                    stamp_and_level,
+                )?;
                 Attachment::SubscriptionCreated
             }
         };
-        let subscription =
-            topic.subscriptions.get_mut(&self.subscription).expect("there or just made");
-        if !known {
+        let subscription = topic
+            .subscriptions
+            .get_mut(&self.subscription)
+            .expect("the subscription exists by now");
+        if !is_recorded {
             subscription.kind = self.kind;
             let key_filters = self.key_filters.clone();
             let consumer = Consumer { key_filters, attached_at: stamp.at };

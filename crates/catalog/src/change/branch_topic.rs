@@ -14,9 +14,9 @@ pub(super) const OUTCOMES: &[&str] = &[
     "branched",
     "branched with its partitions",
     "no source: not_found",
-    "nothing kept: precondition",
-    "other partitions: retry",
-    "taken: already_exists",
+    "not reliable: precondition",
+    "partition count changed: retry",
+    "target exists: already_exists",
 ];
 
 /// Creates `target` with the settings and messages of `source`, but without its subscriptions. The
@@ -60,7 +60,8 @@ impl BranchTopic {
         };
         if first.delivery == Delivery::NonReliable {
             return Err(Fault::precondition(format!(
-                "topic `{source}` keeps no messages: it is NonReliable, so there is nothing to branch"
+                "topic `{source}` keeps no messages: it is NonReliable, so there is nothing to \
+                 branch"
             )));
         }
         if sources.len() != ends.len() {
@@ -92,24 +93,22 @@ impl BranchTopic {
             // The branch gets the source's owner, whose log holds the shared messages.
             created.push(catalog.insert_topic_with_owner(&name, topic.owner, |id| {
                 let (settings, subject) = (topic.settings.clone(), topic.schema_subject.clone());
-                let mut made = Topic::new(id, stamp.at, topic.delivery, settings, subject);
-                made.schema = topic.schema.clone();
-                made.overrides = topic.overrides.clone();
+                let mut branch = Topic::new(id, stamp.at, topic.delivery, settings, subject);
+                branch.schema = topic.schema.clone();
+                branch.overrides = topic.overrides.clone();
                 // Schedules are not copied, or they would fire twice.
-                made.overrides.schedules.clear();
-                made.overrides.schedule_creators.clear();
+                branch.overrides.schedules.clear();
+                branch.overrides.schedule_creators.clear();
                 // New subscriptions skip the shared messages by default, so work is not repeated.
-                made.unsubscribed_from = *end;
-                made.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });
-                made
+                branch.unsubscribed_from = *end;
+                branch.branch_of = Some(Branch { source: from.clone(), id: topic.id, end: *end });
+                branch
             })?);
         }
-        let letters = created.first().and_then(|made| catalog.topic(&made.name));
-        let letters = letters.and_then(|topic| topic.dead_letter_topic(target));
-        let dead_letter = match letters {
-            Some(letters) => {
-                create_topic::ensure_dead_letter_topic(catalog, target, &letters, stamp)?
-            }
+        let dlq = created.first().and_then(|branch| catalog.topic(&branch.name));
+        let dlq = dlq.and_then(|topic| topic.dead_letter_topic(target));
+        let dead_letter = match dlq {
+            Some(dlq) => create_topic::ensure_dead_letter_topic(catalog, target, &dlq, stamp)?,
             None => None,
         };
         Ok(Outcome::TopicCreated { created, dead_letter })

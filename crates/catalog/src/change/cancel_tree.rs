@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
-    &["cancelled", "cancelled before", "unknown topic: not_found", "no root: invalid"];
+    &["cancelled", "already cancelled", "unknown topic: not_found", "no root: invalid"];
 
 /// Records a cancellation tombstone for a task tree on a topic or all its partitions. Also removes
 /// tombstones older than the topic's retention time.
@@ -22,8 +22,8 @@ pub struct CancelTree {
     pub root: String,
     /// Human-readable reason for the cancellation.
     pub reason: String,
-    /// Keep old tombstones, because the topic has unfinished messages older than its retention
-    /// time. Requires format level 14.
+    /// Whether to keep tombstones older than the topic's retention time, because the topic still
+    /// has unfinished messages of that age. Requires format level 14.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_expired: bool,
 }

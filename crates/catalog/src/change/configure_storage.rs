@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
-    "set instead of another",
-    "taken away",
-    "taken from its topics",
-    "topics have messages there: precondition",
+    "replaced",
+    "removed",
+    "removed, downgrading topics",
+    "in use by topics: precondition",
     "too long: invalid",
 ];
 
@@ -51,16 +51,18 @@ impl ConfigureStorage {
         if let Some(storage) = &self.storage {
             storage.check()?;
         }
-        let is_other = match (&catalog.storage, &self.storage) {
-            (Some(now), Some(next)) => (&now.backend, &now.root) != (&next.backend, &next.root),
+        let is_location_changed = match (&catalog.storage, &self.storage) {
+            (Some(current), Some(next)) => {
+                (&current.backend, &current.root) != (&next.backend, &next.root)
+            }
             (Some(_), None) => true,
             (None, _) => false,
         };
         let shipped = |topic: &crate::Topic| topic.persistence().needs_object_store();
-        let names: Vec<TopicName> = match is_other {
+        let names: Vec<TopicName> = match is_location_changed {
             true => catalog
                 .topics()
-                .filter(|(_, it)| shipped(it))
+                .filter(|(_, topic)| shipped(topic))
                 .map(|(name, _)| name.clone())
                 .collect(),
             false => Vec::new(),

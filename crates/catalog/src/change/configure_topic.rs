@@ -17,9 +17,9 @@ pub(super) const OUTCOMES: &[&str] = &[
     "unknown setting: invalid",
     "settings: invalid",
     "not reliable: precondition",
-    "set, making dead letters",
+    "set, creating the dead-letter topic",
     "its own dead letters: invalid",
-    "no shared store: precondition",
+    "no remote storage: precondition",
 ];
 
 /// Sets or clears setting overrides on a topic or all its partitions. Cleared settings fall back to
@@ -53,7 +53,10 @@ impl ConfigureTopic {
     /// Returns whether this change sets or clears a queue or schedule setting.
     pub(super) fn affects_tasks(&self) -> bool {
         self.set.has_tasks()
-            || self.clear.iter().any(|it| it.starts_with("queue.") || it.starts_with("schedules."))
+            || self
+                .clear
+                .iter()
+                .any(|name| name.starts_with("queue.") || name.starts_with("schedules."))
     }
 
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
@@ -69,8 +72,8 @@ impl ConfigureTopic {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if self.set.needs_log() && topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
-                    "topic `{name}` is NonReliable: nothing is stored there, so it has neither \
-                     a wal_sync_mode nor persistence nor retention, and no queue or schedules"
+                    "topic `{name}` is NonReliable: it stores no messages, so wal_sync_mode, \
+                     persistence, retention, queue settings and schedules do not apply"
                 )));
             }
             topic.overrides.merge(&self.set, stamp.authority);
@@ -80,10 +83,10 @@ impl ConfigureTopic {
             topic.overrides.check()?;
             topics.push(TopicRef { id: topic.id, name });
         }
-        let made = match &self.set.dead_letter_topic {
+        let created_dlq = match &self.set.dead_letter_topic {
             Some(target) => ensure_dead_letter_topic(catalog, &self.topic, target, stamp)?,
             None => None,
         };
-        Ok(Outcome::TopicConfigured { topics, created: made.into_iter().collect() })
+        Ok(Outcome::TopicConfigured { topics, created: created_dlq.into_iter().collect() })
     }
 }

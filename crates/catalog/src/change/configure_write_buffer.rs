@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
-    "taken away",
-    "taken from its topics",
-    "no shared store: precondition",
-    "no server: invalid",
+    "removed",
+    "removed, downgrading topics",
+    "no remote storage: precondition",
+    "bad endpoint: invalid",
 ];
 
 /// Configures the write buffer, which holds published messages until they reach remote storage.
@@ -57,8 +57,9 @@ impl ConfigureWriteBuffer {
 }
 
 impl Catalog {
-    /// Returns the effective persistence for a storage mode: `WalShipped` becomes `WalBuffered` if
-    /// a write buffer is configured.
+    /// Returns the persistence level that an upstream `storage_mode` stands for in this cluster.
+    /// This is `plain`, except that `WalShipped` becomes `WalBuffered` if a write buffer is
+    /// configured.
     pub fn of_storage_mode(&self, plain: Persistence) -> Persistence {
         match plain {
             Persistence::WalShipped if self.write_buffer.is_some() => Persistence::WalBuffered,
@@ -68,8 +69,8 @@ impl Catalog {
 
     /// Changes every topic with persistence `from` to `to`.
     fn downgrade_persistence(&mut self, from: Persistence, to: Persistence) {
-        let such = self.topics().filter(|(_, topic)| topic.persistence() == from);
-        let names: Vec<TopicName> = such.map(|(name, _)| name.clone()).collect();
+        let matching = self.topics().filter(|(_, topic)| topic.persistence() == from);
+        let names: Vec<TopicName> = matching.map(|(name, _)| name.clone()).collect();
         for name in names {
             self.topic_mut(&name).expect("the catalog listed it").set_persistence(to);
         }

@@ -1,4 +1,4 @@
-//! Gives roles to a principal.
+//! Creates a role binding.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "bound",
-    "so already",
-    "exists otherwise: already_exists",
+    "already bound",
+    "exists with other content: already_exists",
     "unknown role: not_found",
     "no role: invalid",
 ];
 
-/// Gives roles to a principal, on the cluster, a namespace, or the topics of a pattern.
+/// Grants roles to a principal on the cluster, a namespace, or the topics that match a pattern.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, access::Permission, change::*, security::*};
@@ -44,7 +44,7 @@ pub struct CreateBinding {
 
 impl CreateBinding {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.update_security(&[], |known| known.bind(&self.binding))?;
+        catalog.update_security(&[], |security| security.bind(&self.binding))?;
         Ok(Outcome::Secured)
     }
 }

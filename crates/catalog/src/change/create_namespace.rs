@@ -18,7 +18,7 @@ pub(super) const OUTCOMES: &[&str] = &["created", "exists: already_exists"];
 /// let command = Command::new(CreateNamespace { name: agents.clone() }.into(), WallMs(5));
 /// let mut catalog = Catalog::default();
 /// assert_eq!(catalog.apply(&command)?, Outcome::NamespaceCreated);
-/// assert_eq!(catalog.namespace(&agents).map(|made| made.created_at), Some(WallMs(5)));
+/// assert_eq!(catalog.namespace(&agents).map(|record| record.created_at), Some(WallMs(5)));
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

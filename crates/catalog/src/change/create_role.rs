@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
-    "made",
+    "created",
     "changed",
     "no permission: invalid",
-    "one of ours: precondition",
-    "the last administrator loses his rights: precondition",
+    "built in: precondition",
+    "last administrator: precondition",
 ];
 
 /// Creates a role, or replaces the permissions of an existing one.
@@ -26,7 +26,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// let change = CreateRole { role: role.clone(), super_admins: vec![] };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(change.into(), WallMs(5)))?;
-/// assert!(catalog.roles().any(|known| known == role));
+/// assert!(catalog.roles().any(|stored| stored == role));
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct CreateRole {
 
 impl CreateRole {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.update_security(&self.super_admins, |known| known.set_role(&self.role))?;
+        catalog.update_security(&self.super_admins, |security| security.set_role(&self.role))?;
         Ok(Outcome::Secured)
     }
 }

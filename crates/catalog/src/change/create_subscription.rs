@@ -65,8 +65,8 @@ impl CreateSubscription {
                      consumer is connected and cannot be created in advance"
                 )));
             }
-            if let Some(known) = topic.subscriptions.get_mut(&self.subscription) {
-                known.kind = self.kind;
+            if let Some(existing) = topic.subscriptions.get_mut(&self.subscription) {
+                existing.kind = self.kind;
                 continue;
             }
             let start = self.starts.get(&name).copied().unwrap_or(Offset(0));

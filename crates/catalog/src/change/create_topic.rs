@@ -36,7 +36,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "created by a template",
     "created one partition, by the template of the others",
     "its own dead letters: invalid",
-    "nothing fails: precondition",
+    "dead letters on a non-reliable topic: precondition",
 ];
 
 /// Maximum number of partitions per topic.
@@ -80,7 +80,7 @@ pub struct CreateTopic {
     pub intent: Option<Intent>,
     /// Delivery mode; ignored if an intent is given.
     pub delivery: Delivery,
-    /// The schema subject that its messages belong to.
+    /// The schema subject that the topic's messages are validated against.
     pub schema_subject: Option<String>,
     /// Overrides the intent's dead-letter topic. Created if it does not exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,13 +95,13 @@ impl CreateTopic {
     /// reliable delivery.
     #[must_use]
     pub fn or_intent(self, catalog: &Catalog, default: Option<Intent>) -> CreateTopic {
-        let keeps_enough = |intent: &Intent| {
+        let keeps_reliability = |intent: &Intent| {
             self.delivery == Delivery::NonReliable || intent.delivery() == Delivery::Reliable
         };
-        let is_said =
+        let has_settings =
             self.intent.is_some() || (self.implicit && inherits_settings(catalog, &self.name));
-        match default.filter(keeps_enough) {
-            Some(intent) if !is_said => CreateTopic { intent: Some(intent), ..self },
+        match default.filter(keeps_reliability) {
+            Some(intent) if !has_settings => CreateTopic { intent: Some(intent), ..self },
             _ => self,
         }
     }
@@ -136,7 +136,7 @@ impl CreateTopic {
                 topic
             })?);
         }
-        let first = created.first().and_then(|made| catalog.topic(&made.name));
+        let first = created.first().and_then(|topic| catalog.topic(&topic.name));
         let target = first.and_then(|topic| topic.dead_letter_topic(&self.name));
         let dead_letter = match target {
             Some(target) => ensure_dead_letter_topic(catalog, &self.name, &target, stamp)?,
@@ -207,7 +207,8 @@ impl CreateTopic {
         }
         match catalog.partition_count(&base) {
             Some(count) if index >= count => Err(Fault::precondition(format!(
-                "topic `{name}` cannot be created: `{base}` has {count} partitions, numbered 0 to {}",
+                "topic `{name}` cannot be created: `{base}` has {count} partitions, numbered 0 to \
+                 {}",
                 count - 1
             ))),
             None if index >= PARTITIONS_MAX => Err(Fault::invalid(format!(
@@ -247,7 +248,7 @@ impl CreateTopic {
     /// Resolves the new topic's settings. An auto-created topic inherits from a sibling partition,
     /// else its dead-letter source, else the most specific template.
     pub(super) fn origin(&self, catalog: &Catalog) -> InitialTopicSettings {
-        let asked = InitialTopicSettings {
+        let requested = InitialTopicSettings {
             delivery: self.delivery,
             settings: self.intent.map(|intent| intent.expand(&self.name)),
             schema: None,
@@ -258,19 +259,19 @@ impl CreateTopic {
             template: None,
         };
         if !self.implicit || self.intent.is_some() {
-            return asked;
+            return requested;
         }
         if let Some(first) = first_sibling(catalog, &self.name) {
-            return InitialTopicSettings::of_sibling(first, asked);
+            return InitialTopicSettings::of_sibling(first, requested);
         }
-        if let Some((settings, template)) = of_source(catalog, &self.name) {
-            return InitialTopicSettings { settings: Some(settings), template, ..asked };
+        if let Some((settings, template)) = settings_from_source(catalog, &self.name) {
+            return InitialTopicSettings { settings: Some(settings), template, ..requested };
         }
         match catalog.template_for(&self.name) {
             Some((pattern, template)) => {
                 InitialTopicSettings::of_template(&self.name, pattern, template)
             }
-            None => asked,
+            None => requested,
         }
     }
 }
@@ -289,10 +290,10 @@ pub(super) struct InitialTopicSettings {
 impl InitialTopicSettings {
     /// Inherits settings from a sibling partition. Delivery and overrides are copied only if a
     /// template created it, so that older Raft logs replay to the same state.
-    fn of_sibling(first: &Topic, asked: InitialTopicSettings) -> InitialTopicSettings {
+    fn of_sibling(first: &Topic, requested: InitialTopicSettings) -> InitialTopicSettings {
         let (delivery, overrides) = match &first.template {
             Some(_) => (first.delivery, first.overrides.clone()),
-            None => (asked.delivery, asked.overrides),
+            None => (requested.delivery, requested.overrides),
         };
         // Schema history is always empty below format level 3.
         let has_schema = !first.schema.history.is_empty();
@@ -333,8 +334,8 @@ pub(super) fn ensure_dead_letter_topic(
 ) -> Result<Option<TopicRef>, Fault> {
     let refused = |why: &str| {
         Fault::precondition(format!(
-            "topic `{source}` cannot send dead letters to `{target}`: {why}; name another topic for \
-             them, or delete `{target}` first"
+            "topic `{source}` cannot send dead letters to `{target}`: {why}; name another topic \
+             for them, or delete `{target}` first"
         ))
     };
     let sources = catalog.partitions(source);
@@ -346,16 +347,16 @@ pub(super) fn ensure_dead_letter_topic(
     let first = sources.first().and_then(|name| catalog.topic(name));
     if first.is_some_and(|topic| topic.delivery == Delivery::NonReliable) {
         return Err(Fault::precondition(format!(
-            "topic `{source}` is NonReliable: nothing is delivered again there, so it has no dead \
-             letters; leave the dead-letter topic out"
+            "topic `{source}` is NonReliable: it never redelivers messages, so it has no dead \
+             letters; omit the dead-letter topic"
         )));
     }
     let mode = first.map(Topic::wal_sync_mode).unwrap_or(WalSyncMode::OsCacheFlush);
     match catalog.topic(target) {
         Some(topic) if topic.delivery == Delivery::Reliable => return Ok(None),
-        Some(_) => return Err(refused("that is NonReliable and would lose them")),
+        Some(_) => return Err(refused("that topic is NonReliable and would lose them")),
         None if !catalog.partitions(target).is_empty() => {
-            return Err(refused("that has partitions"));
+            return Err(refused("that topic is partitioned"));
         }
         None => {}
     }
@@ -374,8 +375,8 @@ pub(super) fn ensure_dead_letter_topic(
     catalog.insert_topic(target, stamp.node, make).map(Some)
 }
 
-/// Returns the settings for a dead-letter topic: its source's sync mode, and blocking on poison
-/// messages.
+/// Returns the settings for a new dead-letter topic. It gets its source topic's WAL sync mode and
+/// the `Block` poison policy, so that it needs no dead-letter topic of its own.
 fn dead_letter_settings(name: &TopicName, wal_sync_mode: WalSyncMode) -> StreamSettings {
     StreamSettings {
         wal_sync_mode,
@@ -389,7 +390,7 @@ fn dead_letter_settings(name: &TopicName, wal_sync_mode: WalSyncMode) -> StreamS
 /// dead-letter source or template.
 fn inherits_settings(catalog: &Catalog, name: &TopicName) -> bool {
     first_sibling(catalog, name).is_some()
-        || of_source(catalog, name).is_some()
+        || settings_from_source(catalog, name).is_some()
         || catalog.template_for(name).is_some()
 }
 
@@ -399,9 +400,9 @@ fn first_sibling<'a>(catalog: &'a Catalog, name: &TopicName) -> Option<&'a Topic
     catalog.topic(catalog.partitions(&base).first()?)
 }
 
-/// Returns the settings and template for `name` if it is the dead-letter topic of an existing
-/// topic.
-fn of_source(
+/// Returns the settings and template that the topic `name` inherits if it is the dead-letter topic
+/// of an existing topic, or `None` if it is not.
+fn settings_from_source(
     catalog: &Catalog,
     name: &TopicName,
 ) -> Option<(StreamSettings, Option<TopicPattern>)> {

@@ -1,4 +1,4 @@
-//! Takes roles away from a principal.
+//! Deletes a role binding.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
-    &["deleted", "unknown: not_found", "that of the last administrator: precondition"];
+    &["deleted", "unknown: not_found", "last administrator: precondition"];
 
-/// Removes a binding.
+/// Deletes a role binding, revoking the roles that it granted.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*, security::{BindingKey, Scope}};
@@ -19,7 +19,7 @@ pub(super) const OUTCOMES: &[&str] =
 /// let binding = BindingKey { scope: Scope::Cluster, id: BindingId::parse("ann")? };
 /// let delete = DeleteBinding { binding, super_admins: vec![] };
 /// let command = Command::new(delete.into(), WallMs(5));
-/// let fault = Catalog::default().apply(&command).expect_err("there is none");
+/// let fault = Catalog::default().apply(&command).expect_err("no such binding");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
@@ -36,7 +36,7 @@ pub struct DeleteBinding {
 
 impl DeleteBinding {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.update_security(&self.super_admins, |known| known.unbind(&self.binding))?;
+        catalog.update_security(&self.super_admins, |security| security.unbind(&self.binding))?;
         Ok(Outcome::Secured)
     }
 }

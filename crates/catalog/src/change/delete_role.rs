@@ -7,12 +7,8 @@ use danube_core::name::RoleName;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &[
-    "deleted",
-    "unknown: not_found",
-    "one of ours: precondition",
-    "somebody has it: precondition",
-];
+pub(super) const OUTCOMES: &[&str] =
+    &["deleted", "unknown: not_found", "built in: precondition", "in use: precondition"];
 
 /// Removes a role.
 ///
@@ -21,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// # use danube_core::{FaultKind, RoleName, WallMs};
 /// let delete = DeleteRole { role: RoleName::parse("admin")? };
 /// let command = Command::new(delete.into(), WallMs(5));
-/// let fault = Catalog::default().apply(&command).expect_err("Danube brings it");
+/// let fault = Catalog::default().apply(&command).expect_err("the role is built in");
 /// assert_eq!(fault.kind, FaultKind::Precondition);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
@@ -33,7 +29,7 @@ pub struct DeleteRole {
 
 impl DeleteRole {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        catalog.update_security(&[], |known| known.remove_role(&self.role))?;
+        catalog.update_security(&[], |security| security.remove_role(&self.role))?;
         Ok(Outcome::Secured)
     }
 }

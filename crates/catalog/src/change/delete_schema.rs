@@ -1,4 +1,4 @@
-//! Removes a version of a subject, or all of them.
+//! Deletes one or all versions of a schema subject.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, SubjectEvent, Template};
@@ -29,7 +29,7 @@ const NAMED_MAX: usize = 5;
 /// let delete =
 ///     DeleteSchema { subject: SubjectName::parse("a")?, version: Some(1), by: "docs".into() };
 /// let command = Command::new(delete.into(), WallMs(5));
-/// let fault = Catalog::default().apply(&command).expect_err("there is none");
+/// let fault = Catalog::default().apply(&command).expect_err("no such subject");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
@@ -47,7 +47,7 @@ impl DeleteSchema {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         let name = &self.subject;
         let subject = catalog.subject(name.as_str()).ok_or_else(|| unknown_subject(name))?;
-        let doomed: Vec<u32> = match self.version {
+        let to_delete: Vec<u32> = match self.version {
             None => subject.versions.keys().copied().collect(),
             Some(version) if subject.versions.contains_key(&version) => vec![version],
             Some(version) => {
@@ -56,13 +56,13 @@ impl DeleteSchema {
                 )));
             }
         };
-        if doomed.len() == subject.versions.size() {
+        if to_delete.len() == subject.versions.size() {
             self.check_unused(catalog)?;
         }
-        self.check_not_referred_to(catalog, &doomed)?;
+        self.check_not_referred_to(catalog, &to_delete)?;
         let subject = catalog.subject_mut(name.as_str()).expect("it was found");
-        let mut removed = Vec::with_capacity(doomed.len());
-        for version in &doomed {
+        let mut removed = Vec::with_capacity(to_delete.len());
+        for version in &to_delete {
             let Some(found) = subject.versions.get(version) else { continue };
             removed.push((*version, found.clone()));
             let fingerprint = found.fingerprint.as_ref().into();
@@ -76,7 +76,7 @@ impl DeleteSchema {
             catalog.subject_uses.remove_version(name, *number, version);
         }
         catalog.schema_changed();
-        Ok(Outcome::SchemaDeleted { versions: doomed })
+        Ok(Outcome::SchemaDeleted { versions: to_delete })
     }
 
     fn check_unused<'a>(&self, catalog: &'a Catalog) -> Result<(), Fault> {
@@ -90,26 +90,26 @@ impl DeleteSchema {
         match users.is_empty() {
             true => Ok(()),
             false => Err(Fault::precondition(format!(
-                "schema subject `{name}` cannot lose its last version: topics or templates use it ({}); give \
-                 them another subject or delete them first",
+                "schema subject `{name}` must keep at least one version while topics or templates \
+                 use it ({}); give them another subject or delete them first",
                 listed(&users)
             ))),
         }
     }
 
-    fn check_not_referred_to(&self, catalog: &Catalog, doomed: &[u32]) -> Result<(), Fault> {
+    fn check_not_referred_to(&self, catalog: &Catalog, to_delete: &[u32]) -> Result<(), Fault> {
         let name = &self.subject;
         let users: Vec<String> = catalog
             .subject_uses
             .references(name)
-            .filter(|((other, _), pinned)| other != name && doomed.contains(pinned))
+            .filter(|((other, _), pinned)| other != name && to_delete.contains(pinned))
             .map(|((other, number), _)| format!("version {number} of `{other}`"))
             .collect();
         match users.is_empty() {
             true => Ok(()),
             false => Err(Fault::precondition(format!(
-                "schema subject `{name}` cannot lose a version that others refer to: {}; delete \
-                 those first",
+                "schema subject `{name}` has a version that cannot be deleted, because other \
+                 schemas reference it: {}; delete those first",
                 listed(&users.iter().map(String::as_str).collect::<Vec<_>>())
             ))),
         }

@@ -16,7 +16,7 @@ pub(super) const OUTCOMES: &[&str] = &["deleted", "unknown: not_found"];
 /// # use danube_core::{FaultKind, TopicPattern, WallMs};
 /// let delete = DeleteTemplate { pattern: TopicPattern::parse("/agents/**")? };
 /// let command = Command::new(delete.into(), WallMs(5));
-/// let fault = Catalog::default().apply(&command).expect_err("there is none");
+/// let fault = Catalog::default().apply(&command).expect_err("no such template");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
@@ -32,7 +32,8 @@ impl DeleteTemplate {
         let pattern = &self.pattern;
         if !catalog.templates_mut().remove_mut(pattern) {
             return Err(Fault::not_found(format!(
-                "template `{pattern}` does not exist; `danube ctl templates list` shows what is there"
+                "template `{pattern}` does not exist; `danube ctl templates list` lists the \
+                 existing templates"
             )));
         }
         Ok(Outcome::TemplateDeleted)

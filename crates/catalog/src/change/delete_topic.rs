@@ -11,7 +11,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "deleted plain",
     "deleted with partitions",
     "deleted one partition",
-    "partition alone: precondition",
+    "single partition: precondition",
     "unknown: not_found",
 ];
 
@@ -24,7 +24,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 /// # use danube_core::{FaultKind, TopicName, WallMs};
 /// let command =
 ///     Command::new(DeleteTopic { name: TopicName::parse("/default/jobs")? }.into(), WallMs(5));
-/// let fault = Catalog::default().apply(&command).expect_err("there is none");
+/// let fault = Catalog::default().apply(&command).expect_err("no such topic");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// # Ok::<(), danube_core::Fault>(())
 /// ```

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "expired",
-    "kept, subscribed to meanwhile",
-    "kept, declared meanwhile",
+    "kept, subscribed to concurrently",
+    "kept, declared concurrently",
     "expired with its dead letters",
-    "kept, dead letters of a topic that is there",
+    "kept, dead-letter topic of an existing topic",
     "too many: invalid",
 ];
 
@@ -34,7 +34,8 @@ pub const EXPIRE_TOPICS_MAX: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExpireTopics {
-    /// At most [`EXPIRE_TOPICS_MAX`] topics. A dead-letter topic must follow its source.
+    /// The idle topics, at most [`EXPIRE_TOPICS_MAX`]. A dead-letter topic must be listed after its
+    /// source topic.
     pub topics: Vec<UnusedTopic>,
 }
 
@@ -55,7 +56,8 @@ pub struct UnusedPartition {
     pub topic: TopicId,
     /// Ownership epoch when the partition was found idle.
     pub epoch: Epoch,
-    /// Next subscription ID, which changes if a subscription is created.
+    /// The partition's next subscription ID when it was found idle. A different value means that a
+    /// subscription was created since.
     pub next_subscription: SubscriptionId,
 }
 
@@ -84,8 +86,8 @@ impl ExpireTopics {
         let mut deleted = Vec::new();
         for unused in &self.topics {
             let name = &unused.name;
-            let may_go = catalog.expires_after_idle_ms(name).is_some();
-            if may_go && *unused == UnusedTopic::of(catalog, name) {
+            let can_expire = catalog.expires_after_idle_ms(name).is_some();
+            if can_expire && *unused == UnusedTopic::of(catalog, name) {
                 let partitions = catalog.partitions(name);
                 deleted.extend(partitions.iter().filter_map(|name| catalog.remove_topic(name)));
             }

@@ -16,11 +16,11 @@ pub struct FinalizeUpgrade {}
 
 impl FinalizeUpgrade {
     pub(super) fn apply(&self, catalog: &mut Catalog, _: Stamp) -> Result<Outcome, Fault> {
-        let level = catalog.brokers().map(|(_, it)| it.level).fold(catalog.level, u32::max);
-        if let Some((node, older)) = catalog.brokers().find(|(_, it)| it.level < level) {
+        let level = catalog.brokers().map(|(_, broker)| broker.level).fold(catalog.level, u32::max);
+        if let Some((node, older)) = catalog.brokers().find(|(_, broker)| broker.level < level) {
             return Err(Fault::precondition(format!(
-                "the cluster cannot go to format level {level}: broker {node} knows level {}; restart it with the new \
-                 version, or remove it",
+                "the cluster cannot be upgraded to format level {level}: broker {node} supports \
+                 only level {}; restart it with the new version, or remove it",
                 older.level
             )));
         }

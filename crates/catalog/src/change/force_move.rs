@@ -9,8 +9,12 @@ use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] =
-    &["begun", "it is there: precondition", "no heir: precondition", "unknown broker: not_found"];
+pub(super) const OUTCOMES: &[&str] = &[
+    "failover started",
+    "broker reachable: precondition",
+    "no successor: precondition",
+    "unknown broker: not_found",
+];
 
 /// Starts failover of topics that would otherwise wait for their owner's disk, after an operator
 /// accepts the data loss. They resume from remote storage, or empty.
@@ -31,18 +35,18 @@ impl ForceMove {
         if catalog.broker(broker).ok_or_else(|| unknown_broker(broker))?.unreachable_since.is_none()
         {
             return Err(Fault::precondition(format!(
-                "broker {broker} is reachable, so nothing has to be lost; move its topics \
+                "broker {broker} is reachable, so a forced move is not needed; move its topics \
                  with their data: danube ctl brokers unload --broker-id {broker}"
             )));
         }
         if catalog.least_loaded(Some(broker)).is_none() {
             return Err(Fault::precondition(
-                "no other broker takes topics; activate one: danube ctl brokers activate",
+                "no other broker accepts topics; activate one: danube ctl brokers activate",
             ));
         }
-        let plan = catalog.plan_failover(broker, true, |company| {
-            company.iter().any(|(name, _)| match &self.topic {
-                Some(meant) => meant.placement_group() == name.placement_group(),
+        let plan = catalog.plan_failover(broker, true, |group| {
+            group.iter().any(|(name, _)| match &self.topic {
+                Some(selected) => selected.placement_group() == name.placement_group(),
                 None => !is_audit_topic(name),
             })
         });

@@ -10,7 +10,7 @@ use danube_core::name::TopicName;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &["away", "unknown broker: not_found"];
+pub(super) const OUTCOMES: &[&str] = &["marked unreachable", "unknown broker: not_found"];
 
 /// Maximum number of topics reassigned by one change, to bound its duration.
 pub const LOSE_TOPICS_MAX: usize = 1_024;
@@ -23,7 +23,7 @@ pub const LOSE_TOPICS_MAX: usize = 1_024;
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let lose = LoseBroker { broker: NodeId(7) };
-/// let fault = Catalog::default().apply(&Command::new(lose.into(), WallMs(5))).expect_err("there is none");
+/// let fault = Catalog::default().apply(&Command::new(lose.into(), WallMs(5))).expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,21 +37,21 @@ impl LoseBroker {
         let broker =
             catalog.brokers.get_mut(&self.broker).ok_or_else(|| unknown_broker(self.broker))?;
         broker.unreachable_since.get_or_insert(stamp.at);
-        let theirs = catalog.topics().filter(|(_, it)| it.owner == self.broker);
-        let free = theirs.filter(|(_, topic)| topic.is_stateless()).take(LOSE_TOPICS_MAX);
-        let free: Vec<TopicName> = free.map(|(name, _)| name.clone()).collect();
+        let owned = catalog.topics().filter(|(_, topic)| topic.owner == self.broker);
+        let stateless = owned.filter(|(_, topic)| topic.is_stateless()).take(LOSE_TOPICS_MAX);
+        let stateless: Vec<TopicName> = stateless.map(|(name, _)| name.clone()).collect();
         let mut moved = 0;
-        for name in free {
-            let Some(heir) = catalog.least_loaded(Some(self.broker)) else { break };
-            catalog.transfer_ownership(&name, heir);
+        for name in stateless {
+            let Some(successor) = catalog.least_loaded(Some(self.broker)) else { break };
+            catalog.transfer_ownership(&name, successor);
             moved += 1;
         }
         let plan = catalog.plan_failover(self.broker, false, fails_over);
         moved += catalog.start_failovers(self.broker, &plan);
         // Cancel pending moves to the unreachable broker.
-        let coming = catalog.topics().filter(|(_, it)| it.moving_to == Some(self.broker));
-        let coming: Vec<_> = coming.map(|(name, _)| name.clone()).collect();
-        for name in coming {
+        let incoming = catalog.topics().filter(|(_, topic)| topic.moving_to == Some(self.broker));
+        let incoming: Vec<_> = incoming.map(|(name, _)| name.clone()).collect();
+        for name in incoming {
             catalog.topic_mut(&name).into_iter().for_each(|topic| topic.moving_to = None);
             moved += 1;
         }

@@ -136,7 +136,8 @@ pub struct Stamp {
     /// level 5 unless standalone.
     #[serde(default = "NodeId::alone", skip_serializing_if = "NodeId::is_alone")]
     pub node: NodeId,
-    /// The scope of the requester's rights. Level 16, unless it is the cluster.
+    /// The widest scope (topic, namespace or cluster) in which the requester holds the permission
+    /// for the change. Any value but `Cluster` requires format level 16.
     #[serde(default, skip_serializing_if = "Authority::is_cluster")]
     pub authority: Authority,
 }
@@ -152,7 +153,7 @@ impl Stamp {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Command {
-    /// The format level that a broker must know to apply this.
+    /// The catalog format level that a broker must support to apply this command.
     pub level: u32,
     /// Time and origin of the proposal.
     pub stamp: Stamp,
@@ -181,7 +182,8 @@ impl Command {
         Command { level: self.level.max(4), by: Some(by.into()), ..self }
     }
 
-    /// Sets the scope of the requester's rights.
+    /// Sets the widest scope (topic, namespace or cluster) in which the requester holds the
+    /// permission for the change.
     #[must_use]
     pub fn with_authority(self, authority: Authority) -> Command {
         let level =
@@ -211,7 +213,8 @@ impl Command {
         Command::deserialize(stored).map_err(|error| {
             Fault::internal(format!(
                 "catalog command of level {level} cannot be read by this version of danube, which \
-                 knows level {LEVEL}: {error}; it is damaged or a version of the same level differs"
+                 supports level {LEVEL}: {error}; it is damaged, or was written by an incompatible \
+                 build"
             ))
         })
     }
@@ -274,9 +277,9 @@ pub enum Change {
 }
 
 impl Change {
-    /// The format level that a broker must know to apply this.
+    /// Returns the catalog format level that a broker must support to apply this change.
     pub fn level(&self) -> u32 {
-        if self.brings_longer_name() { self.own_level().max(6) } else { self.own_level() }
+        if self.introduces_extended_name() { self.own_level().max(6) } else { self.own_level() }
     }
 
     /// Records `creator` for each schedule that this change sets.
@@ -295,9 +298,10 @@ impl Change {
     }
 
     /// Returns whether this change introduces a name with dots or more than two segments, which
-    /// requires format level 6. Changes that only refer to such a name come later in the log.
-    fn brings_longer_name(&self) -> bool {
-        let is_longer =
+    /// requires format level 6. Changes that only refer to such a name need no check: they follow
+    /// the change that introduced it in the Raft log.
+    fn introduces_extended_name(&self) -> bool {
+        let is_extended =
             |name: &TopicName| name.topic().contains('/') || name.as_str().contains('.');
         let (name, target) = match self {
             Change::CreateNamespace(change) => return change.name.as_str().contains('.'),
@@ -306,7 +310,7 @@ impl Change {
             Change::SetFailurePolicy(change) => (None, &change.policy.dead_letter_topic),
             _ => return false,
         };
-        name.into_iter().chain(target).any(is_longer)
+        name.into_iter().chain(target).any(is_extended)
     }
 
     fn own_level(&self) -> u32 {
@@ -667,8 +671,8 @@ impl Catalog {
             return Ok(());
         }
         Err(Fault::precondition(format!(
-            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this version, raise it: \
-             danube ctl cluster finalize-upgrade",
+            "`{}` needs format level {}, and the cluster is at level {}; once all brokers run this \
+             version, raise it: danube ctl cluster finalize-upgrade",
             command.change.tag(),
             command.level,
             self.level
@@ -683,18 +687,18 @@ pub enum Outcome {
     NamespaceCreated,
     NamespaceDeleted,
     TopicCreated {
-        /// The affected topic, or its partitions in order.
+        /// The created topic, or its partitions in order.
         created: Vec<TopicRef>,
         /// The dead-letter topic, if it was created too.
         dead_letter: Option<TopicRef>,
     },
     TopicDeleted {
-        /// The affected topic, or its partitions in order.
+        /// The deleted topics and topic partitions.
         deleted: Vec<TopicRef>,
     },
-    /// The consumer is known to the subscription.
+    /// The consumer is now recorded on the subscription.
     ConsumerAttached {
-        /// The subscription's number.
+        /// The subscription's ID within its topic.
         subscription: SubscriptionId,
         /// Whether the subscription was created, updated or left unchanged.
         attachment: Attachment,
@@ -703,18 +707,18 @@ pub enum Outcome {
         /// Each partition that had the subscription, with the subscription's ID there.
         deleted: Vec<(TopicRef, SubscriptionId)>,
     },
-    /// The failure policy is set on the topic, or on all its partitions.
+    /// A subscription's failure policy was set on a topic, or on all its partitions.
     FailurePolicySet {
         /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
     },
-    /// The dispatch config is set on the topic, or on those of its partitions that have the
+    /// A subscription's in-flight limit was set on a topic, or on each partition that has the
     /// subscription.
     DispatchConfigSet {
-        /// The topic, or these partitions in order.
+        /// The affected topic, or the affected partitions in order.
         topics: Vec<TopicRef>,
     },
-    /// The namespace has these limits.
+    /// A namespace's limits were set or cleared as requested.
     NamespacePoliciesSet,
     TemplateSet,
     TemplateDeleted,
@@ -722,7 +726,7 @@ pub enum Outcome {
     Secured,
     /// Remote storage, write buffer or WAL settings were updated.
     StorageConfigured,
-    /// The topic, or its partitions, are set up as asked.
+    /// A topic's overrides, intent, partition count or cancelled task trees were updated.
     TopicConfigured {
         /// The affected topic, or its partitions in order.
         topics: Vec<TopicRef>,
@@ -757,11 +761,11 @@ pub enum Outcome {
     IncarnationStarted {
         incarnation: Incarnation,
     },
-    /// The definition is a version of its subject.
+    /// The schema was added as a new version of its subject, or matched an existing version.
     SchemaRegistered {
         id: SchemaId,
         version: u32,
-        /// Whether this change added the version.
+        /// Whether this change added the schema version, rather than finding an equivalent one.
         is_new: bool,
     },
     SchemaDeleted {
@@ -770,7 +774,7 @@ pub enum Outcome {
     CompatibilitySet {
         promise: CompatibilitySettings,
     },
-    /// The topic, or these partitions of it, have the subject and the policy.
+    /// The schema subject or validation policy of a topic, or of its partitions, was set.
     TopicSchemaSet {
         topics: Vec<TopicRef>,
     },
@@ -799,7 +803,8 @@ impl Outcome {
 pub enum Attachment {
     /// The subscription did not exist.
     SubscriptionCreated,
-    /// The subscription existed; the consumer, its filters or the kind were new.
+    /// The subscription existed, and the consumer, its key filters or the subscription type
+    /// changed.
     Updated,
     /// The consumer was already recorded with the same settings.
     Unchanged,

@@ -1,4 +1,4 @@
-//! Records the last incarnation that opened the log.
+//! Records the last broker incarnation (process start) that opened the message log.
 
 use super::{Outcome, Stamp};
 use crate::Catalog;
@@ -7,10 +7,11 @@ use danube_core::ids::Incarnation;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &["noted", "unknown start: precondition"];
+pub(super) const OUTCOMES: &[&str] = &["recorded", "unknown incarnation: precondition"];
 
-/// Records that an incarnation opened the log. Proposed after the log directory records it, so a
-/// lower value on disk later reveals a missing or outdated log.
+/// Records that a broker incarnation (process start) opened its message log. The broker proposes
+/// this after writing the same number to its log directory, so a lower number on disk at a later
+/// start reveals a missing or outdated log.
 ///
 /// ```
 /// # use danube_catalog::{Catalog, change::*};

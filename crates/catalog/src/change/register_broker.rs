@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] =
-    &["registered", "is back", "too long: invalid", "too old: precondition"];
+    &["registered", "registered again", "too long: invalid", "too old: precondition"];
 
 /// Registers the proposing broker's addresses and marks it reachable, at every start. A returning
 /// broker keeps topics that were not yet taken over. The first broker sets the cluster's format
@@ -47,8 +47,8 @@ impl RegisterBroker {
         let (at, level) = (self.at.clone(), self.level);
         if level < catalog.level {
             return Err(Fault::precondition(format!(
-                "this version of danube knows format level {level}, and its cluster is at level {}; start the version \
-                 that the other brokers run",
+                "this version of danube supports format level {level}, and its cluster is at level \
+                 {}; start the version that the other brokers run",
                 catalog.level
             )));
         }
@@ -56,9 +56,9 @@ impl RegisterBroker {
             catalog.level = level;
         }
         catalog.cancel_failovers(stamp.node);
-        let known = catalog.brokers.get(&stamp.node).cloned();
-        let broker = match known {
-            Some(known) => Broker { at, level, unreachable_since: None, ..known },
+        let existing = catalog.brokers.get(&stamp.node).cloned();
+        let broker = match existing {
+            Some(existing) => Broker { at, level, unreachable_since: None, ..existing },
             None => Broker {
                 at,
                 level,

@@ -1,4 +1,4 @@
-//! Adds a version to a subject, and makes the subject where there is none.
+//! Adds a version to a schema subject, creating the subject if needed.
 
 use super::{Outcome, Stamp};
 use crate::{Catalog, SchemaVersion, SubjectEvent, VERSIONS_MAX};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 pub(super) const OUTCOMES: &[&str] = &[
     "first version",
     "next version",
-    "registered before",
-    "subject came back",
-    "changed meanwhile: retry",
+    "already registered",
+    "subject recreated",
+    "concurrent change: retry",
     "reference gone: retry",
     "text too long: invalid",
     "too many versions: exhausted",
@@ -45,7 +45,7 @@ pub const TAGS_MAX: usize = 64;
 ///     created_by: "docs".into(),
 ///     tags: vec![],
 ///     by: "docs".into(),
-///     expects: 0, // nobody has registered it
+///     expects: 0, // the subject is new
 /// };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(register.into(), WallMs(5)))?;
@@ -69,11 +69,11 @@ pub struct RegisterSchema {
     pub description: Arc<str>,
     /// Self-reported author, at most [`LABEL_LEN_MAX`] bytes.
     pub created_by: Arc<str>,
-    /// At most [`TAGS_MAX`] of at most [`LABEL_LEN_MAX`] bytes.
+    /// Free-form tags: at most [`TAGS_MAX`], each of at most [`LABEL_LEN_MAX`] bytes.
     pub tags: Vec<String>,
     /// Identity of the requester, as determined by the broker.
     pub by: String,
-    /// The revision of the subject that the check was made against; 0 for a new one.
+    /// The subject's revision when the proposer checked compatibility; 0 for a new subject.
     pub expects: u64,
 }
 
@@ -86,18 +86,18 @@ impl RegisterSchema {
         {
             return Ok(Outcome::SchemaRegistered { id: subject.id, version, is_new: false });
         }
-        let revision = catalog.subject_record(name.as_str()).map_or(0, |known| known.revision);
+        let revision = catalog.subject_record(name.as_str()).map_or(0, |record| record.revision);
         if revision != self.expects {
             return Err(Fault::retry(format!(
-                "schema subject `{name}` was changed meanwhile; check against it again"
+                "schema subject `{name}` was modified concurrently; check compatibility again"
             )));
         }
-        for (of, version) in &self.references {
-            let known = catalog.subject_record(of.as_str());
-            if known.is_none_or(|known| !known.versions.contains_key(version)) {
+        for (referenced, version) in &self.references {
+            let record = catalog.subject_record(referenced.as_str());
+            if record.is_none_or(|record| !record.versions.contains_key(version)) {
                 return Err(Fault::retry(format!(
-                    "version {version} of `{of}`, which a new version of `{name}` refers to, was \
-                     deleted meanwhile; resolve it again"
+                    "version {version} of `{referenced}`, which a new version of `{name}` refers \
+                     to, was deleted concurrently; resolve the reference again"
                 )));
             }
         }
@@ -105,10 +105,10 @@ impl RegisterSchema {
         if catalog.subject_record(name.as_str()).is_none() {
             catalog.insert_subject(name)?;
         }
-        let subject = catalog.subject_mut(name.as_str()).expect("it is there by now");
+        let subject = catalog.subject_mut(name.as_str()).expect("the subject exists by now");
         if subject.versions.size() >= VERSIONS_MAX {
             return Err(Fault::exhausted(format!(
-                "schema subject `{name}` has {VERSIONS_MAX} versions; delete some that nobody uses"
+                "schema subject `{name}` has {VERSIONS_MAX} versions; delete unused versions"
             )));
         }
         let version = subject.next_version;

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "released",
-    "stays: precondition",
-    "to go to another one: retry",
+    "no move pending: precondition",
+    "target changed: retry",
     "unknown topic: not_found",
-    "assigned meanwhile: retry",
+    "stale epoch: retry",
 ];
 
 /// Transfers a topic to the broker chosen by [`AssignTopic`](super::AssignTopic). The owner
@@ -31,7 +31,7 @@ pub(super) const OUTCOMES: &[&str] = &[
 #[serde(deny_unknown_fields)]
 pub struct ReleaseTopic {
     pub topic: TopicId,
-    /// The epoch in which the owner served it.
+    /// The topic's ownership epoch under the releasing owner.
     pub epoch: Epoch,
     /// The broker that received the topic's log. The release fails if the move now has another
     /// target.
@@ -62,14 +62,17 @@ impl ReleaseTopic {
         let (name, topic) = at_epoch(catalog, self.topic, self.epoch)?;
         let Some(to) = topic.moving_to else {
             return Err(Fault::precondition(format!(
-                "topic `{name}` cannot be released: no other broker is to serve it; assign it first"
+                "topic `{name}` cannot be released: no move is pending; assign it to another \
+                 broker first"
             )));
         };
         let pending = Handover { assigned_at: topic.assigned_at, incarnation };
-        if self.to.is_some_and(|ready| ready != to) || self.handover.is_some_and(|it| it != pending)
+        if self.to.is_some_and(|target| target != to)
+            || self.handover.is_some_and(|handover| handover != pending)
         {
             return Err(Fault::retry(format!(
-                "topic `{name}` cannot be released: it is to go to broker {to} by now, which does not have its log"
+                "topic `{name}` cannot be released: its move now targets broker {to}, which does \
+                 not have its log"
             )));
         }
         catalog.transfer_ownership(&name, to);

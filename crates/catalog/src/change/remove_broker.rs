@@ -17,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] =
 /// # use danube_catalog::{Catalog, change::*};
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let remove = RemoveBroker { broker: NodeId(7) };
-/// let fault = Catalog::default().apply(&Command::new(remove.into(), WallMs(5))).expect_err("there is none");
+/// let fault = Catalog::default().apply(&Command::new(remove.into(), WallMs(5))).expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,15 +34,16 @@ impl RemoveBroker {
         }
         let owned = catalog.topics_owned(broker);
         if owned > 0 {
-            let advice = match catalog.broker(broker).and_then(|known| known.unreachable_since) {
+            let advice = match catalog.broker(broker).and_then(|record| record.unreachable_since) {
                 Some(_) => {
-                    "bring it back, or go on without it: danube ctl topics force-move --accept-loss"
+                    "restart it, or continue without its data: danube ctl topics force-move \
+                     --accept-loss"
                 }
                 None => "move them away first: danube ctl brokers unload",
             };
             return Err(Fault::precondition(format!(
-                "broker {broker} cannot be removed: it has {owned} topics, and its disk may have the only copy of \
-                 them; {advice} --broker-id {broker}"
+                "broker {broker} cannot be removed: it has {owned} topics, and its disk may have \
+                 the only copy of them; {advice} --broker-id {broker}"
             )));
         }
         catalog.brokers.remove_mut(&broker);

@@ -7,7 +7,7 @@ use danube_core::name::PrincipalName;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &["revoked", "the last administrator: precondition"];
+pub(super) const OUTCOMES: &[&str] = &["revoked", "last administrator: precondition"];
 
 /// Revokes all of a principal's tokens that were issued up to now or have no issue time.
 ///
@@ -19,7 +19,7 @@ pub(super) const OUTCOMES: &[&str] = &["revoked", "the last administrator: preco
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(revoke.into(), WallMs(5)))?;
 /// assert!(catalog.is_revoked(&subject, Some(WallMs(5))) && catalog.is_revoked(&subject, None));
-/// assert!(!catalog.is_revoked(&subject, Some(WallMs(6))), "a new one is good");
+/// assert!(!catalog.is_revoked(&subject, Some(WallMs(6))), "a later token is valid");
 /// # Ok::<(), danube_core::Fault>(())
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,8 +35,9 @@ pub struct RevokeSubject {
 
 impl RevokeSubject {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
-        catalog
-            .update_security(&self.super_admins, |known| known.revoke(&self.subject, stamp.at))?;
+        catalog.update_security(&self.super_admins, |security| {
+            security.revoke(&self.subject, stamp.at)
+        })?;
         Ok(Outcome::Secured)
     }
 }

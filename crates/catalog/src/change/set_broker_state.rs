@@ -17,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] = &["set", "too long: invalid", "unknown brok
 /// # use danube_core::{FaultKind, NodeId, WallMs};
 /// let state = BrokerState::Draining;
 /// let drain = SetBrokerState { broker: NodeId(7), state, reason: "a new disk".into() };
-/// let fault = Catalog::default().apply(&Command::new(drain.into(), WallMs(5))).expect_err("there is none");
+/// let fault = Catalog::default().apply(&Command::new(drain.into(), WallMs(5))).expect_err("no such broker");
 /// assert_eq!(fault.kind, FaultKind::NotFound);
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +43,7 @@ impl SetBrokerState {
 
 pub(super) fn unknown_broker(broker: NodeId) -> Fault {
     Fault::not_found(format!(
-        "broker {broker} does not belong to this cluster; `danube ctl brokers list` shows who does"
+        "broker {broker} does not belong to this cluster; `danube ctl brokers list` lists the \
+         members"
     ))
 }

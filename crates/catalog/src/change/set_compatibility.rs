@@ -35,9 +35,9 @@ pub(super) const OUTCOMES: &[&str] = &["set", "unchanged", "unknown subject: not
 pub struct SetCompatibility {
     pub subject: SubjectName,
     pub mode: Option<Compatibility>,
-    /// The level for JSON Schema.
+    /// How strictly the compatibility of JSON Schema versions is checked.
     pub json: Option<JsonLevel>,
-    /// The level for Protobuf.
+    /// How strictly the compatibility of Protobuf versions is checked.
     pub protobuf: Option<ProtobufLevel>,
     /// Identity of the requester, as determined by the broker.
     pub by: String,

@@ -17,7 +17,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "window: invalid",
 ];
 
-/// Most deliveries of one subscription that may be unsettled at a time.
+/// The highest allowed value of a subscription's in-flight limit, `max_unacked_messages`.
 pub const UNACKED_MESSAGES_MAX: u32 = 10_000;
 
 /// Sets a subscription's in-flight limit on a topic, or on each partition that has the
@@ -42,7 +42,7 @@ pub struct SetDispatchConfig {
     /// Name of a plain topic, of one partition, or of a partitioned topic (all its partitions).
     pub topic: TopicName,
     pub subscription: SubscriptionName,
-    /// Deliveries that may be unsettled at a time, 1 to [`UNACKED_MESSAGES_MAX`].
+    /// Maximum number of delivered but unacknowledged messages, 1 to [`UNACKED_MESSAGES_MAX`].
     pub max_unacked_messages: u32,
 }
 
@@ -64,7 +64,7 @@ impl SetDispatchConfig {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if topic.delivery == Delivery::NonReliable {
                 return Err(Fault::precondition(format!(
-                    "topic `{name}` is NonReliable: nothing waits for an ack there, so subscription \
+                    "topic `{name}` is NonReliable: it does not wait for acks, so subscription \
                      `{}` can have no max_unacked_messages",
                     self.subscription
                 )));
@@ -76,7 +76,7 @@ impl SetDispatchConfig {
         }
         if topics.is_empty() {
             return Err(Fault::not_found(format!(
-                "topic `{}` has no subscription `{}`; it can be set once its first consumer came",
+                "topic `{}` has no subscription `{}`; create the subscription first",
                 self.topic, self.subscription
             )));
         }

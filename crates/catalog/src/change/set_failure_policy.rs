@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
-    "set ahead",
+    "set in advance",
     "unknown topic: not_found",
     "not reliable: precondition",
     "policy: invalid",
@@ -20,7 +20,7 @@ pub(super) const OUTCOMES: &[&str] = &[
     "no dead-letter topic: precondition",
     "dead letters partitioned: precondition",
     "dead letters not reliable: precondition",
-    "too many ahead: exhausted",
+    "too many pending policies: exhausted",
 ];
 
 /// Sets a subscription's failure policy on a topic or all its partitions. If the subscription does
@@ -72,7 +72,7 @@ impl SetFailurePolicy {
         let topic = catalog.topic_mut(&name).expect("the catalog listed it");
         if topic.delivery == Delivery::NonReliable {
             return Err(Fault::precondition(format!(
-                "topic `{name}` is NonReliable: nothing is delivered again there, so subscription \
+                "topic `{name}` is NonReliable: it never redelivers messages, so subscription \
                  `{}` can have no failure policy",
                 self.subscription
             )));
@@ -110,7 +110,7 @@ impl SetFailurePolicy {
         match catalog.topic(target) {
             Some(topic) if topic.delivery == Delivery::Reliable => Ok(()),
             Some(_) => Err(Fault::precondition(format!(
-                "dead-letter topic `{target}` is NonReliable and would lose what is sent there; \
+                "dead-letter topic `{target}` is NonReliable and would lose the dead letters; \
                  name a Reliable one"
             ))),
             None if !catalog.partitions(target).is_empty() => Err(Fault::precondition(format!(

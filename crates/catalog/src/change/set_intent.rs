@@ -1,4 +1,4 @@
-//! Gives a topic another intent.
+//! Changes a topic's intent (its use-case preset).
 
 use super::create_topic::ensure_dead_letter_topic;
 use super::{Outcome, Stamp, TopicRef};
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
     "set on partitions",
-    "set, making dead letters",
+    "set, creating the dead-letter topic",
     "unknown topic: not_found",
     "one partition: invalid",
     "other delivery: precondition",
 ];
 
-/// Gives a topic, or all its partitions, another intent with the same delivery. Subscriptions that
-/// exist keep the failure policy that they have.
+/// Changes the intent (use-case preset) of a topic and all its partitions. The new intent must have
+/// the same delivery mode. Existing subscriptions keep their failure policy.
 ///
 /// ```
 /// # use danube_core::{FaultKind, Intent, TopicName, WallMs};
@@ -47,8 +47,8 @@ impl SetIntent {
         }
         if let Some((base, _)) = self.topic.partition() {
             return Err(Fault::invalid(format!(
-                "topic `{}` is one partition; all partitions of `{base}` are for the same, so name \
-                 that",
+                "topic `{}` is one partition; all partitions share one intent, so set it on \
+                 `{base}`",
                 self.topic
             )));
         }
@@ -58,7 +58,7 @@ impl SetIntent {
             let topic = catalog.topic_mut(&name).expect("the catalog listed it");
             if topic.delivery != settings.delivery {
                 return Err(Fault::precondition(format!(
-                    "topic `{name}` is {}, and intent `{}` means {}; make another topic",
+                    "topic `{name}` is {}, and intent `{}` means {}; create another topic",
                     topic.delivery.as_str(),
                     self.intent,
                     settings.delivery.as_str()
@@ -73,10 +73,10 @@ impl SetIntent {
         }
         let first = topics.first().and_then(|topic| catalog.topic(&topic.name));
         let target = first.and_then(|topic| topic.dead_letter_topic(&self.topic));
-        let made = match target {
+        let created_dlq = match target {
             Some(target) => ensure_dead_letter_topic(catalog, &self.topic, &target, stamp)?,
             None => None,
         };
-        Ok(Outcome::TopicConfigured { topics, created: made.into_iter().collect() })
+        Ok(Outcome::TopicConfigured { topics, created: created_dlq.into_iter().collect() })
     }
 }

@@ -23,7 +23,7 @@ pub(super) const OUTCOMES: &[&str] =
 /// };
 /// let mut catalog = Catalog::default();
 /// catalog.apply(&Command::new(set.into(), WallMs(5)))?;
-/// let namespace = catalog.namespace(&NamespaceName::parse("default")?).expect("it is there");
+/// let namespace = catalog.namespace(&NamespaceName::parse("default")?).expect("built in");
 /// assert_eq!(namespace.policies.get(Limit::MaxProducersPerTopic), Some(3));
 /// # Ok::<(), danube_core::Fault>(())
 /// ```

@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
 pub(super) const OUTCOMES: &[&str] = &[
     "set",
-    "set instead of another",
+    "replaced",
     "reserved: precondition",
     "no namespace: not_found",
     "unknown subject: not_found",
-    "nothing is stored: precondition",
-    "no place for dead letters: precondition",
-    "no time: invalid",
-    "one too many: exhausted",
+    "not reliable: precondition",
+    "bad dead-letter topic: precondition",
+    "zero expiry: invalid",
+    "too many templates: exhausted",
 ];
 
 /// Creates or replaces a topic template. Existing topics keep their settings.
@@ -55,8 +55,8 @@ impl SetTemplate {
         let templates = catalog.templates_mut();
         if !templates.contains_key(pattern) && templates.size() >= TEMPLATES_MAX {
             return Err(Fault::exhausted(format!(
-                "template `{pattern}` cannot be added: there are {TEMPLATES_MAX}; delete one, or \
-                 give one a pattern that covers several"
+                "template `{pattern}` cannot be added: the limit of {TEMPLATES_MAX} templates is \
+                 reached; delete one, or combine several under a wider pattern"
             )));
         }
         templates.insert_mut(pattern.clone(), template.clone());

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(super) const OUTCOMES: &[&str] =
     &["set", "set on partitions", "unknown topic: not_found", "no subject: precondition"];
 
-/// Sets policy and payload validation of a topic that has a subject, or of all its partitions.
+/// Sets the schema validation policy and payload validation of a topic or all its partitions. The
+/// topic must already have a schema subject.
 ///
 /// ```
 /// # use danube_core::{FaultKind, TopicName, ValidationPolicy, WallMs};
@@ -47,19 +48,19 @@ impl SetValidationPolicy {
         if partitions.is_empty() {
             return Err(Fault::not_found(format!("topic `{}` does not exist", self.topic)));
         }
-        let bare = partitions
+        let without_subject = partitions
             .iter()
             .find(|name| catalog.topic(name).is_some_and(|topic| topic.schema_subject.is_none()));
-        if let Some(bare) = bare {
+        if let Some(without_subject) = without_subject {
             return Err(Fault::precondition(format!(
-                "topic `{bare}` has no schema subject to validate by; give it one with \
-                 `topics configure-schema`, or let a producer bring one"
+                "topic `{without_subject}` has no schema subject to validate against; set one with \
+                 `topics configure-schema`, or connect a producer that has a schema"
             )));
         }
-        Ok(update_schema_config(catalog, partitions, stamp, &self.by, |now| SchemaConfig {
+        Ok(update_schema_config(catalog, partitions, stamp, &self.by, |current| SchemaConfig {
             validation_policy: self.validation_policy,
             enable_payload_validation: self.enable_payload_validation,
-            ..now
+            ..current
         }))
     }
 }

@@ -1,6 +1,6 @@
 //! Completes the failover of topics.
 
-use super::accept_log::OFFSETS;
+use super::accept_log::LOST_LOG_OFFSET_GAP;
 use super::{Outcome, Stamp};
 use crate::{Catalog, OnWaitTimeout, Topic, UnreplicatedSuffix};
 use danube_core::fault::Fault;
@@ -9,7 +9,7 @@ use danube_core::intent::Persistence;
 use serde::{Deserialize, Serialize};
 
 /// Labels for the possible outcomes of this change. Tests check that each one is reached.
-pub(super) const OUTCOMES: &[&str] = &["taken, or called off", "of an earlier start: precondition"];
+pub(super) const OUTCOMES: &[&str] = &["taken over or skipped", "stale incarnation: precondition"];
 
 /// Offsets skipped on failover: more than an owner can assign while cut off from remote storage.
 /// Two million such gaps stay below 2^53, so every client can represent them exactly.
@@ -20,8 +20,8 @@ const UNSHIPPED_OFFSETS: u64 = 1 << 32;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TakeOver {
-    /// The proposer's incarnation. It must be current, because a later one may have restarted the
-    /// copy.
+    /// The proposer's incarnation (process start). The change is rejected if the proposer has
+    /// restarted since, because the new process may have begun the copy again.
     pub incarnation: Incarnation,
     /// The topics that the proposer copied from remote storage.
     pub topics: Vec<CopiedTopic>,
@@ -45,7 +45,11 @@ impl Topic {
     /// exceeds any offset that the old owner could have acknowledged.
     pub fn first_offset_after(&self, end: Offset) -> Offset {
         let is_forced = self.failover.is_some_and(|failover| failover.accepts_loss);
-        end.max(self.first_offset).plus(if is_forced { OFFSETS } else { UNSHIPPED_OFFSETS })
+        end.max(self.first_offset).plus(if is_forced {
+            LOST_LOG_OFFSET_GAP
+        } else {
+            UNSHIPPED_OFFSETS
+        })
     }
 }
 
@@ -53,12 +57,13 @@ impl TakeOver {
     pub(super) fn apply(&self, catalog: &mut Catalog, stamp: Stamp) -> Result<Outcome, Fault> {
         if self.incarnation != catalog.log_opened_by(stamp.node) {
             return Err(Fault::precondition(format!(
-                "broker {} has restarted since it copied these topics; it takes them over anew",
+                "broker {} has restarted since it copied these topics; it must repeat the takeover",
                 stamp.node
             )));
         }
         let buffer = catalog.write_buffer();
-        let buffer_refuses = buffer.is_some_and(|it| it.on_wait_timeout == OnWaitTimeout::Fail);
+        let buffer_refuses =
+            buffer.is_some_and(|buffer| buffer.on_wait_timeout == OnWaitTimeout::Fail);
         let mut moved = 0;
         for copied in &self.topics {
             let Some((name, topic)) = catalog.topic_by_id(copied.topic) else { continue };
@@ -73,10 +78,11 @@ impl TakeOver {
                 Persistence::WalBuffered => buffer_refuses,
                 Persistence::None | Persistence::Wal | Persistence::WalShipped => false,
             };
-            let tail = UnreplicatedSuffix { unshipped_from: (!is_complete).then_some(copied.end) };
+            let suffix =
+                UnreplicatedSuffix { unshipped_from: (!is_complete).then_some(copied.end) };
             let (name, owner) = (name.clone(), topic.owner);
             if let Some(former) = catalog.brokers.get_mut(&owner) {
-                former.unreplicated_suffixes.insert_mut(copied.topic, tail);
+                former.unreplicated_suffixes.insert_mut(copied.topic, suffix);
             }
             if let Some(topic) = catalog.topic_mut(&name) {
                 topic.first_offset = topic.first_offset_after(copied.end);

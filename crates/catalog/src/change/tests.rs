@@ -1,4 +1,4 @@
-//! Tests of the changes: every outcome, the stored form, and laws over random histories.
+//! Tests of catalog changes: every outcome, the stored form, and invariants over random histories.
 
 mod admission;
 mod brokers;
@@ -8,8 +8,8 @@ mod failover_model;
 mod histories;
 mod move_model;
 mod operations;
-mod securing;
-mod storing;
+mod security;
+mod storage;
 mod tasks;
 
 use super::*;
@@ -54,8 +54,8 @@ fn implicit(name: &str) -> CreateTopic {
     CreateTopic { implicit: true, delivery: Delivery::NonReliable, ..create(name) }
 }
 
-/// A queue whose dead letters go to `target`.
-fn failing(target: &str) -> CreateTopic {
+/// Builds the creation of a task queue whose dead-letter topic is `target`.
+fn queue_with_dlq(target: &str) -> CreateTopic {
     CreateTopic { dead_letter_topic: Some(topic(target)), ..queue("/default/t") }
 }
 
@@ -98,7 +98,7 @@ fn subject(name: &str) -> SubjectName {
     SubjectName::parse(name).expect("well formed")
 }
 
-/// Version number `revision + 1` of `name`, if nothing else happened to it.
+/// Builds a schema registration that expects the subject `name` to be at `revision`.
 fn register(name: &str, definition: &str, revision: u64) -> RegisterSchema {
     RegisterSchema {
         subject: subject(name),
@@ -154,14 +154,14 @@ fn unsubscribe(name: &str) -> DeleteSubscription {
     }
 }
 
-/// A catalog after `changes`, all of which must be taken.
+/// Returns a new catalog with `changes` applied. Panics if one is rejected.
 fn after(changes: Vec<Change>) -> Catalog {
     let mut catalog = Catalog::default();
     for change in changes {
         let node = brokers::proposer(&change);
         catalog
             .apply(&Command::new(change, WallMs(1)).from_node(node))
-            .expect("the set-up is taken");
+            .expect("the setup change is accepted");
     }
     catalog
 }
@@ -172,16 +172,16 @@ fn tag(change: &Change) -> String {
     tags.keys().next().expect("tagged").clone()
 }
 
-/// How a change ends, what was there before, and the change.
+/// A test case: the expected outcome label, the setup changes, and the change under test.
 type Row = (&'static str, Vec<Change>, Change);
 
 fn create_topic_rows() -> Vec<Row> {
     let t = "/default/t";
     let long = |len: usize| format!("/default/{}", "x".repeat(len));
-    let parted = |count| CreateTopic { partitions: Some(count), ..create(t) };
+    let partitioned = |count| CreateTopic { partitions: Some(count), ..create(t) };
     vec![
         ("created plain", vec![], create(t).into()),
-        ("created with partitions", vec![], parted(2).into()),
+        ("created with partitions", vec![], partitioned(2).into()),
         ("created one partition", vec![], implicit("/default/t-part-4").into()),
         ("created with dead letters", vec![], queue(t).into()),
         (
@@ -204,13 +204,13 @@ fn create_topic_rows() -> Vec<Row> {
         ("partition by name: invalid", vec![], create("/default/t-part-0").into()),
         (
             "partition beyond the count: precondition",
-            vec![parted(2).into()],
+            vec![partitioned(2).into()],
             implicit("/default/t-part-2").into(),
         ),
         ("partition number too high: invalid", vec![], implicit("/default/t-part-1024").into()),
         ("partition of a partition: invalid", vec![], implicit("/default/t-part-0-part-1").into()),
-        ("partition count: invalid", vec![], parted(0).into()),
-        ("partition count: invalid", vec![], parted(1025).into()),
+        ("partition count: invalid", vec![], partitioned(0).into()),
+        ("partition count: invalid", vec![], partitioned(1025).into()),
         ("name too long: invalid", vec![], queue(&long(252)).into()),
         (
             "name too long: invalid",
@@ -223,10 +223,14 @@ fn create_topic_rows() -> Vec<Row> {
             CreateTopic { schema_subject: Some(String::new()), ..create(t) }.into(),
         ),
         ("exists: already_exists", vec![create(t).into()], implicit(t).into()),
-        ("exists: already_exists", vec![parted(2).into()], implicit("/default/t-part-1").into()),
-        ("exists: already_exists", vec![parted(2).into()], parted(3).into()),
-        ("plain and partitioned: already_exists", vec![create(t).into()], parted(2).into()),
-        ("plain and partitioned: already_exists", vec![parted(2).into()], implicit(t).into()),
+        (
+            "exists: already_exists",
+            vec![partitioned(2).into()],
+            implicit("/default/t-part-1").into(),
+        ),
+        ("exists: already_exists", vec![partitioned(2).into()], partitioned(3).into()),
+        ("plain and partitioned: already_exists", vec![create(t).into()], partitioned(2).into()),
+        ("plain and partitioned: already_exists", vec![partitioned(2).into()], implicit(t).into()),
         (
             "plain and partitioned: already_exists",
             vec![create(t).into()],
@@ -242,22 +246,23 @@ fn create_topic_rows() -> Vec<Row> {
             vec![implicit("/default/t-dlq-part-0").into()],
             queue(t).into(),
         ),
-        ("created with dead letters elsewhere", vec![], failing("/default/failed").into()),
-        ("its own dead letters: invalid", vec![], failing(t).into()),
+        ("created with dead letters elsewhere", vec![], queue_with_dlq("/default/failed").into()),
+        ("its own dead letters: invalid", vec![], queue_with_dlq(t).into()),
         (
-            "nothing fails: precondition",
+            "dead letters on a non-reliable topic: precondition",
             vec![],
-            CreateTopic { intent: Some(Intent::Realtime), ..failing("/default/failed") }.into(),
+            CreateTopic { intent: Some(Intent::Realtime), ..queue_with_dlq("/default/failed") }
+                .into(),
         ),
     ]
 }
 
 fn topic_rows() -> Vec<Row> {
     let t = "/default/t";
-    let parted = || CreateTopic { partitions: Some(2), ..queue(t) };
+    let partitioned = || CreateTopic { partitions: Some(2), ..queue(t) };
     vec![
         ("deleted plain", vec![queue(t).into()], delete(t).into()),
-        ("deleted with partitions", vec![parted().into()], delete(t).into()),
+        ("deleted with partitions", vec![partitioned().into()], delete(t).into()),
         (
             "deleted with partitions",
             vec![implicit("/default/t-part-1").into(), implicit("/default/t-part-10").into()],
@@ -269,8 +274,8 @@ fn topic_rows() -> Vec<Row> {
             delete("/default/t-part-1").into(),
         ),
         (
-            "partition alone: precondition",
-            vec![parted().into()],
+            "single partition: precondition",
+            vec![partitioned().into()],
             delete("/default/t-part-1").into(),
         ),
         ("unknown: not_found", vec![create("/default/tt").into()], delete(t).into()),
@@ -279,24 +284,24 @@ fn topic_rows() -> Vec<Row> {
 
 fn namespace_rows() -> Vec<Row> {
     let agents = || CreateNamespace { name: namespace("agents") };
-    let gone = |name| DeleteNamespace { name: namespace(name) };
-    let crowd = (0..6).map(|i| create(&format!("/agents/t{i}")).into());
+    let delete_namespace = |name| DeleteNamespace { name: namespace(name) };
+    let many = (0..6).map(|i| create(&format!("/agents/t{i}")).into());
     vec![
         ("created", vec![], agents().into()),
         ("exists: already_exists", vec![agents().into()], agents().into()),
-        ("deleted", vec![agents().into()], gone("agents").into()),
-        ("built in: precondition", vec![], gone("system").into()),
-        ("unknown: not_found", vec![], gone("agents").into()),
+        ("deleted", vec![agents().into()], delete_namespace("agents").into()),
+        ("built in: precondition", vec![], delete_namespace("system").into()),
+        ("unknown: not_found", vec![], delete_namespace("agents").into()),
         (
             "has topics: precondition",
-            std::iter::once(agents().into()).chain(crowd).collect(),
-            gone("agents").into(),
+            std::iter::once(agents().into()).chain(many).collect(),
+            delete_namespace("agents").into(),
         ),
     ]
 }
 
 fn attach_rows() -> Vec<Row> {
-    let there = || vec![create("/default/t").into(), attach(1, "s", "c").into()];
+    let existing = || vec![create("/default/t").into(), attach(1, "s", "c").into()];
     let filtered =
         |filters: Vec<String>| AttachConsumer { key_filters: filters, ..attach(1, "s", "c") };
     let exclusive = AttachConsumer { kind: SubscriptionType::Exclusive, ..attach(1, "s", "c") };
@@ -306,24 +311,24 @@ fn attach_rows() -> Vec<Row> {
             vec![create("/default/t").into()],
             filtered(vec!["eu-*".into()]).into(),
         ),
-        ("consumer added", there(), attach(1, "s", "d").into()),
-        ("filters changed", there(), filtered(vec!["eu-*".into()]).into()),
-        ("kind adopted", there(), exclusive.into()),
-        ("unchanged", there(), attach(1, "s", "c").into()),
-        ("unknown topic: not_found", there(), attach(2, "s", "c").into()),
-        ("filters: invalid", there(), filtered(vec!["x".into(); KEY_FILTERS_MAX + 1]).into()),
-        ("filters: invalid", there(), filtered(vec!["x".repeat(KEY_FILTER_LEN_MAX + 1)]).into()),
+        ("consumer added", existing(), attach(1, "s", "d").into()),
+        ("filters changed", existing(), filtered(vec!["eu-*".into()]).into()),
+        ("subscription type changed", existing(), exclusive.into()),
+        ("unchanged", existing(), attach(1, "s", "c").into()),
+        ("unknown topic: not_found", existing(), attach(2, "s", "c").into()),
+        ("filters: invalid", existing(), filtered(vec!["x".into(); KEY_FILTERS_MAX + 1]).into()),
+        ("filters: invalid", existing(), filtered(vec!["x".repeat(KEY_FILTER_LEN_MAX + 1)]).into()),
     ]
 }
 
 fn subscription_rows() -> Vec<Row> {
     let t = "/default/t";
-    let parted = CreateTopic { partitions: Some(2), ..create(t) };
+    let partitioned = CreateTopic { partitions: Some(2), ..create(t) };
     vec![
         ("deleted", vec![create(t).into(), attach(1, "s", "c").into()], unsubscribe(t).into()),
         (
             "deleted on partitions",
-            vec![parted.into(), attach(2, "s", "c").into()],
+            vec![partitioned.into(), attach(2, "s", "c").into()],
             unsubscribe(t).into(),
         ),
         ("unknown topic: not_found", vec![], unsubscribe(t).into()),
@@ -337,14 +342,14 @@ fn subscription_rows() -> Vec<Row> {
 
 fn log_rows() -> Vec<Row> {
     let t = "/default/t";
-    let there = || vec![create(t).into(), attach(1, "s", "c").into()];
+    let existing = || vec![create(t).into(), attach(1, "s", "c").into()];
     let opened = |number| OpenLog { incarnation: Incarnation(number) }.into();
     let accept = |is_empty| AcceptLog { last_start: Incarnation(9), is_empty }.into();
     vec![
-        ("noted", vec![StartIncarnation {}.into()], opened(1)),
-        ("unknown start: precondition", vec![], opened(1)),
-        ("accepted", there(), accept(false)),
-        ("accepted without any message", there(), accept(true)),
+        ("recorded", vec![StartIncarnation {}.into()], opened(1)),
+        ("unknown incarnation: precondition", vec![], opened(1)),
+        ("accepted", existing(), accept(false)),
+        ("accepted empty log", existing(), accept(true)),
     ]
 }
 
@@ -352,7 +357,7 @@ fn policy_rows() -> Vec<Row> {
     let (t, d) = ("/default/t", "/default/d");
     let policy = FailurePolicy::default;
     let with = |dead: CreateTopic| vec![create(t).into(), dead.into()];
-    let ahead = (0..POLICIES_AHEAD_MAX).map(|i| {
+    let pending = (0..POLICIES_AHEAD_MAX).map(|i| {
         let subscription = subscription(&format!("ahead-{i}"));
         SetFailurePolicy { subscription, ..set(t, policy()) }.into()
     });
@@ -363,7 +368,7 @@ fn policy_rows() -> Vec<Row> {
             vec![CreateTopic { partitions: Some(2), ..create(t) }.into()],
             set(t, policy()).into(),
         ),
-        ("set ahead", with(create(d)), set(t, dead_letter_to(d)).into()),
+        ("set in advance", with(create(d)), set(t, dead_letter_to(d)).into()),
         ("unknown topic: not_found", vec![], set(t, policy()).into()),
         ("not reliable: precondition", vec![implicit(t).into()], set(t, policy()).into()),
         (
@@ -388,8 +393,8 @@ fn policy_rows() -> Vec<Row> {
             set(t, dead_letter_to(d)).into(),
         ),
         (
-            "too many ahead: exhausted",
-            std::iter::once(create(t).into()).chain(ahead).collect(),
+            "too many pending policies: exhausted",
+            std::iter::once(create(t).into()).chain(pending).collect(),
             set(t, policy()).into(),
         ),
     ]
@@ -397,11 +402,15 @@ fn policy_rows() -> Vec<Row> {
 
 fn dispatch_rows() -> Vec<Row> {
     let t = "/default/t";
-    let parted = CreateTopic { partitions: Some(2), ..create(t) };
-    let there = || vec![create(t).into(), attach(1, "s", "c").into()];
+    let partitioned = CreateTopic { partitions: Some(2), ..create(t) };
+    let existing = || vec![create(t).into(), attach(1, "s", "c").into()];
     vec![
-        ("set", there(), window(t, 10).into()),
-        ("set on partitions", vec![parted.into(), attach(2, "s", "c").into()], window(t, 1).into()),
+        ("set", existing(), window(t, 10).into()),
+        (
+            "set on partitions",
+            vec![partitioned.into(), attach(2, "s", "c").into()],
+            window(t, 1).into(),
+        ),
         ("unknown topic: not_found", vec![], window(t, 10).into()),
         ("unknown subscription: not_found", vec![create(t).into()], window(t, 10).into()),
         (
@@ -409,23 +418,23 @@ fn dispatch_rows() -> Vec<Row> {
             vec![implicit(t).into(), attach(1, "s", "c").into()],
             window(t, 10).into(),
         ),
-        ("window: invalid", there(), window(t, 0).into()),
-        ("window: invalid", there(), window(t, UNACKED_MESSAGES_MAX + 1).into()),
+        ("window: invalid", existing(), window(t, 0).into()),
+        ("window: invalid", existing(), window(t, UNACKED_MESSAGES_MAX + 1).into()),
     ]
 }
 
 fn register_rows() -> Vec<Row> {
     let first = || vec![register("a", "1", 0).into()];
-    let gone = || vec![register("a", "1", 0).into(), delete_schema("a", None).into()];
-    let crowd = (0..crate::VERSIONS_MAX as u64).map(|n| register("a", &n.to_string(), n).into());
+    let deleted = || vec![register("a", "1", 0).into(), delete_schema("a", None).into()];
+    let many = (0..crate::VERSIONS_MAX as u64).map(|n| register("a", &n.to_string(), n).into());
     let long = |len: usize| -> std::sync::Arc<str> { "x".repeat(len).into() };
     let refers = RegisterSchema { references: [(subject("a"), 2)].into(), ..register("b", "1", 0) };
     vec![
         ("first version", vec![], register("a", "1", 0).into()),
         ("next version", first(), register("a", "2", 1).into()),
-        ("registered before", first(), register("a", "1", 7).into()),
-        ("subject came back", gone(), register("a", "1", 2).into()),
-        ("changed meanwhile: retry", first(), register("a", "2", 0).into()),
+        ("already registered", first(), register("a", "1", 7).into()),
+        ("subject recreated", deleted(), register("a", "1", 2).into()),
+        ("concurrent change: retry", first(), register("a", "2", 0).into()),
         ("reference gone: retry", first(), refers.into()),
         (
             "text too long: invalid",
@@ -443,7 +452,7 @@ fn register_rows() -> Vec<Row> {
             vec![],
             RegisterSchema { tags: vec!["t".into(); TAGS_MAX + 1], ..register("a", "1", 0) }.into(),
         ),
-        ("too many versions: exhausted", crowd.collect(), register("a", "more", 1000).into()),
+        ("too many versions: exhausted", many.collect(), register("a", "more", 1000).into()),
     ]
 }
 
@@ -467,7 +476,7 @@ fn delete_schema_rows() -> Vec<Row> {
 
 fn topic_schema_rows() -> Vec<Row> {
     let t = "/default/t";
-    let parted = || CreateTopic { partitions: Some(2), ..create(t) };
+    let partitioned = || CreateTopic { partitions: Some(2), ..create(t) };
     let a = || register("a", "1", 0).into();
     let b = || register("b", "1", 0).into();
     let with = |topic: CreateTopic| vec![a(), b(), topic.into()];
@@ -478,7 +487,7 @@ fn topic_schema_rows() -> Vec<Row> {
         ("unchanged", vec![a(), full().into()], full().into()),
         ("unknown subject: not_found", vec![], full().into()),
         ("set", with(create(t)), configure(t, "a").into()),
-        ("set on partitions", with(parted()), configure(t, "a").into()),
+        ("set on partitions", with(partitioned()), configure(t, "a").into()),
         (
             "unchanged",
             [with(create(t)), vec![configure(t, "a").into()]].concat(),
@@ -489,7 +498,7 @@ fn topic_schema_rows() -> Vec<Row> {
         ("set", adopted(), policy_of(t, ValidationPolicy::None).into()),
         (
             "set on partitions",
-            [with(parted()), vec![configure(t, "a").into()]].concat(),
+            [with(partitioned()), vec![configure(t, "a").into()]].concat(),
             policy_of(t, ValidationPolicy::None).into(),
         ),
         ("unknown topic: not_found", vec![], policy_of(t, ValidationPolicy::None).into()),
@@ -516,24 +525,24 @@ fn release(epoch: u32) -> ReleaseTopic {
 }
 
 fn owner_rows() -> Vec<Row> {
-    let there = || vec![create("/default/t").into()];
+    let existing = || vec![create("/default/t").into()];
     let moves = || vec![create("/default/t").into(), assign(2).into()];
     let free = AssignTopic { is_free: true, ..assign(2) };
     vec![
-        ("given", there(), free.into()),
-        ("given when it is released", there(), assign(2).into()),
-        ("stays", moves(), assign(1).into()),
+        ("assigned", existing(), free.into()),
+        ("move pending", existing(), assign(2).into()),
+        ("move cancelled", moves(), assign(1).into()),
         ("unknown topic: not_found", vec![], assign(2).into()),
-        ("assigned meanwhile: retry", [there(), vec![free.into()]].concat(), assign(3).into()),
+        ("stale epoch: retry", [existing(), vec![free.into()]].concat(), assign(3).into()),
         ("released", moves(), release(1).into()),
-        ("stays: precondition", there(), release(1).into()),
+        ("no move pending: precondition", existing(), release(1).into()),
         (
-            "to go to another one: retry",
+            "target changed: retry",
             moves(),
             ReleaseTopic { to: Some(NodeId(3)), ..release(1) }.into(),
         ),
         ("unknown topic: not_found", vec![], release(1).into()),
-        ("assigned meanwhile: retry", moves(), release(2).into()),
+        ("stale epoch: retry", moves(), release(2).into()),
     ]
 }
 
@@ -573,7 +582,7 @@ fn template_rows() -> Vec<Row> {
     let t = "/default/agents/t";
     let dead = format!("{t}-dlq");
     let timed = with(queue(), |new| new.expires_after_idle_ms = Some(5));
-    let made = vec![timed, implicit(t).into()];
+    let setup = vec![timed, implicit(t).into()];
     let expire = |changes: &[Change], names: &[&str]| {
         let found = after(changes.to_vec());
         let topics = names.iter().map(|name| UnusedTopic::of(&found, &topic(name)));
@@ -581,7 +590,7 @@ fn template_rows() -> Vec<Row> {
     };
     let key = ObjectKey::Topic(topic(t));
     let declared = ApplyStep {
-        expects: crate::manifest::revision(&after(made.clone()), &key),
+        expects: crate::manifest::revision(&after(setup.clone()), &key),
         object: key,
         changes: vec![],
         record: Some(crate::Fields::new()),
@@ -590,33 +599,37 @@ fn template_rows() -> Vec<Row> {
         ApplySteps { owner: "apply".to_owned(), by: "ann".to_owned(), steps: vec![declared] };
     vec![
         ("set", vec![], queue().into()),
-        ("set instead of another", vec![queue().into()], template(all, Intent::AuditLog).into()),
+        ("replaced", vec![queue().into()], template(all, Intent::AuditLog).into()),
         ("reserved: precondition", vec![], template("/system/*", Intent::AuditLog).into()),
         ("no namespace: not_found", vec![], template("/agents/**", Intent::AuditLog).into()),
         ("unknown subject: not_found", vec![], with(queue(), |new| new.schema = Some(unknown))),
         (
-            "nothing is stored: precondition",
+            "not reliable: precondition",
             vec![],
             with(template(all, Intent::Realtime), |new| new.overrides.retention_bytes = Some(1)),
         ),
         (
-            "no place for dead letters: precondition",
+            "bad dead-letter topic: precondition",
             vec![],
             with(queue(), |new| {
                 new.overrides.dead_letter_topic = Some(topic("/default/x-part-0"));
             }),
         ),
-        ("no time: invalid", vec![], with(queue(), |new| new.expires_after_idle_ms = Some(0))),
-        ("one too many: exhausted", full(()).collect(), queue().into()),
-        ("expired", made.clone(), expire(&made, &[t])),
+        ("zero expiry: invalid", vec![], with(queue(), |new| new.expires_after_idle_ms = Some(0))),
+        ("too many templates: exhausted", full(()).collect(), queue().into()),
+        ("expired", setup.clone(), expire(&setup, &[t])),
         (
-            "kept, subscribed to meanwhile",
-            [&made[..], &[attach(1, "s", "c").into()]].concat(),
-            expire(&made, &[t]),
+            "kept, subscribed to concurrently",
+            [&setup[..], &[attach(1, "s", "c").into()]].concat(),
+            expire(&setup, &[t]),
         ),
-        ("kept, declared meanwhile", [&made[..], &[declared.into()]].concat(), expire(&made, &[t])),
-        ("expired with its dead letters", made.clone(), expire(&made, &[t, &dead])),
-        ("kept, dead letters of a topic that is there", made.clone(), expire(&made, &[&dead])),
+        (
+            "kept, declared concurrently",
+            [&setup[..], &[declared.into()]].concat(),
+            expire(&setup, &[t]),
+        ),
+        ("expired with its dead letters", setup.clone(), expire(&setup, &[t, &dead])),
+        ("kept, dead-letter topic of an existing topic", setup.clone(), expire(&setup, &[&dead])),
         (
             "too many: invalid",
             vec![],
@@ -639,7 +652,7 @@ fn template_rows() -> Vec<Row> {
 }
 
 #[test]
-fn a_topic_that_is_used_is_what_the_most_specific_template_says() {
+fn an_auto_created_topic_uses_the_most_specific_template() {
     let set = |retention_bytes: u64, set: SetTemplate| {
         with(set, |new| new.overrides.retention_bytes = Some(retention_bytes))
     };
@@ -661,8 +674,8 @@ fn a_topic_that_is_used_is_what_the_most_specific_template_says() {
     let lines = catalog.topics().map(|(name, topic)| {
         let intent = topic.settings.as_ref().map_or("-", |settings| settings.intent.as_str());
         let template = topic.template.as_ref().map_or("-", |pattern| pattern.as_str());
-        let letters = topic.dead_letter_topic(name).map_or("-".to_owned(), |to| to.to_string());
-        format!("{name} {intent} {template} {letters} {:?}\n", topic.overrides.retention_bytes)
+        let dlq = topic.dead_letter_topic(name).map_or("-".to_owned(), |to| to.to_string());
+        format!("{name} {intent} {template} {dlq} {:?}\n", topic.overrides.retention_bytes)
     });
     expect![[r#"
         /default/agents/a/b task_queue /default/agents/** /default/agents/failed None
@@ -680,19 +693,19 @@ fn a_topic_that_is_used_is_what_the_most_specific_template_says() {
 }
 
 #[test]
-fn what_a_broker_makes_is_its_own() {
+fn the_proposing_broker_owns_the_topics_that_it_creates() {
     let mut catalog = Catalog::default();
-    let parted = CreateTopic { partitions: Some(2), ..queue("/default/t") };
-    let command = Command::new(parted.into(), WallMs(1));
+    let partitioned = CreateTopic { partitions: Some(2), ..queue("/default/t") };
+    let command = Command::new(partitioned.into(), WallMs(1));
     assert_eq!(command.level, 1);
     let command = command.from_node(NodeId(3));
-    assert_eq!(command.level, 5, "older versions would take it for their own");
+    assert_eq!(command.level, 5, "an older version would ignore the proposer");
     let stored = command.encode();
     assert_eq!(Command::decode(&stored), Ok(command.clone()));
-    catalog.apply(&command).expect("taken");
+    catalog.apply(&command).expect("the change is accepted");
     assert_eq!(catalog.topics().count(), 3);
     assert!(catalog.topics().all(|(_, topic)| topic.owner == NodeId(3)));
-    let read = Catalog::decode(&catalog.encode()).expect("our own");
+    let read = Catalog::decode(&catalog.encode()).expect("the snapshot decodes");
     assert_eq!(read, catalog);
 }
 
@@ -714,8 +727,8 @@ fn rows() -> Vec<Row> {
         operations::rows(),
         owner_rows(),
         template_rows(),
-        securing::rows(),
-        storing::rows(),
+        security::rows(),
+        storage::rows(),
         tasks::rows(),
         brokers::rows(),
     ]
@@ -723,39 +736,39 @@ fn rows() -> Vec<Row> {
 }
 
 #[test]
-fn every_outcome_is_as_written() {
+fn every_outcome_matches_the_golden_file() {
     let mut lines = String::new();
-    for (end, setup, change) in rows() {
+    for (label, setup, change) in rows() {
         let mut catalog = after(setup);
         let before = catalog.clone();
         let result = catalog.apply(&Command::new(change.clone(), WallMs(2)));
         let text = match &result {
             Ok(outcome) => serde_json::to_string(outcome).expect("plain data"),
             Err(fault) => {
-                assert_eq!(catalog, before, "{end}: a refused change changes nothing");
+                assert_eq!(catalog, before, "{label}: a refused change changes nothing");
                 let kind = serde_json::to_value(fault.kind).expect("plain data");
                 let kind = kind.as_str().expect("a unit variant");
-                assert_eq!(end.split_once(": ").map(|(_, kind)| kind), Some(kind), "{end}");
+                assert_eq!(label.split_once(": ").map(|(_, kind)| kind), Some(kind), "{label}");
                 fault.message.clone()
             }
         };
-        lines.push_str(&format!("{} | {end}\n    {text}\n", tag(&change)));
+        lines.push_str(&format!("{} | {label}\n    {text}\n", tag(&change)));
     }
     expect_file!["tests/outcomes.txt"].assert_eq(&lines);
 }
 
 #[test]
-fn every_outcome_has_a_row() {
-    let provoked: BTreeSet<(String, &str)> =
-        rows().iter().map(|(end, _, change)| (tag(change), *end)).collect();
+fn every_outcome_has_a_test_case() {
+    let covered: BTreeSet<(String, &str)> =
+        rows().iter().map(|(label, _, change)| (tag(change), *label)).collect();
     let declared: BTreeSet<(String, &str)> = rows()
         .iter()
-        .flat_map(|(_, _, change)| change.outcomes().iter().map(|end| (tag(change), *end)))
+        .flat_map(|(_, _, change)| change.outcomes().iter().map(|label| (tag(change), *label)))
         .collect();
-    assert_eq!(provoked, declared);
+    assert_eq!(covered, declared);
 }
 
-/// One of each change, with every field in use.
+/// Returns a sample of each kind of change, with every field set.
 fn samples() -> Vec<Change> {
     vec![
         CreateNamespace { name: namespace("agents") }.into(),
@@ -820,15 +833,16 @@ fn samples() -> Vec<Change> {
         }
         .into(),
     ])
-    .chain(securing::samples())
-    .chain(storing::samples())
+    .chain(security::samples())
+    .chain(storage::samples())
     .chain(brokers::samples())
     .chain(tasks::samples())
     .chain([release(7).into()])
     .collect()
 }
 
-/// A changed line here is a broken promise to every log and every other broker; raise the level.
+/// A changed line in the golden file breaks compatibility with stored Raft logs and with other
+/// brokers. Add a new format level instead.
 #[test]
 fn the_stored_form_of_each_change_is_pinned() {
     let lines: Vec<String> = samples()
@@ -847,7 +861,7 @@ fn the_stored_form_of_each_change_is_pinned() {
 fn a_name_that_older_versions_cannot_read_needs_level_6() {
     for name in ["/agents/a/b", "/agents/v1.2", "/agents.emea/a"] {
         assert_eq!(Change::from(create(name)).level(), 6, "{name}");
-        assert_eq!(Change::from(failing(name)).level(), 6, "{name}");
+        assert_eq!(Change::from(queue_with_dlq(name)).level(), 6, "{name}");
         assert_eq!(Change::from(set("/default/t", dead_letter_to(name))).level(), 6, "{name}");
     }
     assert_eq!(Change::from(CreateNamespace { name: namespace("v1.2") }).level(), 6);
@@ -855,17 +869,17 @@ fn a_name_that_older_versions_cannot_read_needs_level_6() {
 }
 
 #[test]
-fn a_command_that_cannot_be_read_says_what_is_needed() {
+fn an_unreadable_command_is_rejected_with_the_reason() {
     let refusal = |stored: Value| Command::decode(&stored).expect_err("unreadable").message;
-    expect!["catalog command of level 4 cannot be read by this version of danube, which knows level 16: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 4 cannot be read by this version of danube, which supports level 16: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`; it is damaged, or was written by an incompatible build"]
         .assert_eq(&refusal(serde_json::json!({"level": 4, "change": {"fly": {}}})));
-    expect!["catalog command of level 1 cannot be read by this version of danube, which knows level 16: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`; it is damaged or a version of the same level differs"]
+    expect!["catalog command of level 1 cannot be read by this version of danube, which supports level 16: unknown variant `fly`, expected one of `create_namespace`, `delete_namespace`, `create_topic`, `delete_topic`, `attach_consumer`, `delete_subscription`, `set_failure_policy`, `set_dispatch_config`, `start_incarnation`, `register_schema`, `delete_schema`, `set_compatibility`, `configure_topic_schema`, `set_validation_policy`, `adopt_schema_subject`, `set_namespace_policies`, `configure_topic`, `set_intent`, `add_partitions`, `create_subscription`, `apply_steps`, `open_log`, `accept_log`, `assign_topic`, `release_topic`, `set_template`, `delete_template`, `expire_topics`, `create_role`, `delete_role`, `create_binding`, `delete_binding`, `revoke_subject`, `configure_storage`, `branch_topic`, `configure_write_buffer`, `register_broker`, `set_broker_state`, `lose_broker`, `remove_broker`, `take_over`, `forget_tails`, `force_move`, `finalize_upgrade`, `configure_load_manager`, `set_broker_busy`, `cancel_tree`, `use_tasks`, `configure_wal`; it is damaged, or was written by an incompatible build"]
         .assert_eq(&refusal(
             serde_json::json!({"level": 1, "stamp": {"at": 1}, "change": {"fly": {}}}),
         ));
     expect!["catalog command is damaged: no level in `[]`"]
         .assert_eq(&refusal(serde_json::json!([])));
-    // A field that we do not know would be a part of the change that we skip.
+    // Ignoring an unknown field would silently skip part of the change.
     let mut stored = Command::new(StartIncarnation {}.into(), WallMs(1)).encode();
     stored["change"]["start_incarnation"]["twice"] = true.into();
     assert!(refusal(stored).contains("unknown field `twice`"));

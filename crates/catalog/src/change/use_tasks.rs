@@ -11,8 +11,9 @@ pub(super) const OUTCOMES: &[&str] = &["raised"];
 /// First format level that supports tasks.
 pub const TASKS_LEVEL: u32 = 13;
 
-/// Only raises the catalog's format level, so that older versions refuse the data instead of
-/// reporting task records as corruption. A standalone broker proposes it at startup; a cluster uses
+/// Raises the catalog's format level to [`TASKS_LEVEL`] and changes nothing else. Older versions
+/// then refuse to open the data, instead of reporting task records in the message log as
+/// corruption. A standalone broker proposes it at startup; a cluster uses
 /// [`FinalizeUpgrade`](super::FinalizeUpgrade).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

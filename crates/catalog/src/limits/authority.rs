@@ -28,8 +28,8 @@ impl Authority {
     }
 }
 
-/// The values that cluster, namespace and topic administrators have each set for one limit of one
-/// namespace or topic.
+/// One limit of a namespace or topic, stored as up to three values: one for each kind of
+/// administrator (cluster, namespace, topic) that has set it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct ScopedLimit {
@@ -69,8 +69,9 @@ impl ScopedLimit {
     }
 }
 
-/// The per-scope values of those limits of a namespace or topic that a namespace or topic
-/// administrator has set. It accompanies a [`Limits`], which holds the latest value of every limit.
+/// Records which kind of administrator (cluster, namespace or topic) set which value for each limit
+/// of a namespace or topic. Limits that only cluster administrators have set are omitted, because
+/// the accompanying [`Limits`], which holds the latest value of every limit, describes them fully.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ScopedLimits(BTreeMap<Limit, ScopedLimit>);
@@ -85,7 +86,8 @@ impl ScopedLimits {
         self.0.get(&limit).copied().unwrap_or_else(of_cluster)
     }
 
-    /// Changes one limit, updating both its per-scope values and its latest value in `limits`.
+    /// Applies `change` to the per-administrator values of one limit, and stores the resulting
+    /// value in `limits`.
     pub(crate) fn update(
         &mut self,
         limits: &mut Limits,

@@ -14,8 +14,8 @@ pub enum DriftKind {
     Changed(Vec<FieldChange>),
     /// The declared object no longer exists.
     Missing,
-    /// No manifest declares the object, although one manages its namespace or, for a binding, other
-    /// bindings.
+    /// No manifest declares the object, although a manifest declares other objects in the same
+    /// namespace. A role binding is unmanaged if a manifest declares other role bindings.
     Unmanaged,
 }
 
@@ -35,7 +35,7 @@ pub fn drift(catalog: &Catalog, owner: Option<&str>) -> Vec<Drift> {
     let mut found = Vec::new();
     let mut namespaces = BTreeSet::new();
     let mut has_bindings = false;
-    let owners = catalog.owners().filter(|(known, _)| owner.is_none_or(|owner| owner == *known));
+    let owners = catalog.owners().filter(|(name, _)| owner.is_none_or(|owner| owner == *name));
     for (owner, objects) in owners {
         for (key, record) in objects.iter() {
             namespaces.extend(namespace_of(key));
@@ -88,14 +88,14 @@ fn unmanaged(
     has_bindings: bool,
 ) -> Vec<Drift> {
     let topics = namespaces.iter().flat_map(|namespace| catalog.topics_in(namespace));
-    let made_along = dead_letter_topics(catalog);
-    let is_own = |base: &TopicName| !base.is_dead_letter() && !made_along.contains(base);
-    let made = topics.filter(|(_, topic)| topic.template.is_none());
-    let bases: BTreeSet<_> = made.map(|(name, _)| name.base()).filter(is_own).collect();
-    let is_near = |pattern: &&TopicPattern| {
+    let implied_dlqs = dead_letter_topics(catalog);
+    let is_regular = |base: &TopicName| !base.is_dead_letter() && !implied_dlqs.contains(base);
+    let explicit = topics.filter(|(_, topic)| topic.template.is_none());
+    let bases: BTreeSet<_> = explicit.map(|(name, _)| name.base()).filter(is_regular).collect();
+    let is_in_managed_namespace = |pattern: &&TopicPattern| {
         pattern.namespace().is_some_and(|name| namespaces.contains(&name))
     };
-    let templates = catalog.templates().map(|(pattern, _)| pattern).filter(is_near);
+    let templates = catalog.templates().map(|(pattern, _)| pattern).filter(is_in_managed_namespace);
     let keys = templates.cloned().map(ObjectKey::Template);
     let bindings = catalog.bindings().filter(|_| has_bindings);
     let bindings = bindings.map(|binding| ObjectKey::Binding(binding.key()));
@@ -115,9 +115,9 @@ fn last_change(
     key: &ObjectKey,
     since: Option<&AppliedRecord>,
 ) -> Option<TrailEntry> {
-    let mut lines = catalog.trail().rev();
-    lines
-        .find(|line| line.is_about(key))
-        .filter(|line| since.is_none_or(|record| line.at >= record.at))
+    let mut entries = catalog.trail().rev();
+    entries
+        .find(|entry| entry.is_about(key))
+        .filter(|entry| since.is_none_or(|record| entry.at >= record.at))
         .cloned()
 }

@@ -26,17 +26,18 @@ pub fn export(catalog: &Catalog, only: &BTreeSet<NamespaceName>, owner: &str) ->
         write_line(&mut text, 1, "owner", Some(&Value::from(owner)));
     }
     let mut topics = BTreeSet::new();
-    let made_along = dead_letter_topics(catalog);
+    let implied_dlqs = dead_letter_topics(catalog);
     text.push_str(if names.is_empty() { "namespaces: []\n" } else { "namespaces:\n" });
     for name in names {
         namespace(catalog, &mut text, name);
         let of_namespace = catalog.topics_in(name).map(|(topic, _)| topic.base());
-        let is_said = |topic: &TopicName| match first(catalog, topic).map(|known| &known.template) {
-            // The exported template covers this topic.
-            Some(Some(_)) => false,
-            _ => !made_along.contains(topic) || is_customized(catalog, topic),
-        };
-        topics.extend(of_namespace.filter(is_said));
+        let is_exported =
+            |topic: &TopicName| match first(catalog, topic).map(|record| &record.template) {
+                // The exported template covers this topic.
+                Some(Some(_)) => false,
+                _ => !implied_dlqs.contains(topic) || is_customized(catalog, topic),
+            };
+        topics.extend(of_namespace.filter(is_exported));
     }
     schemas(catalog, &mut text, &topics, only.is_empty());
     templates(catalog, &mut text, only);
@@ -192,16 +193,16 @@ fn subscriptions(catalog: &Catalog, text: &mut String, name: &TopicName) {
     let Some(topic) = first(catalog, name) else { return };
     let keys = topic.subscriptions.keys();
     let keys = keys.map(|subscription| ObjectKey::Subscription(name.clone(), subscription.clone()));
-    let known: Vec<_> = keys.filter_map(|key| Some((fields(catalog, &key)?, key))).collect();
-    if !known.is_empty() {
+    let entries: Vec<_> = keys.filter_map(|key| Some((fields(catalog, &key)?, key))).collect();
+    if !entries.is_empty() {
         write_line(text, 2, "subscriptions", None);
     }
-    let own =
+    let inherited =
         topic.default_failure_policy(name).map(|policy| policy_fields(&policy)).unwrap_or_default();
-    for (mut fields, key) in known {
+    for (mut fields, key) in entries {
         let ObjectKey::Subscription(_, subscription) = &key else { continue };
         // Omit values that the subscription inherits from its topic.
-        fields.retain(|field, value| own.get(field) != Some(value));
+        fields.retain(|field, value| inherited.get(field) != Some(value));
         let _ = writeln!(text, "      - name: {}", scalar(&subscription.as_str().into()));
         if let Some(kind) = fields.get("type") {
             write_line(text, 4, "type", Some(kind));

@@ -13,12 +13,12 @@ use serde_json::{Map, Value, json};
 pub fn json_schema() -> Value {
     let policies = policies();
     let mut schema = object(
-        "A manifest of danube: what `danube ctl apply` makes",
+        "A Danube manifest: the desired state that `danube ctl apply` creates",
         json!({
             "apiVersion": {"const": "danube/v1"},
             "metadata": object("", json!({"owner": {
                 "type": "string",
-                "description": "Whose manifest it is: what the same owner declared before and declares no longer, --prune removes",
+                "description": "The manifest's owner. --prune deletes objects that this owner applied earlier and no longer declares",
                 "default": "apply",
             }}), &[]),
             "namespaces": {"type": "array", "items": {"anyOf": [
@@ -30,20 +30,20 @@ pub fn json_schema() -> Value {
             "topics": {"type": "array", "items": topic(&policies)},
             "roles": {"type": "array", "items": role()},
             "bindings": {"type": "array", "items": binding()},
-            "shared_fs": object("Where the log is stored as well: a directory that outlives the machine", json!({
-                "root": {"type": "string", "description": "Its path"},
+            "shared_fs": object("Remote storage for the log, in a shared directory that survives the loss of a broker's machine", json!({
+                "root": {"type": "string", "description": "Path of the shared directory"},
                 "persistence": new_topics(),
                 "force": {"type": "boolean", "default": false,
-                    "description": "Also where topics promise that their messages are in another store"},
+                    "description": "Change the storage even if topics depend on the current one for durability"},
             }), &["root"]),
-            "object_store": object("Where the log is stored as well", json!({
+            "object_store": object("Remote storage for the log, in an object store", json!({
                 "backend": {"enum": ["s3", "gcs", "azblob", "filesystem"]},
-                "root": {"type": "string", "description": "The bucket, with a prefix if it has other things too"},
+                "root": {"type": "string", "description": "The bucket, optionally followed by a key prefix"},
                 "options": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]},
-                    "description": "How to get in, such as region, endpoint, access_key, secret_key"},
+                    "description": "Connection options and credentials, such as region, endpoint, access_key, secret_key"},
                 "persistence": new_topics(),
                 "force": {"type": "boolean", "default": false,
-                    "description": "Also where topics promise that their messages are in another store"},
+                    "description": "Change the storage even if topics depend on the current one for durability"},
             }), &["backend", "root"]),
             "write_buffer": write_buffer(),
             "load_manager": load_manager(),
@@ -58,14 +58,18 @@ pub fn json_schema() -> Value {
 fn write_buffer() -> Value {
     let keys = json!({
         "enabled": {"type": "boolean"},
-        "endpoints": {"type": "array", "items": {"type": "string"}, "description": "Such as redis://buffer.example:6379"},
+        "endpoints": {"type": "array", "items": {"type": "string"}, "description": "URLs of the write buffer's servers, such as redis://buffer.example:6379"},
         "profile": {"enum": ["ha", "dev"]},
-        "wait_replicas": count("Replicas that must have a publish before it is answered"),
-        "wait_timeout_ms": count("How long they may take"),
+        "wait_replicas": count("Number of replicas that must confirm a publish before it is acknowledged"),
+        "wait_timeout_ms": count("How long to wait for the replicas' confirmation, in milliseconds"),
         "on_wait_timeout": {"enum": ["fail", "ack"]},
-        "max_cached_closed_segments": count("Without effect: it keeps all that the shared store lacks"),
+        "max_cached_closed_segments": count("Ignored: the buffer keeps everything that is not yet in remote storage"),
     });
-    object("Where what was published is until the shared store has it", keys, &["enabled"])
+    object(
+        "The write buffer, which holds published messages until they reach remote storage",
+        keys,
+        &["enabled"],
+    )
 }
 
 fn load_manager() -> Value {
@@ -85,9 +89,9 @@ fn load_manager() -> Value {
     let keys = json!({
         "assignment_strategy": {"enum": STRATEGIES, "default": "balanced"},
         "load_report_interval_seconds": number,
-        "rebalancing": object("Whether topics move by themselves, and how readily", rebalancing, &[]),
+        "rebalancing": object("Whether topics are rebalanced automatically, and how aggressively", rebalancing, &[]),
     });
-    object("What the load of a broker is, in a cluster", keys, &[])
+    object("How a cluster measures and balances the load of its brokers", keys, &[])
 }
 
 fn object(description: &str, properties: Value, required: &[&str]) -> Value {
@@ -113,18 +117,22 @@ fn policies() -> Value {
     let limits: Map<String, Value> = LIMITS
         .iter()
         .map(|limit| {
-            let least = u32::from(*limit == Limit::MaxMessageSize);
+            let minimum = u32::from(*limit == Limit::MaxMessageSize);
             let of = if limit.unit().is_empty() { "" } else { limit.unit() };
-            let about = match least {
+            let about = match minimum {
                 0 => format!("{of}; 0 is no limit"),
                 _ => of.to_owned(),
             };
             let about = about.trim_start_matches("; ").to_owned();
             let limit = limit.as_str().to_owned();
-            (limit, json!({"type": "integer", "minimum": least, "description": about}))
+            (limit, json!({"type": "integer", "minimum": minimum, "description": about}))
         })
         .collect();
-    object("Limits; what is left out is left to the layer below", limits.into(), &[])
+    object(
+        "Limits. A topic inherits omitted ones from its namespace, and a namespace from the broker",
+        limits.into(),
+        &[],
+    )
 }
 
 fn schema_entry() -> Value {
@@ -133,8 +141,8 @@ fn schema_entry() -> Value {
         json!({
             "subject": {"type": "string"},
             "type": {"enum": ["avro", "json_schema", "protobuf", "string", "number", "bytes"]},
-            "definition": {"type": "string", "description": "The definition itself"},
-            "file": {"type": "string", "description": "A file with the definition, beside the manifest"},
+            "definition": {"type": "string", "description": "The schema definition, given inline"},
+            "file": {"type": "string", "description": "Path of a file with the schema definition, relative to the manifest"},
             "compatibility": {"enum": ["none", "backward", "forward", "full"]},
             "description": {"type": "string"},
             "tags": {"type": "array", "items": {"type": "string"}},
@@ -146,7 +154,7 @@ fn schema_entry() -> Value {
 fn role() -> Value {
     let permissions = Permission::ALL.map(Permission::as_str);
     object(
-        "A name for some permissions",
+        "A role: a named set of permissions",
         json!({
             "name": {"type": "string"},
             "permissions": {"type": "array", "items": {"enum": permissions}, "minItems": 1},
@@ -157,15 +165,15 @@ fn role() -> Value {
 
 fn binding() -> Value {
     object(
-        "Gives roles to somebody",
+        "A role binding: grants roles to a user or service account",
         json!({
-            "id": {"type": "string", "description": "Its name, once for each scope and resource"},
+            "id": {"type": "string", "description": "The binding's name, unique within its scope and resource"},
             "principal": {"type": "string", "pattern": "^(user|service_account):",
-                "description": "user:NAME or service_account:NAME, as the tokens have it"},
+                "description": "user:NAME or service_account:NAME, as named in the tokens"},
             "roles": {"type": "array", "items": {"type": "string"}, "minItems": 1},
             "scope": {"enum": ["cluster", "namespace", "topic"]},
             "resource": {"type": "string",
-                "description": "The namespace, or the topics: /agents/** for all in a namespace"},
+                "description": "The namespace name or topic pattern; /agents/** matches all topics in a namespace"},
         }),
         &["id", "principal", "roles", "scope"],
     )
@@ -179,39 +187,39 @@ fn topic(policies: &Value) -> Value {
     object(
         "A topic, plain or partitioned",
         json!({
-            "name": {"type": "string", "description": "/namespace/topic, or more parts"},
-            "intent": {"enum": intents, "description": "What it is for; everything else follows"},
-            "delivery": {"enum": ["Reliable", "NonReliable"], "description": "Only without an intent"},
-            "dispatch_strategy": {"enum": ["reliable", "non_reliable"], "description": "Another name of `delivery`"},
+            "name": {"type": "string", "description": "/namespace/topic, optionally with more path segments"},
+            "intent": {"enum": intents, "description": "The topic's use case, which determines the defaults of its other settings"},
+            "delivery": {"enum": ["Reliable", "NonReliable"], "description": "The delivery mode; needed only without an intent"},
+            "dispatch_strategy": {"enum": ["reliable", "non_reliable"], "description": "Alias of `delivery`"},
             "partitions": {"type": "integer", "minimum": 1, "maximum": crate::change::PARTITIONS_MAX,
-                "description": "Left out: a topic without partitions. It can grow and never shrink"},
+                "description": "Number of partitions, which can be increased but not reduced. Omit it for a topic without partitions"},
             "wal_sync": {"enum": ["async", "os_cache_flush", "fsync_batch"],
-                "description": "What an acknowledged publish survives, instead of what the intent says"},
+                "description": "How far a publish is flushed before it is acknowledged; overrides the intent's default"},
             "persistence": {"enum": ["wal", "wal_shipped", "wal_buffered", "tier"],
-                "description": "Whether it waits for the broker's disk alone, or for a shared store as well"},
+                "description": "Whether messages are stored only on the broker's disk or also in remote storage, and which copy a publish waits for"},
             "retention": object("", json!({
                 "time": {"type": "string", "description": "7d, 12h, 30m, 45s, 500ms or forever"},
                 "bytes": {"type": ["string", "integer"], "description": "10GiB, 500MB, bytes, or unlimited"},
             }), &[]),
             "dlq": {"anyOf": [
-                {"type": "string", "description": "Where its dead letters go, instead of where the intent sends them"},
+                {"type": "string", "description": "The dead-letter topic; overrides the intent's default"},
                 object("", json!({
                     "topic": {"type": "string"},
                     "create": {"type": "boolean", "default": true,
-                        "description": "Make it when it does not exist; false: it must be there"},
+                        "description": "Create the dead-letter topic if it is missing; if false, it must already exist"},
                 }), &["topic"]),
             ]},
             "policies": policies,
             "labels": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
             "queue": queue(),
-            "schedules": {"type": "object", "additionalProperties": schedule(), "description": "By their names"},
+            "schedules": {"type": "object", "additionalProperties": schedule(), "description": "Recurring messages, keyed by schedule name"},
             "schema": object("", json!({
                 "subject": {"type": "string"},
                 "validation": {"enum": ["none", "warn", "enforce"]},
                 "payload_validation": {"type": "boolean"},
             }), &["subject"]),
-            "schema_subject": {"type": "string", "description": "`schema` with nothing but its subject"},
-            "storage_mode": {"enum": ["local", "cloud_tiered"], "description": "Other names of `persistence: wal` and `wal_shipped`"},
+            "schema_subject": {"type": "string", "description": "Shorthand for `schema` with only a subject"},
+            "storage_mode": {"enum": ["local", "cloud_tiered"], "description": "Alias of `persistence`: local is wal; cloud_tiered is wal_shipped, or wal_buffered with a write buffer"},
             "subscriptions": {"type": "array", "items": subscription()},
         }),
         &["name"],
@@ -223,23 +231,27 @@ fn queue() -> Value {
         let about = format!("{about} (default: {default})");
         (name.to_owned(), json!({"type": ["string", "integer"], "description": about}))
     });
-    object("How its tasks are handed out", Map::from_iter(settings).into(), &[])
+    object(
+        "Task queue settings, which control how tasks are dispatched to workers",
+        Map::from_iter(settings).into(),
+        &[],
+    )
 }
 
 fn schedule() -> Value {
     let keys = json!({
-        "cron": {"type": "string", "description": "Minute, hour, day, month, weekday; seconds may stand before them"},
-        "every": {"type": "string", "description": "Instead of cron: 30s, 5m, 1h"},
-        "timezone": {"type": "string", "default": "UTC", "description": "Of cron, such as Europe/Vienna"},
+        "cron": {"type": "string", "description": "Cron expression: minute, hour, day, month, weekday, optionally preceded by seconds"},
+        "every": {"type": "string", "description": "A fixed interval to use instead of cron, such as 30s, 5m or 1h"},
+        "timezone": {"type": "string", "default": "UTC", "description": "Time zone of the cron expression, such as Europe/Vienna"},
         "message": {"type": "string", "description": "The payload"},
         "key": {"type": "string", "description": "The routing key"},
         "attributes": {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean"]}},
     });
-    object("A message that the broker publishes again and again", keys, &[])
+    object("A message that the broker publishes on a recurring schedule", keys, &[])
 }
 
 /// Keys that templates do not have.
-const OF_TOPICS_ONLY: [&str; 7] = [
+const TOPIC_ONLY_KEYS: [&str; 7] = [
     "name",
     "partitions",
     "subscriptions",
@@ -253,26 +265,26 @@ const OF_TOPICS_ONLY: [&str; 7] = [
 /// expiry.
 fn template(policies: &Value) -> Value {
     let mut settings = topic(policies)["properties"].take();
-    if let Some(known) = settings.as_object_mut() {
-        known.retain(|key, _| !OF_TOPICS_ONLY.contains(&key.as_str()));
+    if let Some(keys) = settings.as_object_mut() {
+        keys.retain(|key, _| !TOPIC_ONLY_KEYS.contains(&key.as_str()));
     }
     settings["pattern"] = json!({"type": "string",
-        "description": "Which topics: /agents/** for all in a namespace; * stands for one part"});
+        "description": "Topic name pattern: /agents/** matches all topics in a namespace, and * matches one path segment"});
     settings["expires_after_idle"] = json!({"type": "string",
-        "description": "1h, 30m: a topic goes after that long without use and without anything unfinished"});
-    let about = "What topics are that nobody made before their first publish or subscription";
+        "description": "Delete a topic that has no unfinished messages and was unused for this long, such as 1h or 30m"});
+    let about = "A template: the settings for topics that are created automatically on first publish or subscribe";
     object(about, settings, &["pattern"])
 }
 
 fn subscription() -> Value {
     object(
-        "A subscription, made before its first consumer comes",
+        "A subscription, created before its first consumer connects",
         json!({
             "name": {"type": "string"},
             "type": {"enum": ["exclusive", "shared", "failover", "key_shared"], "default": "shared"},
             "start": {"type": "string", "default": "latest",
-                "description": "earliest, latest, offset:N or time:RFC3339; counts when it is made"},
-            "failure_policy": object("What is left out is as the topic gives it", json!({
+                "description": "earliest, latest, offset:N or time:RFC3339; used only when the subscription is created"},
+            "failure_policy": object("The retry and dead-letter policy; omitted values are inherited from the topic", json!({
                 "max_redelivery_count": count("Re-deliveries after the first delivery"),
                 "ack_timeout_ms": count("How long a consumer may hold a message"),
                 "base_redelivery_delay_ms": count("Delay before the first re-delivery"),
@@ -293,5 +305,5 @@ fn subscription() -> Value {
 /// Returns the schema for the default persistence of new topics when remote storage is configured.
 fn new_topics() -> Value {
     json!({"enum": ["wal", "wal_shipped", "tier"], "default": "wal_shipped",
-        "description": "What new topics with an intent promise of it"})
+        "description": "The default persistence level of new topics that have an intent"})
 }

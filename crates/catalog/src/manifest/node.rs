@@ -43,9 +43,9 @@ impl NodeValue {
     /// Returns the node's type as a phrase for error messages.
     pub fn kind(&self) -> &'static str {
         match self {
-            NodeValue::Null => "nothing",
-            NodeValue::Plain(_) => "a word",
-            NodeValue::Text(_) => "a text",
+            NodeValue::Null => "null",
+            NodeValue::Plain(_) => "a plain value",
+            NodeValue::Text(_) => "a string",
             NodeValue::List(_) => "a list",
             NodeValue::Map(_) => "a map",
         }

@@ -100,7 +100,7 @@ impl PlanItem {
 /// Options for planning a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlanOptions {
-    /// Remove what the same owner declared before and declares no longer.
+    /// Whether to delete objects that this manifest's owner applied earlier and no longer declares.
     pub prune: bool,
     /// Object kinds that may be pruned, as named by [`ObjectKey::kind`]; empty means all.
     pub prune_kinds: BTreeSet<String>,
@@ -138,13 +138,13 @@ impl PlanOptions {
         let is_declared = |name: &TopicName| declared.contains(&ObjectKey::Topic(name.clone()));
         match self.replace.iter().find(|name| !is_declared(name)) {
             Some(name) => Err(Fault::invalid(format!(
-                "topic `{name}` is to be replaced and is not in the manifest; declare it there"
+                "topic `{name}` cannot be replaced: it is not in the manifest; declare it there"
             ))),
             None => Ok(()),
         }
     }
 
-    /// Whether objects like `key` may be removed.
+    /// Returns whether these options allow pruning objects of the same kind as `key`.
     fn prunes(&self, key: &ObjectKey) -> bool {
         self.prune && (self.prune_kinds.is_empty() || self.prune_kinds.contains(key.kind()))
     }
@@ -224,12 +224,13 @@ pub fn candidates(catalog: &Catalog, manifest: &Manifest, options: &PlanOptions)
 
 /// Returns the objects that the owner applied earlier and no longer declares, in deletion order.
 fn undeclared(catalog: &Catalog, manifest: &Manifest) -> Vec<ObjectKey> {
-    let declared: BTreeSet<&ObjectKey> = manifest.objects.iter().map(|known| &known.key).collect();
+    let declared: BTreeSet<&ObjectKey> =
+        manifest.objects.iter().map(|object| &object.key).collect();
     let Some(applied) = catalog.applied_by(&manifest.owner) else { return Vec::new() };
-    let mut gone: Vec<ObjectKey> =
+    let mut removed: Vec<ObjectKey> =
         applied.keys().filter(|key| !declared.contains(key)).cloned().collect();
-    gone.sort_by(|left, right| right.cmp(left));
-    gone
+    removed.sort_by(|left, right| right.cmp(left));
+    removed
 }
 
 /// Computes the plan for `manifest`. `busy` maps each of the [`candidates`] that has data or
@@ -256,8 +257,8 @@ pub fn plan(
             .collect();
         items.extend(inherited);
     }
-    let gone = undeclared(catalog, manifest).into_iter();
-    let (pruned, undeclared): (Vec<_>, Vec<_>) = gone.partition(|key| options.prunes(key));
+    let removed = undeclared(catalog, manifest).into_iter();
+    let (pruned, undeclared): (Vec<_>, Vec<_>) = removed.partition(|key| options.prunes(key));
     items.extend(pruned.into_iter().map(|key| planner.prune(key)));
     Plan { owner: manifest.owner.clone(), items, undeclared }
 }

@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 /// Maximum nesting depth of a YAML document.
 const DEPTH_MAX: usize = 32;
-/// Bytes that anchors and aliases of a settings file may copy.
+/// Maximum total bytes that YAML anchors and aliases may copy in a configuration file.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of keys and values across all files of a manifest.
 pub(super) const NODES_MAX: usize = 1_000_000;
-/// Punctuation characters that the parser may read before it yields the next value. It buffers all
-/// tokens of a `[...]` or `{...}` that could turn out to be a key, at about 100 bytes each.
+/// Maximum number of punctuation characters that the YAML parser may read before it yields the next
+/// value. This bounds memory: the parser buffers all tokens of a `[...]` or `{...}` that could turn
+/// out to be a key, at about 100 bytes each.
 const LOOKAHEAD_MAX: usize = 400_000;
 
 /// Parses the YAML documents of a manifest file.
@@ -26,21 +27,22 @@ const LOOKAHEAD_MAX: usize = 400_000;
 /// # Errors
 /// A [`Problem`] with the line number for invalid YAML, aliases, tags or an exceeded limit.
 pub fn read(file: &str, text: &str) -> Result<Vec<Node>, Problem> {
-    let Documents { nodes, cut_short } = read_within(file, text, &mut { NODES_MAX })?;
-    cut_short.map_or(Ok(nodes), Err)
+    let Documents { nodes, limit_error } = read_within(file, text, &mut { NODES_MAX })?;
+    limit_error.map_or(Ok(nodes), Err)
 }
 
-/// Reads a settings file, in which aliases and the standard tags (`!!str`) are allowed as well.
+/// Parses the YAML documents of a configuration file. Unlike a manifest, it may use aliases and
+/// standard tags such as `!!str`.
 ///
 /// # Errors
-/// As [`read`].
+/// A [`Problem`] with the line number for invalid YAML, a custom tag or an exceeded limit.
 pub fn read_settings(text: &str) -> Result<Vec<Node>, Problem> {
     let anchors = Some(Anchors::default());
-    let Documents { nodes, cut_short } = read_with("", text, &mut { NODES_MAX }, anchors)?;
-    cut_short.map_or(Ok(nodes), Err)
+    let Documents { nodes, limit_error } = read_with("", text, &mut { NODES_MAX }, anchors)?;
+    limit_error.map_or(Ok(nodes), Err)
 }
 
-/// The values that aliases can refer to.
+/// The anchored YAML values that later aliases can refer to.
 #[derive(Default)]
 struct Anchors {
     by_id: BTreeMap<usize, Node>,
@@ -59,14 +61,15 @@ fn size_in_memory(node: &Node) -> usize {
     size_of::<Node>() + inner
 }
 
-/// The documents of a file, as far as they were read.
+/// The YAML documents of a file, which are incomplete if a size limit stopped the parser.
 pub(super) struct Documents {
     pub(super) nodes: Vec<Node>,
-    /// The size limit at which reading stopped.
-    pub(super) cut_short: Option<Problem>,
+    /// The error for the size limit that stopped the parser; `None` if the whole file was read.
+    pub(super) limit_error: Option<Problem>,
 }
 
-/// Reads up to `nodes_left` nodes, and subtracts those that it has read.
+/// Parses a manifest file within a budget of `nodes_left` YAML nodes, and subtracts the nodes read
+/// from that budget.
 pub(super) fn read_within(
     file: &str,
     text: &str,
@@ -93,11 +96,11 @@ fn read_with(
         lookahead: &lookahead,
         line: 1,
         nodes_left,
-        cut_short: None,
+        limit_error: None,
         anchors,
     };
     let mut nodes = Vec::new();
-    while reader.cut_short.is_none() {
+    while reader.limit_error.is_none() {
         match reader.next()? {
             (Event::StreamEnd, _) => break,
             (Event::StreamStart | Event::DocumentStart(_) | Event::DocumentEnd, _)
@@ -105,11 +108,11 @@ fn read_with(
             (event, span) => nodes.push(reader.node(event, span, 0)?),
         }
     }
-    Ok(Documents { nodes, cut_short: reader.cut_short })
+    Ok(Documents { nodes, limit_error: reader.limit_error })
 }
 
-/// Puts `--- ` before a text that is JSON. No key can follow that marker on its line, so the parser
-/// does not buffer the whole document to see whether it is one.
+/// Prepends the YAML document marker `--- ` if the text is JSON. No mapping key can follow that
+/// marker on the same line, so the parser need not buffer the whole document to rule out a key.
 fn with_document_start(text: &str) -> [&str; 3] {
     let is_blank = |line: &&str| matches!(line.trim_start().chars().next(), None | Some('#'));
     let skipped = text.split_inclusive('\n').take_while(is_blank).map(str::len).sum();
@@ -127,9 +130,9 @@ struct Reader<'a, I: Iterator<Item = char> + 'a> {
     /// Line on which the last parser event ended.
     line: usize,
     nodes_left: &'a mut usize,
-    /// `None` where aliases and tags are refused.
+    /// The YAML anchors seen so far; `None` for manifests, which may not use aliases or tags.
     anchors: Option<Anchors>,
-    cut_short: Option<Problem>,
+    limit_error: Option<Problem>,
 }
 
 impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
@@ -159,7 +162,7 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
                 Ok((event, span))
             }
             Some(Err(error)) => {
-                let why = format!("this is not YAML: {}", error.info());
+                let why = format!("invalid YAML: {}", error.info());
                 Err(self.problem(error.marker().line(), why))
             }
             None => Ok((Event::StreamEnd, Span::default())),
@@ -167,12 +170,12 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
     }
 
     /// Returns whether another entry may be read into a list or map that has `entries` so far.
-    fn has_room(&mut self, line: usize, entries: usize) -> bool {
-        if entries > OBJECTS_MAX && self.cut_short.is_none() {
+    fn can_read_entry(&mut self, line: usize, entries: usize) -> bool {
+        if entries > OBJECTS_MAX && self.limit_error.is_none() {
             let why = format!("a list or map has more than {OBJECTS_MAX} entries; split it");
-            self.cut_short = Some(self.problem(line, why));
+            self.limit_error = Some(self.problem(line, why));
         }
-        self.cut_short.is_none()
+        self.limit_error.is_none()
     }
 
     fn node(&mut self, event: Event<'a>, span: Span, depth: usize) -> Result<Node, Problem> {
@@ -185,7 +188,7 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
             Some(left) => *self.nodes_left = left,
             None => {
                 let why = format!("more than {NODES_MAX} keys and values; split the manifest");
-                self.cut_short = Some(self.problem(line, why));
+                self.limit_error = Some(self.problem(line, why));
             }
         }
         let (anchor, tag) = match &event {
@@ -195,7 +198,9 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
             _ => (0, None),
         };
         if tag.is_some_and(|tag| self.anchors.is_none() || !tag.is_yaml_core_schema()) {
-            return Err(self.problem(line, "tags such as `!name` mean nothing here; leave it out"));
+            return Err(
+                self.problem(line, "YAML tags such as `!name` are not supported; remove the tag")
+            );
         }
         let is_text = tag.is_some_and(|tag| tag.suffix == "str");
         let is_alias = matches!(event, Event::Alias(_));
@@ -210,7 +215,7 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
             },
             Event::SequenceStart(..) => {
                 let mut nodes = Vec::new();
-                while self.has_room(line, nodes.len()) {
+                while self.can_read_entry(line, nodes.len()) {
                     match self.next()? {
                         (Event::SequenceEnd, _) => break,
                         (event, span) => nodes.push(self.node(event, span, depth + 1)?),
@@ -220,24 +225,29 @@ impl<'a, I: Iterator<Item = char> + 'a> Reader<'a, I> {
             }
             Event::MappingStart(..) => {
                 let mut pairs = Vec::new();
-                while self.has_room(line, pairs.len()) {
+                while self.can_read_entry(line, pairs.len()) {
                     let key = match self.next()? {
                         (Event::MappingEnd, _) => break,
                         (event, span) => self.node(event, span, depth + 1)?,
                     };
-                    if self.cut_short.is_none() {
+                    if self.limit_error.is_none() {
                         let (event, span) = self.next()?;
                         pairs.push((key, self.node(event, span, depth + 1)?));
                     }
                 }
                 NodeValue::Map(pairs)
             }
-            Event::Alias(id) => match self.anchors.as_ref().and_then(|it| it.by_id.get(&id)) {
-                Some(node) => node.value.clone(),
-                None => {
-                    return Err(self.problem(line, "aliases are not taken; write the value out"));
+            Event::Alias(id) => {
+                match self.anchors.as_ref().and_then(|anchors| anchors.by_id.get(&id)) {
+                    Some(node) => node.value.clone(),
+                    None => {
+                        return Err(self.problem(
+                            line,
+                            "YAML aliases are not supported; repeat the value instead",
+                        ));
+                    }
                 }
-            },
+            }
             _ => return Err(self.problem(line, "the document ends in the middle of a value")),
         };
         let node = Node { at, value };

@@ -1,4 +1,4 @@
-//! The rules of apply, without a broker: a manifest and a catalog in, a plan out.
+//! Tests of manifest planning and applying against a catalog, without a broker.
 
 mod bounds;
 mod security;
@@ -16,7 +16,7 @@ use danube_core::policy::FailurePolicy;
 use expect_test::{Expect, expect};
 use std::collections::{BTreeMap, BTreeSet};
 
-const SEED: &str = "namespaces:
+const BASIC_MANIFEST: &str = "namespaces:
   - agents
 topics:
   - name: /agents/events
@@ -29,7 +29,7 @@ topics:
     intent: tool_invocation_log
 ";
 
-const WHOLE: &str = "apiVersion: danube/v1
+const FULL_MANIFEST: &str = "apiVersion: danube/v1
 metadata: {owner: shop}
 namespaces:
   - name: shop
@@ -61,7 +61,7 @@ fn parse(text: &str) -> Result<Manifest, Vec<Problem>> {
     Manifest::parse(&documents, None, &BTreeMap::new())
 }
 
-/// Plans with schemas that are whatever they say.
+/// Plans the manifest `text` with a stub schema resolver that accepts every definition.
 fn plan_of(catalog: &Catalog, text: &str, options: &PlanOptions) -> Plan {
     let manifest = parse(text).expect("a manifest");
     plan_busy(catalog, &manifest, options, &BTreeMap::new())
@@ -73,23 +73,24 @@ fn plan_busy(
     options: &PlanOptions,
     busy: &BTreeMap<ObjectKey, String>,
 ) -> Plan {
-    let mut ask = |catalog: &Catalog, subject: &crate::SubjectName, source: &SchemaSource, _| {
-        let record = catalog.subject_record(subject.as_str());
-        let fingerprint = format!("of {}", source.definition);
-        Ok::<_, Fault>(SchemaFacts {
-            is_known: record.is_some_and(|known| {
-                known.find_version(source.schema_type, &fingerprint).is_some()
-            }),
-            fingerprint,
-            references: BTreeMap::new(),
-            expects: record.map_or(0, |known| known.revision),
-        })
-    };
-    plan(catalog, manifest, options, busy, &mut ask)
+    let mut resolve_schema =
+        |catalog: &Catalog, subject: &crate::SubjectName, source: &SchemaSource, _| {
+            let record = catalog.subject_record(subject.as_str());
+            let fingerprint = format!("of {}", source.definition);
+            Ok::<_, Fault>(SchemaFacts {
+                is_known: record.is_some_and(|existing| {
+                    existing.find_version(source.schema_type, &fingerprint).is_some()
+                }),
+                fingerprint,
+                references: BTreeMap::new(),
+                expects: record.map_or(0, |existing| existing.revision),
+            })
+        };
+    plan(catalog, manifest, options, busy, &mut resolve_schema)
 }
 
-/// Does what a plan says; what became of each step.
-fn carry_out(catalog: &mut Catalog, plan: &Plan) -> Vec<StepResult> {
+/// Applies the steps of a plan and returns the result of each.
+fn execute(catalog: &mut Catalog, plan: &Plan) -> Vec<StepResult> {
     let steps = plan.items.iter().filter_map(|item| item.step.clone()).collect();
     let apply = ApplySteps { owner: plan.owner.clone(), by: "ann".into(), steps };
     match catalog.apply(&Command::new(apply.into(), WallMs(100))) {
@@ -100,14 +101,14 @@ fn carry_out(catalog: &mut Catalog, plan: &Plan) -> Vec<StepResult> {
 
 fn apply(catalog: &mut Catalog, text: &str, options: &PlanOptions) -> Plan {
     let plan = plan_of(catalog, text, options);
-    assert!(!plan.is_refused(), "{}", shown(&plan));
-    for result in carry_out(catalog, &plan) {
+    assert!(!plan.is_refused(), "{}", render(&plan));
+    for result in execute(catalog, &plan) {
         assert!(matches!(result, StepResult::Done(_)), "{result:?}");
     }
     plan
 }
 
-fn shown(plan: &Plan) -> String {
+fn render(plan: &Plan) -> String {
     let mut text = String::new();
     for item in &plan.items {
         text += &format!("{} {}\n", item.action.as_str(), item.object);
@@ -127,9 +128,9 @@ fn shown(plan: &Plan) -> String {
     text
 }
 
-fn take(catalog: &mut Catalog, change: impl Into<Change>) {
+fn apply_change(catalog: &mut Catalog, change: impl Into<Change>) {
     let command = Command::new(change.into(), WallMs(200)).by("bob from 10.0.0.7");
-    catalog.apply(&command).expect("taken");
+    catalog.apply(&command).expect("the change is accepted");
 }
 
 fn topic(name: &str) -> TopicName {
@@ -137,15 +138,15 @@ fn topic(name: &str) -> TopicName {
 }
 
 fn check_problems(text: &str, expected: Expect) {
-    let problems = parse(text).expect_err("it is wrong");
+    let problems = parse(text).expect_err("the manifest is invalid");
     let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
     expected.assert_eq(&lines.join("\n"));
 }
 
 #[test]
-fn the_manifest_of_the_seed_is_made_and_then_unchanged() {
+fn a_basic_manifest_creates_its_objects_and_is_idempotent() {
     let mut catalog = Catalog::default();
-    let made = apply(&mut catalog, SEED, &PlanOptions::default());
+    let created = apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
     expect![[r#"
         create namespace `agents`
         create topic `/agents/events`
@@ -157,17 +158,17 @@ fn the_manifest_of_the_seed_is_made_and_then_unchanged() {
         create topic `/agents/tool-audit`
           intent: - -> "audit_log"
     "#]]
-    .assert_eq(&shown(&made));
+    .assert_eq(&render(&created));
     let names: Vec<&str> = catalog.topics().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names.len(), 3 + 1 + 6 + 1 + 1, "{names:?}");
-    let again = plan_of(&catalog, SEED, &PlanOptions::default());
+    let again = plan_of(&catalog, BASIC_MANIFEST, &PlanOptions::default());
     assert!(!again.has_changes() && again.items.iter().all(|item| item.step.is_none()));
 }
 
 #[test]
-fn everything_that_can_be_declared_is_made_and_read_back() {
+fn a_full_manifest_is_applied_and_round_trips_through_export() {
     let mut catalog = Catalog::default();
-    let made = apply(&mut catalog, WHOLE, &PlanOptions::default());
+    let created = apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
     expect![[r#"
         create namespace `shop`
           policies.max_producers_per_topic: - -> 10
@@ -193,10 +194,10 @@ fn everything_that_can_be_declared_is_made_and_read_back() {
           failure_policy.max_redelivery_count: - -> 8
           type: - -> "key_shared"
     "#]]
-    .assert_eq(&shown(&made));
-    let again = plan_of(&catalog, WHOLE, &PlanOptions::default());
-    assert!(again.items.iter().all(|item| item.step.is_none()), "{}", shown(&again));
-    // What is exported changes nothing, for its owner and for nobody else.
+    .assert_eq(&render(&created));
+    let again = plan_of(&catalog, FULL_MANIFEST, &PlanOptions::default());
+    assert!(again.items.iter().all(|item| item.step.is_none()), "{}", render(&again));
+    // Applying the export under the same owner changes nothing.
     let exported = export(&catalog, &BTreeSet::new(), "shop");
     expect![[r#"
         apiVersion: danube/v1
@@ -240,14 +241,14 @@ fn everything_that_can_be_declared_is_made_and_read_back() {
     "#]]
     .assert_eq(&exported);
     let again = plan_of(&catalog, &exported, &PlanOptions::default());
-    assert!(!again.has_changes() && !again.is_refused(), "{}", shown(&again));
+    assert!(!again.has_changes() && !again.is_refused(), "{}", render(&again));
 }
 
 #[test]
-fn what_is_no_longer_declared_is_left_to_the_layers_below() {
+fn fields_that_are_no_longer_declared_revert_to_their_defaults() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, WHOLE, &PlanOptions::default());
-    let fewer = WHOLE
+    apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
+    let fewer = FULL_MANIFEST
         .replace("    wal_sync: fsync_batch\n", "")
         .replace("{time: 3d, bytes: 1GiB}", "{time: 4d}")
         .replace("{max_redelivery_count: 8, ack_timeout_ms: 45000}", "{ack_timeout_ms: 45000}")
@@ -265,14 +266,14 @@ fn what_is_no_longer_declared_is_left_to_the_layers_below() {
         update subscription `/shop/orders:billing`
           failure_policy.max_redelivery_count: 8 -> -
     "#]]
-    .assert_eq(&shown(&updated));
+    .assert_eq(&render(&updated));
     assert!(!plan_of(&catalog, &fewer, &PlanOptions::default()).has_changes());
 }
 
 #[test]
-fn what_would_lose_something_is_a_conflict_and_nothing_is_made() {
+fn a_change_that_would_lose_data_is_a_conflict_and_refuses_the_plan() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &PlanOptions::default());
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
     let impossible = "namespaces: [agents]
 topics:
   - {name: /agents/events, intent: realtime, partitions: 3}
@@ -286,37 +287,37 @@ topics:
     expect![[r#"
         unchanged namespace `agents`
         conflict topic `/agents/events`
-          why: delivery is Reliable, and intent `realtime` means NonReliable; declare another topic, or give --replace /agents/events to make it anew
+          why: delivery is Reliable, and intent `realtime` means NonReliable; declare another topic, or give --replace /agents/events to delete and recreate it
         conflict topic `/agents/tasks`
-          why: it has 6 partitions, and 2 are declared; removing some would lose messages, so declare `partitions: 6`, or give --replace /agents/tasks to make it anew
+          why: it has 6 partitions, and 2 are declared; removing some would lose messages, so declare `partitions: 6`, or give --replace /agents/tasks to delete and recreate it
         conflict topic `/agents/tool-audit`
-          why: it has no partitions and cannot get 4; declare another topic, or give --replace /agents/tool-audit to make it anew
+          why: it has no partitions and cannot get 4; declare another topic, or give --replace /agents/tool-audit to delete and recreate it
         conflict topic `/nowhere/t`
           why: topic `/nowhere/t` cannot be created: namespace `nowhere` does not exist; create it first
         create topic `/agents/new`
           intent: - -> "realtime"
         conflict subscription `/agents/new:s`
           why: topic `/agents/new` is NonReliable: its subscriptions exist only while a consumer is connected and cannot be created in advance
-    "#]].assert_eq(&shown(&plan));
+    "#]].assert_eq(&render(&plan));
 }
 
 #[test]
-fn another_owner_keeps_what_is_his() {
+fn objects_of_another_owner_cannot_be_declared() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &PlanOptions::default());
-    let theirs = format!("metadata: {{owner: other}}\n{SEED}");
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
+    let theirs = format!("metadata: {{owner: other}}\n{BASIC_MANIFEST}");
     let plan = plan_of(&catalog, &theirs, &PlanOptions::default());
     assert!(plan.is_refused());
     assert!(plan.items[0].why.contains("owner `apply`"), "{}", plan.items[0].why);
 }
 
 #[test]
-fn attack_31_prune_removes_only_what_the_same_owner_declared_and_nobody_uses() {
+fn attack_31_prune_removes_only_unused_objects_of_the_same_owner() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &PlanOptions::default());
-    apply(&mut catalog, WHOLE, &PlanOptions::default());
-    let fewer =
-        SEED.replace("  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n", "");
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
+    apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
+    let fewer = BASIC_MANIFEST
+        .replace("  - name: /agents/tasks\n    intent: task_queue\n    partitions: 6\n", "");
     let kept = plan_of(&catalog, &fewer, &PlanOptions::default());
     assert!(!kept.has_changes());
     assert_eq!(kept.undeclared, [ObjectKey::Topic(topic("/agents/tasks"))]);
@@ -333,52 +334,55 @@ fn attack_31_prune_removes_only_what_the_same_owner_declared_and_nobody_uses() {
         unchanged topic `/agents/events`
         unchanged topic `/agents/tool-audit`
         blocked topic `/agents/tasks`
-          why: it has 3 messages; give --force to remove it all the same
+          why: it has 3 messages; give --force to remove it anyway
     "#]]
-    .assert_eq(&shown(&blocked));
+    .assert_eq(&render(&blocked));
     let force = PlanOptions { force: true, ..prune };
     let pruned = plan_busy(&catalog, &manifest, &force, &busy);
     assert!(!pruned.is_refused());
-    carry_out(&mut catalog, &pruned);
+    execute(&mut catalog, &pruned);
     assert!(catalog.partitions(&topic("/agents/tasks")).is_empty());
-    assert!(!catalog.partitions(&topic("/shop/orders")).is_empty(), "another owner's stays");
+    assert!(
+        !catalog.partitions(&topic("/shop/orders")).is_empty(),
+        "another owner's topic is kept"
+    );
     assert!(catalog.topic(&topic("/agents/tasks-dlq")).is_some(), "dead letters stay");
 }
 
 #[test]
-fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_elsewhere() {
+fn a_declared_dead_letter_topic_is_created_and_can_be_changed() {
     let mut catalog = Catalog::default();
     let declared = |dlq: &str| format!("topics: [{{name: jobs, intent: task_queue{dlq}}}]");
     let options = PlanOptions::default();
     let missing = plan_of(&catalog, &declared(", dlq: {topic: failed, create: false}"), &options);
     expect![[r#"
         conflict topic `/default/jobs`
-          why: its dead-letter topic `/default/failed` does not exist, and `create` is false; declare that topic too, or leave `create` out
+          why: its dead-letter topic `/default/failed` does not exist, and `create` is false; declare that topic too, or omit `create`
     "#]]
-    .assert_eq(&shown(&missing));
+    .assert_eq(&render(&missing));
     let first = apply(&mut catalog, &declared(", dlq: failed"), &options);
     expect![[r#"
         create topic `/default/jobs`
           dlq.topic: - -> "/default/failed"
           intent: - -> "task_queue"
     "#]]
-    .assert_eq(&shown(&first));
+    .assert_eq(&render(&first));
     let names: Vec<&str> = catalog.topics().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(names, ["/default/failed", "/default/jobs"], "no `-dlq` that nobody uses");
+    assert_eq!(names, ["/default/failed", "/default/jobs"], "no unused `-dlq` topic is created");
     let jobs = topic("/default/jobs");
     let policy = catalog
         .topic(&jobs)
         .and_then(|topic| topic.default_failure_policy(&jobs))
         .expect("reliable");
     assert_eq!(policy.dead_letter_topic, Some(topic("/default/failed")));
-    let settings = catalog.topic(&topic("/default/failed")).expect("made").settings.as_ref();
-    assert_eq!(settings.and_then(|own| own.dlq_suffix.as_ref()), None, "they end there");
+    let settings = catalog.topic(&topic("/default/failed")).expect("it exists").settings.as_ref();
+    assert_eq!(settings.and_then(|own| own.dlq_suffix.as_ref()), None, "it has no DLQ of its own");
     let again = plan_of(&catalog, &declared(", dlq: {topic: failed, create: false}"), &options);
-    assert_eq!(again.items[0].action, Action::Unchanged, "{}", shown(&again));
-    // What exports say makes the same again.
+    assert_eq!(again.items[0].action, Action::Unchanged, "{}", render(&again));
+    // The export includes the dead-letter topic.
     let exported = export(&catalog, &BTreeSet::new(), "apply");
     assert!(exported.contains("dlq:\n      topic: /default/failed"), "{exported}");
-    // Moved elsewhere, then left to the intent again.
+    // Change the dead-letter topic, then revert to the intent's default.
     apply(&mut catalog, &declared(", dlq: broken"), &options);
     assert!(catalog.topic(&topic("/default/broken")).is_some());
     apply(&mut catalog, &declared(""), &options);
@@ -390,15 +394,15 @@ fn a_dead_letter_topic_of_its_own_is_made_along_and_moves_when_it_is_declared_el
 }
 
 #[test]
-fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_force() {
+fn replacing_a_topic_needs_replace_and_also_force_if_it_has_data() {
     let mut catalog = Catalog::default();
     let subscribed = |intent: &str| {
         format!("topics: [{{name: t, intent: {intent}, subscriptions: [{{name: s}}]}}]")
     };
     apply(&mut catalog, "topics: [{name: t, intent: realtime}]", &PlanOptions::default());
-    let old = catalog.topic(&topic("/default/t")).expect("made").id;
+    let old = catalog.topic(&topic("/default/t")).expect("it exists").id;
     let refused = plan_of(&catalog, &subscribed("audit_log"), &PlanOptions::default());
-    assert!(refused.items[0].why.contains("--replace /default/t"), "{}", shown(&refused));
+    assert!(refused.items[0].why.contains("--replace /default/t"), "{}", render(&refused));
     let replace = BTreeSet::from([topic("/default/t")]);
     let options = PlanOptions { replace, ..PlanOptions::default() };
     let manifest = parse(&subscribed("audit_log")).expect("a manifest");
@@ -408,33 +412,34 @@ fn a_topic_is_replaced_only_when_it_is_named_and_with_what_is_in_it_only_by_forc
     let kept = plan_busy(&catalog, &manifest, &options, &busy);
     expect![[r#"
         conflict topic `/default/t`
-          why: it has 3 messages, which a replacement loses; give --force to replace it all the same
+          why: it has 3 messages, which would be lost; give --force to replace it anyway
         conflict subscription `/default/t:s`
           why: topic `/default/t` is NonReliable: its subscriptions exist only while a consumer is connected and cannot be created in advance
     "#]]
-    .assert_eq(&shown(&kept));
+    .assert_eq(&render(&kept));
     let forced = PlanOptions { force: true, ..options };
     let plan = plan_busy(&catalog, &manifest, &forced, &busy);
     expect![[r#"
         replace topic `/default/t`
           intent: "realtime" -> "audit_log"
-          warning: what is in the old topic, and its subscriptions, go with it
+          warning: the old topic's messages and subscriptions are deleted
         create subscription `/default/t:s`
           type: - -> "shared"
     "#]]
-    .assert_eq(&shown(&plan));
+    .assert_eq(&render(&plan));
     assert_eq!(plan.replaced().len(), 1, "so its subscription starts where the new topic does");
-    carry_out(&mut catalog, &plan);
-    assert_ne!(catalog.topic(&topic("/default/t")).expect("made anew").id, old);
-    // What can become what is declared is changed, never replaced.
+    execute(&mut catalog, &plan);
+    assert_ne!(catalog.topic(&topic("/default/t")).expect("recreated").id, old);
+    // A topic that can be updated in place is never replaced.
     let changed = plan_of(&catalog, &subscribed("task_queue"), &forced);
-    assert_eq!(changed.items[0].action, Action::Update, "{}", shown(&changed));
-    let stranger = PlanOptions { replace: [topic("/default/u")].into(), ..PlanOptions::default() };
-    assert!(stranger.check(&manifest).is_err());
+    assert_eq!(changed.items[0].action, Action::Update, "{}", render(&changed));
+    let undeclared_topic =
+        PlanOptions { replace: [topic("/default/u")].into(), ..PlanOptions::default() };
+    assert!(undeclared_topic.check(&manifest).is_err());
 }
 
 #[test]
-fn subscriptions_follow_a_new_intent_where_that_is_asked_for_and_keep_what_was_set() {
+fn update_subscriptions_applies_a_new_intent_and_keeps_declared_values() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str| {
         format!(
@@ -444,7 +449,7 @@ fn subscriptions_follow_a_new_intent_where_that_is_asked_for_and_keep_what_was_s
     };
     apply(&mut catalog, &declared("task_queue"), &PlanOptions::default());
     let stays = plan_of(&catalog, &declared("audit_log"), &PlanOptions::default());
-    assert!(stays.items[0].warnings[0].contains("--update-subscriptions"), "{}", shown(&stays));
+    assert!(stays.items[0].warnings[0].contains("--update-subscriptions"), "{}", render(&stays));
     let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
     let follows = apply(&mut catalog, &declared("audit_log"), &options);
     expect![[r#"
@@ -463,14 +468,14 @@ fn subscriptions_follow_a_new_intent_where_that_is_asked_for_and_keep_what_was_s
           failure_policy.max_redelivery_count: 5 -> 10
           failure_policy.poison_policy: "dead_letter" -> "block"
     "#]]
-    .assert_eq(&shown(&follows));
+    .assert_eq(&render(&follows));
     let again = plan_of(&catalog, &declared("audit_log"), &options);
-    assert!(!again.has_changes(), "{}", shown(&again));
+    assert!(!again.has_changes(), "{}", render(&again));
     assert!(drift(&catalog, None).is_empty());
 }
 
 #[test]
-fn following_an_intent_keeps_what_the_same_manifest_declares_for_the_first_time() {
+fn update_subscriptions_keeps_values_newly_declared_in_the_same_manifest() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str, policy: &str| {
         format!("topics: [{{name: t, intent: {intent}, subscriptions: [{{name: a{policy}}}]}}]")
@@ -480,11 +485,11 @@ fn following_an_intent_keeps_what_the_same_manifest_declares_for_the_first_time(
     let second = declared("audit_log", ", failure_policy: {ack_timeout_ms: 7}");
     apply(&mut catalog, &second, &options);
     let again = plan_of(&catalog, &second, &options);
-    assert!(again.items.iter().all(|item| item.step.is_none()), "nothing is left to write down");
+    assert!(again.items.iter().all(|item| item.step.is_none()), "a second apply has no steps");
 }
 
 #[test]
-fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gave() {
+fn update_subscriptions_keeps_a_manual_policy_even_if_it_equals_the_old_default() {
     let mut catalog = Catalog::default();
     let declared = |intent: &str| {
         format!(
@@ -494,22 +499,22 @@ fn following_an_intent_leaves_a_policy_that_a_person_set_to_what_the_old_one_gav
     apply(&mut catalog, &declared("task_queue"), &PlanOptions::default());
     let [a, b] = ["a", "b"].map(|name| SubscriptionName::parse(name).expect("well formed"));
     let policy_of = |catalog: &Catalog, name: &SubscriptionName| {
-        catalog.topic(&topic("/default/t")).and_then(|known| known.failure_policy(name)).cloned()
+        catalog.topic(&topic("/default/t")).and_then(|record| record.failure_policy(name)).cloned()
     };
     let policy = policy_of(&catalog, &a).expect("it has one");
     let (subscription, topic) = (a.clone(), topic("/default/t"));
-    take(
+    apply_change(
         &mut catalog,
         SetFailurePolicy { topic, subscription, policy: policy.clone(), by_hand: true },
     );
     let options = PlanOptions { update_subscriptions: true, ..PlanOptions::default() };
     apply(&mut catalog, &declared("audit_log"), &options);
-    assert_eq!(policy_of(&catalog, &a).as_ref(), Some(&policy), "a person wants it so");
-    assert_ne!(policy_of(&catalog, &b), Some(policy), "nobody has said anything");
+    assert_eq!(policy_of(&catalog, &a).as_ref(), Some(&policy), "the manual policy is kept");
+    assert_ne!(policy_of(&catalog, &b), Some(policy), "the inherited policy is updated");
 }
 
 #[test]
-fn prune_can_be_kept_to_some_kinds() {
+fn prune_can_be_limited_to_some_kinds() {
     let mut catalog = Catalog::default();
     apply(&mut catalog, "namespaces: [shop]\ntopics: [{name: /shop/t}]", &PlanOptions::default());
     let topics = PlanOptions {
@@ -518,7 +523,7 @@ fn prune_can_be_kept_to_some_kinds() {
         ..PlanOptions::default()
     };
     let plan = apply(&mut catalog, "topics: []", &topics);
-    assert_eq!(shown(&plan), "prune topic `/shop/t`\n");
+    assert_eq!(render(&plan), "prune topic `/shop/t`\n");
     assert_eq!(plan.undeclared.len(), 1, "the namespace stays");
     let unknown = PlanOptions { prune_kinds: ["topics".to_owned()].into(), ..topics };
     let manifest = parse("topics: []").expect("a manifest");
@@ -526,55 +531,57 @@ fn prune_can_be_kept_to_some_kinds() {
 }
 
 #[test]
-fn a_step_whose_object_changed_meanwhile_is_a_conflict_and_the_others_are_taken() {
+fn a_concurrently_modified_object_conflicts_and_the_other_steps_apply() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &PlanOptions::default());
-    let wanted = SEED
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
+    let wanted = BASIC_MANIFEST
         .replace("intent: task_queue\n", "intent: task_queue\n    wal_sync: async\n")
         .replace("intent: agent_event_mesh\n", "intent: agent_event_mesh\n    wal_sync: async\n");
     let plan = plan_of(&catalog, &wanted, &PlanOptions::default());
-    let meanwhile = ConfigureTopic {
+    let concurrent = ConfigureTopic {
         topic: topic("/agents/tasks"),
         set: crate::TopicOverrides { retention_bytes: Some(5), ..Default::default() },
         clear: vec![],
     };
-    take(&mut catalog, meanwhile);
-    let results = carry_out(&mut catalog, &plan);
+    apply_change(&mut catalog, concurrent);
+    let results = execute(&mut catalog, &plan);
     assert!(matches!(results[..], [StepResult::Done(_), StepResult::Conflict]), "{results:?}");
 }
 
 #[test]
-fn two_plans_for_one_object_end_in_one_state_and_one_conflict() {
+fn of_two_plans_for_one_object_the_first_applies_and_the_second_conflicts() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, SEED, &PlanOptions::default());
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
     let plans = ["async", "os_cache_flush"].map(|mode| {
-        let text = SEED.replace(
+        let text = BASIC_MANIFEST.replace(
             "intent: task_queue\n",
             &format!("intent: task_queue\n    wal_sync: {mode}\n"),
         );
         plan_of(&catalog, &text, &PlanOptions::default())
     });
-    let ends = plans.map(|plan| carry_out(&mut catalog, &plan));
-    assert!(matches!(ends[0][..], [StepResult::Done(_)]) && ends[1] == [StepResult::Conflict]);
-    let fields = fields(&catalog, &ObjectKey::Topic(topic("/agents/tasks"))).expect("there");
+    let results = plans.map(|plan| execute(&mut catalog, &plan));
+    assert!(
+        matches!(results[0][..], [StepResult::Done(_)]) && results[1] == [StepResult::Conflict]
+    );
+    let fields = fields(&catalog, &ObjectKey::Topic(topic("/agents/tasks"))).expect("it exists");
     assert_eq!(fields.get("wal_sync"), Some(&"async".into()));
 }
 
 #[test]
-fn an_apply_that_was_cut_short_is_completed_by_the_next() {
+fn an_interrupted_apply_is_completed_by_the_next() {
     let whole = {
         let mut catalog = Catalog::default();
-        apply(&mut catalog, WHOLE, &PlanOptions::default());
+        apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
         catalog
     };
-    let steps = plan_of(&Catalog::default(), WHOLE, &PlanOptions::default()).items.len();
+    let steps = plan_of(&Catalog::default(), FULL_MANIFEST, &PlanOptions::default()).items.len();
     for cut in 0..steps {
         let mut catalog = Catalog::default();
-        let mut plan = plan_of(&catalog, WHOLE, &PlanOptions::default());
+        let mut plan = plan_of(&catalog, FULL_MANIFEST, &PlanOptions::default());
         plan.items.truncate(cut);
-        carry_out(&mut catalog, &plan);
-        apply(&mut catalog, WHOLE, &PlanOptions::default());
-        assert_eq!(catalog, whole, "cut after {cut} steps");
+        execute(&mut catalog, &plan);
+        apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
+        assert_eq!(catalog, whole, "interrupted after {cut} steps");
     }
 }
 
@@ -624,11 +631,11 @@ templates:
         unchanged schema `task`
         update template `/agents/**`
           expires_after_idle_ms: 3600000 -> -
-          warning: topics that are there keep what they were made with, but for when they expire
+          warning: existing topics keep their settings; only the idle expiry also applies to them
         prune template `/agents/live/*`
     "#]]
-    .assert_eq(&(shown(&plan) + "---\n" + &shown(&changed)));
-    take(
+    .assert_eq(&(render(&plan) + "---\n" + &render(&changed)));
+    apply_change(
         &mut catalog,
         crate::change::DeleteTemplate {
             pattern: "/agents/**".to_owned().try_into().expect("well formed"),
@@ -643,14 +650,14 @@ templates:
 }
 
 #[test]
-fn drift_says_what_moved_and_who_moved_it() {
+fn drift_reports_what_changed_and_who_changed_it() {
     let mut catalog = Catalog::default();
-    apply(&mut catalog, WHOLE, &PlanOptions::default());
-    apply(&mut catalog, SEED, &PlanOptions::default());
+    apply(&mut catalog, FULL_MANIFEST, &PlanOptions::default());
+    apply(&mut catalog, BASIC_MANIFEST, &PlanOptions::default());
     assert_eq!(drift(&catalog, None), []);
     let billing = SubscriptionName::parse("billing").expect("well formed");
     let policy = FailurePolicy { max_redelivery_count: 1, ..FailurePolicy::default() };
-    take(
+    apply_change(
         &mut catalog,
         SetFailurePolicy {
             topic: topic("/shop/orders"),
@@ -659,12 +666,12 @@ fn drift_says_what_moved_and_who_moved_it() {
             by_hand: true,
         },
     );
-    take(&mut catalog, DeleteTopic { name: topic("/agents/tasks") });
+    apply_change(&mut catalog, DeleteTopic { name: topic("/agents/tasks") });
     let manifest = "topics: [{name: /shop/extra, intent: audit_log}]";
     let extra = plan_of(&catalog, manifest, &PlanOptions::default());
     let steps = extra.items.iter().filter_map(|item| item.step.as_ref());
     let creations: Vec<Change> = steps.flat_map(|step| step.changes.clone()).collect();
-    creations.into_iter().for_each(|change| take(&mut catalog, change));
+    creations.into_iter().for_each(|change| apply_change(&mut catalog, change));
     let mut text = String::new();
     for found in drift(&catalog, None) {
         let last = found.last.map(|line| format!("{} by {}", line.change, line.by));
@@ -684,7 +691,7 @@ fn drift_says_what_moved_and_who_moved_it() {
 }
 
 #[test]
-fn everything_that_is_wrong_is_told_at_once_with_its_place() {
+fn all_problems_are_reported_together_with_their_locations() {
     check_problems(
         "apiVersion: danube/v7
 namespaces: [agents, agents]
@@ -709,23 +716,23 @@ quotas: []
 ",
         expect![[r#"
             m.yml:20: unknown key `quotas`; known are apiVersion, metadata, namespaces, schemas, templates, topics, roles, bindings, shared_fs, object_store, write_buffer, load_manager
-            m.yml:1: `apiVersion`: `danube/v7` is not known; this version reads danube/v1
+            m.yml:1: `apiVersion`: `danube/v7` is not supported; this version reads danube/v1
             m.yml:5: topic: unknown key `intnet`; did you mean `intent`?
             m.yml:6: topic `/agents/events`: `partitions`: `many` is not a number, is negative, or is too large
             m.yml:7: topic: the entry has no `name`
             m.yml:9: topic `/agents/tasks`: `intent`: unknown intent `sometimes`; known are realtime (telemetry_firehose, firehose, telemetry, ephemeral); event_stream (agent_event_mesh, event_mesh, events, lakehouse_feed, lakehouse, custom); task_queue (agent_task_queue, tasks, work_queue); audit_log (tool_invocation_log, tool_log, audit, state_log)
             m.yml:11: topic `/agents/tasks`: `time`: `7` is not a duration; write for example 7d, 12h, 30m, 45s, 500ms or forever
-            m.yml:10: topic `/agents/tasks`: `partitions`: 0 partitions; leave it out for a topic without partitions
+            m.yml:10: topic `/agents/tasks`: `partitions`: must be at least 1; omit it for a topic without partitions
             m.yml:14: topic `/agents/tasks`, subscription `s`: `poison_policy`: `eat` is not known; known are dead_letter, block, drop
             m.yml:15: topic: `name`: `/agents/t-part-1` is one partition; declare `/agents/t` with its number of partitions
-            m.yml:19: topic: key `name` is there twice, first in line 16
-            m.yml:16: topic `/agents/x`: intent `realtime` means delivery NonReliable, and Reliable is declared; leave one out
+            m.yml:19: topic: key `name` is duplicated; it first appears on line 16
+            m.yml:16: topic `/agents/x`: intent `realtime` means delivery NonReliable, and Reliable is declared; remove one
             m.yml:2: namespace `agents`: declared twice, first at m.yml:2"#]],
     );
     check_problems(
         "topics: [\n  {name: /a/b\n",
         expect![
-            "m.yml:3: this is not YAML: while parsing a flow mapping, did not find expected ',' or '}'"
+            "m.yml:3: invalid YAML: while parsing a flow mapping, did not find expected ',' or '}'"
         ],
     );
     check_problems(
@@ -736,19 +743,19 @@ quotas: []
     );
     check_problems(
         "a: &x [1]\nb: *x\n",
-        expect!["m.yml:2: aliases are not taken; write the value out"],
+        expect!["m.yml:2: YAML aliases are not supported; repeat the value instead"],
     );
     check_problems(
         "topics: !!set {a: b}\n",
-        expect!["m.yml:1: tags such as `!name` mean nothing here; leave it out"],
+        expect!["m.yml:1: YAML tags such as `!name` are not supported; remove the tag"],
     );
     let deep = "[".repeat(100_000);
-    check_problems(&deep, expect!["m.yml:1: this is not YAML: recursion limit exceeded"]);
+    check_problems(&deep, expect!["m.yml:1: invalid YAML: recursion limit exceeded"]);
 }
 
 #[test]
-fn the_keys_of_the_existing_product_declare_what_ours_do() {
-    for (official, own) in [
+fn upstream_keys_are_equivalent_to_the_native_ones() {
+    for (upstream, native) in [
         ("{name: t, dispatch_strategy: reliable}", "{name: t, delivery: Reliable}"),
         ("{name: t, dispatch_strategy: non_reliable}", "{name: t, delivery: NonReliable}"),
         ("{name: t, schema_subject: s}", "{name: t, schema: {subject: s}}"),
@@ -756,15 +763,16 @@ fn the_keys_of_the_existing_product_declare_what_ours_do() {
         ("{name: t, storage_mode: cloud_tiered}", "{name: t, persistence: wal_shipped}"),
     ] {
         let objects = |topic| parse(&format!("topics: [{topic}]")).expect("a manifest").objects;
-        let mut expected = objects(own);
-        // That one promises more where a write buffer is on.
-        expected[0].is_cloud_tiered = official.contains("cloud_tiered");
-        assert_eq!(objects(official), expected, "{official}");
+        let mut expected = objects(native);
+        // `cloud_tiered` also sets a flag, because it means `wal_buffered` if there is a write
+        // buffer.
+        expected[0].is_cloud_tiered = upstream.contains("cloud_tiered");
+        assert_eq!(objects(upstream), expected, "{upstream}");
     }
 }
 
 #[test]
-fn prune_leaves_a_topic_with_subscriptions_and_what_is_built_in() {
+fn prune_keeps_topics_with_subscriptions_and_built_in_objects() {
     let mut catalog = Catalog::default();
     let subscribed = "namespaces: [default]
 topics: [{name: t, intent: audit_log, subscriptions: [{name: s}]}]";
@@ -775,19 +783,19 @@ topics: [{name: t, intent: audit_log, subscriptions: [{name: s}]}]";
         prune subscription `/default/t:s`
         prune topic `/default/t`
         unchanged namespace `default`
-          warning: it is built in, and stays
+          warning: it is built in and is not deleted
     "#]]
-    .assert_eq(&shown(&whole));
+    .assert_eq(&render(&whole));
     let topics = PlanOptions { prune_kinds: ["topic".to_owned()].into(), ..prune };
     expect![[r#"
         blocked topic `/default/t`
-          why: it has the subscription `s`; give --force to remove it all the same
+          why: it has the subscription `s`; give --force to remove it anyway
     "#]]
-    .assert_eq(&shown(&plan_of(&catalog, "topics: []", &topics)));
+    .assert_eq(&render(&plan_of(&catalog, "topics: []", &topics)));
 }
 
 #[test]
-fn json_and_several_documents_are_taken() {
+fn json_and_multiple_documents_are_accepted() {
     let json = r#"{"namespaces": ["a"], "topics": [{"name": "/a/t", "partitions": 2}]}"#;
     assert_eq!(parse(json).expect("JSON is YAML").objects.len(), 2);
     let two = "namespaces: [a]\n---\nnamespaces: [b]\n---\n";
@@ -796,46 +804,47 @@ fn json_and_several_documents_are_taken() {
 }
 
 #[test]
-fn the_schema_for_editors_is_the_published_one() {
+fn the_json_schema_matches_the_published_file() {
     let text = serde_json::to_string_pretty(&json_schema()).expect("plain data") + "\n";
     expect_test::expect_file!["../../../../docs/manifest.schema.json"].assert_eq(&text);
 }
 
-/// A key that is known to one of the two and not to the other is found here.
+/// Detects a manifest key that only the parser or only the JSON Schema has.
 #[test]
-fn the_schema_for_editors_knows_the_keys_that_are_read() {
+fn the_json_schema_has_the_same_keys_as_the_parser() {
     let schema = json_schema();
     let keys = |schema: &serde_json::Value| -> BTreeSet<String> {
         schema["properties"].as_object().into_iter().flatten().map(|(key, _)| key.clone()).collect()
     };
-    let known = |text: &str, line: u32| -> BTreeSet<String> {
+    let parser_keys = |text: &str, line: u32| -> BTreeSet<String> {
         let problems = parse(text).expect_err("an unknown key");
         let found = problems.iter().find(|problem| {
             problem.at.as_ref().is_some_and(|at| at.line == line)
                 && problem.why.contains("known are ")
         });
-        let (_, known) = found.expect("told").why.split_once("known are ").expect("told");
-        known.split(", ").map(str::to_owned).collect()
+        let (_, list) =
+            found.expect("reported").why.split_once("known are ").expect("keys are listed");
+        list.split(", ").map(str::to_owned).collect()
     };
     let topic = &schema["properties"]["topics"]["items"];
     let template = &schema["properties"]["templates"]["items"];
-    assert_eq!(known("templates:\n- {pattern: /a/*, zzzzzzzzzzzzz: 1}", 2), keys(template));
+    assert_eq!(parser_keys("templates:\n- {pattern: /a/*, zzzzzzzzzzzzz: 1}", 2), keys(template));
     let subscription = &topic["properties"]["subscriptions"]["items"];
-    assert_eq!(known("zzzzzzzzzzzzz: 1", 1), keys(&schema));
-    assert_eq!(known("topics:\n- {name: t, zzzzzzzzzzzzz: 1}", 2), keys(topic));
+    assert_eq!(parser_keys("zzzzzzzzzzzzz: 1", 1), keys(&schema));
+    assert_eq!(parser_keys("topics:\n- {name: t, zzzzzzzzzzzzz: 1}", 2), keys(topic));
     let text = "topics:\n- name: t\n  subscriptions:\n  - {name: s, zzzzzzzzzzzzz: 1}";
-    assert_eq!(known(text, 4), keys(subscription));
+    assert_eq!(parser_keys(text, 4), keys(subscription));
     let text =
         "topics:\n- name: t\n  subscriptions:\n  - name: s\n    failure_policy: {zzzzzzzzzzzzz: 1}";
-    assert_eq!(known(text, 5), keys(&subscription["properties"]["failure_policy"]));
+    assert_eq!(parser_keys(text, 5), keys(&subscription["properties"]["failure_policy"]));
     let text = "schemas:\n- {subject: s, zzzzzzzzzzzzz: 1}";
-    assert_eq!(known(text, 2), keys(&schema["properties"]["schemas"]["items"]));
+    assert_eq!(parser_keys(text, 2), keys(&schema["properties"]["schemas"]["items"]));
     let text = "topics:\n- name: t\n  policies: {zzzzzzzzzzzzz: 1}";
-    assert_eq!(known(text, 3), keys(&topic["properties"]["policies"]));
+    assert_eq!(parser_keys(text, 3), keys(&topic["properties"]["policies"]));
 }
 
 #[test]
-fn a_store_is_compared_by_all_that_opens_it_and_no_secret_is_shown() {
+fn a_changed_storage_secret_is_detected_but_never_shown() {
     let manifest = |secret: &str| {
         format!(
             "object_store: {{backend: s3, root: b/danube, options: {{region: r, secret_key: {secret}}}}}"
@@ -843,16 +852,16 @@ fn a_store_is_compared_by_all_that_opens_it_and_no_secret_is_shown() {
     };
     let mut catalog = Catalog::default();
     apply(&mut catalog, &manifest("hidden"), &PlanOptions::default());
-    let known = catalog.storage().expect("it is there");
-    assert_eq!(known.options["secret_key"], "hidden");
-    let same = shown(&plan_of(&catalog, &manifest("hidden"), &PlanOptions::default()));
+    let storage = catalog.storage().expect("it exists");
+    assert_eq!(storage.options["secret_key"], "hidden");
+    let same = render(&plan_of(&catalog, &manifest("hidden"), &PlanOptions::default()));
     assert!(same.contains("unchanged"), "{same}");
-    let other = shown(&plan_of(&catalog, &manifest("hidden-too"), &PlanOptions::default()));
+    let other = render(&plan_of(&catalog, &manifest("hidden-too"), &PlanOptions::default()));
     assert!(
         other.contains("update") && !same.contains("hidden") && !other.contains("hidden"),
         "{other}"
     );
-    let gone = PlanOptions { prune: true, ..PlanOptions::default() };
-    apply(&mut catalog, "topics: []", &gone);
+    let prune = PlanOptions { prune: true, ..PlanOptions::default() };
+    apply(&mut catalog, "topics: []", &prune);
     assert_eq!(catalog.storage(), None);
 }

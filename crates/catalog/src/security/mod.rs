@@ -325,7 +325,8 @@ impl Security {
         if let Some(unknown) = binding.roles.iter().find(|role| self.permissions_of(role).is_none())
         {
             return Err(Fault::not_found(format!(
-                "role `{unknown}` does not exist; `danube ctl security roles list` shows those that do"
+                "role `{unknown}` does not exist; `danube ctl security roles list` shows those \
+                 that do"
             )));
         }
         if binding.roles.is_empty() {

@@ -31,7 +31,8 @@ fn apply(catalog: &mut Catalog, change: impl Into<Change>) -> Result<(), Fault> 
 fn catalog_with_bindings(all: &[Binding]) -> Catalog {
     let mut catalog = Catalog::default();
     for binding in all {
-        apply(&mut catalog, CreateBinding { binding: binding.clone() }).expect("taken");
+        apply(&mut catalog, CreateBinding { binding: binding.clone() })
+            .expect("the change is accepted");
     }
     catalog
 }
@@ -112,7 +113,7 @@ fn attack_26_the_last_administrator_stays() {
     // A configured super admin is enough, and so is a second administrator.
     apply(&mut catalog.clone(), unbind(vec![principal("root").name])).expect("root is left");
     apply(&mut catalog, CreateBinding { binding: binding("eve", "admin", "cluster", "") })
-        .expect("taken");
+        .expect("the change is accepted");
     apply(&mut catalog, revoke).expect("eve is left");
     apply(&mut catalog, unbind(vec![])).expect("eve is left");
 }
@@ -124,11 +125,11 @@ fn changing_a_role_affects_its_existing_bindings() {
         |permission| Role { name: name.clone(), permissions: Permissions::of(&[permission]) };
     let make = |permission| CreateRole { role: role(permission), super_admins: vec![] };
     let mut catalog = Catalog::default();
-    apply(&mut catalog, make(ManageCluster)).expect("made");
+    apply(&mut catalog, make(ManageCluster)).expect("the role is created");
     apply(&mut catalog, CreateBinding { binding: binding("ann", "support", "cluster", "") })
         .expect("bound");
     assert!(catalog.allows(&principal("ann"), ManageCluster, Target::Cluster));
-    let fault = apply(&mut catalog, make(Consume)).expect_err("she is the last one");
+    let fault = apply(&mut catalog, make(Consume)).expect_err("ann is the last administrator");
     assert_eq!(fault.kind, FaultKind::Precondition);
     apply(&mut catalog, CreateBinding { binding: binding("bob", "admin", "cluster", "") })
         .expect("bound");
@@ -143,12 +144,14 @@ fn attack_27_a_role_in_use_cannot_be_deleted() {
     let name = RoleName::parse("support").expect("well formed");
     let role = Role { name: name.clone(), permissions: Permissions::of(&[Consume]) };
     let mut catalog = Catalog::default();
-    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("made");
+    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("the role is created");
     let ann = binding("ann", "support", "topic", "/a/x");
     apply(&mut catalog, CreateBinding { binding: ann.clone() }).expect("bound");
-    let fault = apply(&mut catalog, DeleteRole { role: name.clone() }).expect_err("she has it");
+    let fault = apply(&mut catalog, DeleteRole { role: name.clone() })
+        .expect_err("a binding uses the role");
     assert_eq!(fault.kind, FaultKind::Precondition);
-    apply(&mut catalog, DeleteBinding { binding: ann.key(), super_admins: vec![] }).expect("gone");
+    apply(&mut catalog, DeleteBinding { binding: ann.key(), super_admins: vec![] })
+        .expect("the binding is deleted");
     apply(&mut catalog, DeleteRole { role: name }).expect("no binding uses the role");
 }
 
@@ -159,11 +162,12 @@ fn the_snapshot_is_pinned() {
         permissions: Permissions::of(&[Permission::Lookup, Permission::ReadPayload]),
     };
     let mut catalog = Catalog::default();
-    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("taken");
+    apply(&mut catalog, CreateRole { role, super_admins: vec![] }).expect("the change is accepted");
     let binding = binding("ann", "support", "topic", "/agents/**");
-    apply(&mut catalog, CreateBinding { binding }).expect("taken");
+    apply(&mut catalog, CreateBinding { binding }).expect("the change is accepted");
     let subject = principal("bob").name;
-    apply(&mut catalog, RevokeSubject { subject, super_admins: vec![] }).expect("taken");
+    apply(&mut catalog, RevokeSubject { subject, super_admins: vec![] })
+        .expect("the change is accepted");
     let text = String::from_utf8(catalog.encode()).expect("JSON is text") + "\n";
     expect_file!["../../../../docs/formats/golden/catalog-snapshot-roles.json"].assert_eq(&text);
     assert_eq!(Catalog::decode(text.as_bytes()), Ok(catalog));
@@ -177,13 +181,13 @@ fn explain_agrees_with_allows() {
         binding("bob", "admin", "namespace", "a"),
     ];
     let catalog = catalog_with_bindings(&all);
-    let places = ["", "a", "b", "/a/x", "/a/x-dlq", "/a/y", "/b/x"];
+    let targets = ["", "a", "b", "/a/x", "/a/x-dlq", "/a/y", "/b/x"];
     for who in ["ann", "bob", "eve"].map(principal) {
-        for place in places.map(|name| OwnedTarget::parse(name).expect("well formed")) {
+        for target in targets.map(|name| OwnedTarget::parse(name).expect("well formed")) {
             for permission in Permission::ALL {
-                let by = catalog.explain(&who, permission, place.target()).count();
-                let allowed = catalog.allows(&who, permission, place.target());
-                assert_eq!(by > 0, allowed, "{who} {permission:?} {place:?}");
+                let by = catalog.explain(&who, permission, target.target()).count();
+                let allowed = catalog.allows(&who, permission, target.target());
+                assert_eq!(by > 0, allowed, "{who} {permission:?} {target:?}");
             }
         }
     }

@@ -93,7 +93,7 @@ impl BrokerDefaults {
 }
 
 impl Catalog {
-    /// Resolves `limit` for a topic of `namespace` that has no override.
+    /// Returns the effective value of `limit` for a topic in `namespace` that does not override it.
     pub fn namespace_policy(
         &self,
         namespace: &NamespaceName,

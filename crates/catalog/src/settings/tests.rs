@@ -69,7 +69,7 @@ fn subscribe() -> Change {
 fn catalog_after(changes: Vec<Change>) -> Catalog {
     let mut catalog = Catalog::default();
     for change in changes {
-        catalog.apply(&Command::new(change, WallMs(1))).expect("taken");
+        catalog.apply(&Command::new(change, WallMs(1))).expect("the change is accepted");
     }
     catalog
 }
@@ -78,7 +78,7 @@ fn catalog_after(changes: Vec<Change>) -> Catalog {
 /// subscription.
 fn explained(changes: Vec<Change>, of: Option<SubscriptionName>, name: &str) -> (String, Origin) {
     let catalog = catalog_after(changes);
-    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
+    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("it exists"), &broker());
     let mut lines = found.settings.into_iter();
     let line = lines.find(|line| line.subscription == of && line.name == name);
     let line = line.unwrap_or_else(|| panic!("{name} is not explained"));
@@ -104,9 +104,14 @@ fn each_limit_is_read_back_from_each_level() {
         ];
         for (changes, value, origin) in levels {
             let catalog = catalog_after(changes.clone());
-            let record = catalog.topic(&topic()).expect("made");
-            let held = TopicSettings::resolve(&catalog, &topic(), record, &broker()).limit(limit);
-            assert_eq!((held.value.to_string(), held.origin), (value.clone(), origin), "{limit:?}");
+            let record = catalog.topic(&topic()).expect("it exists");
+            let effective =
+                TopicSettings::resolve(&catalog, &topic(), record, &broker()).limit(limit);
+            assert_eq!(
+                (effective.value.to_string(), effective.origin),
+                (value.clone(), origin),
+                "{limit:?}"
+            );
             assert_eq!(explained(changes, None, limit.as_str()), (value, origin), "{limit:?}");
         }
     }
@@ -136,16 +141,16 @@ fn durability_and_retention_are_read_back_from_each_level() {
         assert_eq!(explain_setting(changes), (of_override.to_owned(), Origin::Override), "{name}");
     }
     let catalog = catalog_after(vec![create(queue), configure(own)]);
-    let record = catalog.topic(&topic()).expect("made");
+    let record = catalog.topic(&topic()).expect("it exists");
     let settings = TopicSettings::resolve(&catalog, &topic(), record, &broker());
     assert_eq!(settings.retention(true).time_ms, Some(60_000));
     assert_eq!(settings.retention(true).bytes, None);
-    assert!(settings.retention(true).drop_finished, "the intent still says so");
+    assert!(settings.retention(true).drop_finished, "the intent's default still applies");
     let unsubscribed = settings.retention(false);
     assert_eq!(
         (unsubscribed.time_ms, unsubscribed.drop_finished),
         (None, true),
-        "jobs wait for a worker"
+        "retention is suspended until there is a subscription"
     );
 }
 
@@ -184,7 +189,7 @@ fn each_value_of_a_failure_policy_is_read_back_from_each_level() {
         SetDispatchConfig { topic: topic(), subscription: subscription(), max_unacked_messages: 9 }
             .into();
     let none = "none".to_owned();
-    for (name, of_broker, of_intent, intent_says, of_override) in [
+    for (name, of_broker, of_intent, is_from_intent, of_override) in [
         ("max_redelivery_count", "5", "3", true, "9"),
         ("ack_timeout_ms", "30000", "30000", false, "9"),
         ("base_redelivery_delay_ms", "1000", "500", true, "9"),
@@ -198,7 +203,7 @@ fn each_value_of_a_failure_policy_is_read_back_from_each_level() {
         let plain = vec![create(None), subscribe()];
         assert_eq!(explain_setting(plain), (of_broker.to_owned(), Origin::BrokerDefault), "{name}");
         let events = vec![create(Some(Intent::EventStream)), subscribe()];
-        let origin = if intent_says { Origin::Intent } else { Origin::BrokerDefault };
+        let origin = if is_from_intent { Origin::Intent } else { Origin::BrokerDefault };
         assert_eq!(explain_setting(events.clone()), (of_intent.to_owned(), origin), "{name}");
         let changed = [events, vec![set.clone(), window.clone()]].concat();
         assert_eq!(explain_setting(changed), (of_override.to_owned(), Origin::Override), "{name}");
@@ -213,12 +218,12 @@ fn explain_describes_publish_and_ack_durability() {
         let set = TopicOverrides { wal_sync_mode: Some(mode), ..TopicOverrides::default() };
         let catalog =
             catalog_after(vec![create(Some(Intent::TaskQueue)), configure(set), subscribe()]);
-        let record = catalog.topic(&topic()).expect("made");
+        let record = catalog.topic(&topic()).expect("it exists");
         let found = explain(&catalog, &topic(), record, &broker());
         text += &format!("{}\n{}\n", found.publish, found.ack);
     }
     let catalog = catalog_after(vec![create(Some(Intent::Realtime))]);
-    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
+    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("it exists"), &broker());
     text += &format!("{}\n{}\n", found.publish, found.ack);
     expect![[r#"
         an acknowledged publish survives nothing for certain: it is acknowledged once the broker has accepted it, and written shortly afterwards
@@ -231,6 +236,6 @@ fn explain_describes_publish_and_ack_durability() {
         an ack has no effect: nothing is delivered again
     "#]].assert_eq(&text);
     let catalog = catalog_after(vec![create(Some(Intent::TaskQueue)), subscribe()]);
-    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("made"), &broker());
+    let found = explain(&catalog, &topic(), catalog.topic(&topic()).expect("it exists"), &broker());
     expect!["a message that is nacked, or not acked within 30000 ms, is delivered again up to 5 times, the first after 1000 ms, then with the delay doubling up to 60000 ms; then a copy goes to `/default/t-dlq` and the cursor moves on"].assert_eq(&found.failures[0].1);
 }

@@ -106,11 +106,11 @@ mod tests {
     use expect_test::expect;
 
     fn apply(catalog: &mut Catalog, change: impl Into<Change>) {
-        catalog.apply(&Command::new(change.into(), WallMs(1))).expect("taken");
+        catalog.apply(&Command::new(change.into(), WallMs(1))).expect("the change is accepted");
     }
 
     fn summary(catalog: &Catalog, name: &TopicName) -> String {
-        let topic = catalog.topic(name).expect("made");
+        let topic = catalog.topic(name).expect("it exists");
         let outcome = UnsubscribedOutcome::of(catalog, name, topic);
         let warns = if catalog.no_subscription_warning(name).is_some() { ", warns" } else { "" };
         let start = catalog.default_start_offset(name, topic, Offset(10)..Offset(90));

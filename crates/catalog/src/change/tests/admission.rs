@@ -1,4 +1,5 @@
-//! Admission refuses new changes, while the same changes in a stored log still apply.
+//! Tests that admission rejects invalid new changes, while the same changes still apply when they
+//! are replayed from a stored Raft log.
 
 use super::*;
 use crate::Schedule;
@@ -29,11 +30,12 @@ fn audit_log() -> Change {
     CreateTopic { intent: Some(Intent::AuditLog), ..create(AUDIT_TOPIC) }.into()
 }
 
-/// Checks that `change` is refused alone and as a step of a manifest, and applies from a log.
+/// Asserts that admission rejects `change`, both directly and as a manifest step, and that the
+/// change still applies when it is replayed from the Raft log.
 #[track_caller]
 fn assert_refused(before: Vec<Change>, change: Change, why: &str) {
     let mut catalog = after(before);
-    let object = change.object().expect("a change by a person");
+    let object = change.object().expect("the change targets a user-managed object");
     let step = ApplyStep { object, expects: None, changes: vec![change.clone()], record: None };
     let steps = ApplySteps { owner: "apply".into(), by: "ann".into(), steps: vec![step] };
     for change in [&change, &steps.into()] {
@@ -45,22 +47,22 @@ fn assert_refused(before: Vec<Change>, change: Change, why: &str) {
 }
 
 #[test]
-fn no_route_sends_dead_letters_to_the_system_namespace() {
+fn no_change_can_send_dead_letters_to_the_system_namespace() {
     let before = || vec![audit_log(), queue(T).into()];
     for target in [AUDIT_TOPIC, "/system/audit-2", "/system/other"] {
-        assert_refused(vec![], failing(target).into(), "reserved");
+        assert_refused(vec![], queue_with_dlq(target).into(), "reserved");
         assert_refused(before(), overriding(T, sending_to(target)), "reserved");
         assert_refused(before(), queue_template(sending_to(target)).into(), "reserved");
     }
     assert_refused(before(), set(T, dead_letter_to(AUDIT_TOPIC)).into(), "reserved");
     let branch =
         BranchTopic { source: topic(T), target: topic("/default/u"), ends: vec![Offset(0)] };
-    assert_refused(vec![failing(AUDIT_TOPIC).into()], branch.into(), "reserved");
+    assert_refused(vec![queue_with_dlq(AUDIT_TOPIC).into()], branch.into(), "reserved");
     assert_refused(before(), overriding(T, sending_to("/default/u-part-3")), "for partitions");
 }
 
 #[test]
-fn no_route_repurposes_or_deletes_an_audit_log() {
+fn no_change_can_repurpose_or_delete_an_audit_log() {
     let hourly = Schedule { every: Some("1h".into()), ..Schedule::default() };
     let schedules = [("s".to_owned(), hourly)].into();
     for change in [
@@ -76,13 +78,14 @@ fn no_route_repurposes_or_deletes_an_audit_log() {
 }
 
 #[test]
-fn no_route_leaves_a_topic_without_the_dead_letter_topic_of_its_intent() {
-    let with_part = |len: usize| format!("/default/{}", "x".repeat(len));
-    let in_all = |len: usize| format!("/default{}/{}", "/x".repeat(500), "y".repeat(len - 1_009));
-    for fits in [with_part(251), in_all(1_020)] {
+fn a_name_too_long_for_the_intents_dead_letter_topic_is_rejected() {
+    let with_segment_len = |len: usize| format!("/default/{}", "x".repeat(len));
+    let with_total_len =
+        |len: usize| format!("/default{}/{}", "/x".repeat(500), "y".repeat(len - 1_009));
+    for fits in [with_segment_len(251), with_total_len(1_020)] {
         assert_eq!(Catalog::default().admit(&queue(&fits).into()), Ok(()));
     }
-    for name in [with_part(252), with_part(255), in_all(1_021)] {
+    for name in [with_segment_len(252), with_segment_len(255), with_total_len(1_021)] {
         let why = "no room for `-dlq`";
         let elsewhere = CreateTopic { dead_letter_topic: Some(topic(T)), ..queue(&name) };
         for fine in [create(&name), elsewhere.clone()] {

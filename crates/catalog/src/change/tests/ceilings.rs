@@ -1,4 +1,4 @@
-//! Limits that were set with a wider authority, against every way to shed them from below.
+//! Tests that a namespace or topic administrator cannot escape a limit set with a wider scope.
 
 use super::*;
 use crate::Schedule;
@@ -59,16 +59,20 @@ impl Tenant {
         Tenant { catalog, broker }
     }
 
-    fn ask(&mut self, authority: Authority, change: impl Into<Change>) -> Result<(), FaultKind> {
+    fn request(
+        &mut self,
+        authority: Authority,
+        change: impl Into<Change>,
+    ) -> Result<(), FaultKind> {
         let command = Command::new(change.into(), WallMs(2)).with_authority(authority);
         let checked = self.catalog.check_ceilings(&command.change, authority, &self.broker);
         checked.and_then(|()| self.catalog.apply(&command)).map(drop).map_err(|fault| fault.kind)
     }
 
-    /// Applies `change`, and returns the rate of the topic afterwards.
+    /// Applies `change` and returns the test topic's effective publish rate limit.
     #[track_caller]
     fn set(&mut self, authority: Authority, change: impl Into<Change>) -> Option<u32> {
-        self.ask(authority, change).expect("allowed");
+        self.request(authority, change).expect("allowed");
         self.rate(T)
     }
 
@@ -80,23 +84,27 @@ impl Tenant {
 }
 
 #[test]
-fn each_authority_moves_freely_below_the_ceiling_of_the_wider_ones() {
+fn each_scope_can_set_any_limit_below_the_ceiling_of_wider_scopes() {
     let mut tenant = Tenant::new(Some(500));
-    assert_eq!(tenant.ask(Namespace, policy(Some(501))), Err(FaultKind::Denied));
+    assert_eq!(tenant.request(Namespace, policy(Some(501))), Err(FaultKind::Denied));
     assert_eq!(tenant.set(Cluster, policy(Some(1_000))), Some(1_000));
     assert_eq!(tenant.set(Namespace, policy(Some(50))), Some(50));
-    assert_eq!(tenant.ask(Topic, limit(Some(51))), Err(FaultKind::Denied));
+    assert_eq!(tenant.request(Topic, limit(Some(51))), Err(FaultKind::Denied));
     assert_eq!(tenant.set(Topic, limit(Some(20))), Some(20));
     assert_eq!(tenant.set(Topic, limit(None)), Some(50));
-    assert_eq!(tenant.set(Namespace, limit(Some(1_000))), Some(1_000), "her policy, her exception");
-    assert_eq!(tenant.ask(Topic, limit(None)), Err(FaultKind::Denied));
+    assert_eq!(tenant.set(Namespace, limit(Some(1_000))), Some(1_000), "may override own policy");
+    assert_eq!(tenant.request(Topic, limit(None)), Err(FaultKind::Denied));
     assert_eq!(tenant.set(Namespace, limit(None)), Some(50));
     assert_eq!(tenant.set(Namespace, policy(None)), Some(1_000));
-    assert_eq!(tenant.set(Cluster, limit(Some(0))), Some(0), "an exception from above");
+    assert_eq!(
+        tenant.set(Cluster, limit(Some(0))),
+        Some(0),
+        "a cluster administrator may remove the limit"
+    );
 }
 
 #[test]
-fn without_a_limit_from_above_a_tenant_sets_and_lifts_its_own() {
+fn without_a_ceiling_a_tenant_can_set_and_remove_its_own_limit() {
     let mut tenant = Tenant::new(None);
     for change in [policy, limit] {
         for value in [Some(5), Some(50), Some(0), None, None] {
@@ -106,7 +114,7 @@ fn without_a_limit_from_above_a_tenant_sets_and_lifts_its_own() {
 }
 
 #[test]
-fn a_limit_from_above_outlives_its_topic_until_its_author_removes_it() {
+fn a_ceiling_survives_topic_deletion_unless_the_same_scope_deletes_it() {
     let mut tenant = Tenant::new(None);
     tenant.set(Cluster, limit(Some(5)));
     tenant.set(Namespace, delete(T));
@@ -119,19 +127,19 @@ fn a_limit_from_above_outlives_its_topic_until_its_author_removes_it() {
 }
 
 #[test]
-fn neither_a_branch_nor_a_topic_created_by_hand_escapes() {
+fn branches_and_explicitly_created_topics_do_not_escape_a_ceiling() {
     let mut tenant = Tenant::new(None);
     tenant.set(Cluster, policy(Some(5)));
     assert_eq!(tenant.set(Cluster, limit(Some(0))), Some(0));
     tenant.set(Namespace, branch(T, "/a/copy"));
-    assert_eq!(tenant.rate("/a/copy"), Some(5), "the exception was for its source alone");
+    assert_eq!(tenant.rate("/a/copy"), Some(5), "the exemption applies only to the source");
     tenant.set(Cluster, limited_template(3));
     tenant.set(Namespace, create("/a/by-hand"));
     tenant.set(Namespace, branch(T, "/a/second-copy"));
     assert_eq!([tenant.rate("/a/by-hand"), tenant.rate("/a/second-copy")], [Some(3); 2]);
 }
 
-fn any_change_from_below() -> impl Strategy<Value = (Authority, Change)> {
+fn any_tenant_change() -> impl Strategy<Value = (Authority, Change)> {
     let value = || proptest::option::of(0..10_u32);
     let on_topic = prop_oneof![
         value().prop_map(limit),
@@ -153,11 +161,11 @@ fn any_change_from_below() -> impl Strategy<Value = (Authority, Change)> {
 
 proptest! {
     #[test]
-    fn no_history_of_changes_from_below_lifts_a_limit(
-        above in 0..4_usize,
-        history in proptest::collection::vec(any_change_from_below(), 0..24),
+    fn no_sequence_of_tenant_changes_removes_a_ceiling(
+        ceiling_source in 0..4_usize,
+        history in proptest::collection::vec(any_tenant_change(), 0..24),
     ) {
-        let mut tenant = Tenant::new((above == 0).then_some(5));
+        let mut tenant = Tenant::new((ceiling_source == 0).then_some(5));
         let set = TopicOverrides { limits: rate(Some(0)), ..TopicOverrides::default() };
         tenant.set(Cluster, create("/default/unlimited"));
         tenant.set(Cluster, ConfigureTopic { topic: topic("/default/unlimited"), set, clear: vec![] });
@@ -167,12 +175,12 @@ proptest! {
             vec![limit(Some(5))],
             vec![limited_template(5), delete(T).into()],
         ];
-        for change in setups[above].clone() {
+        for change in setups[ceiling_source].clone() {
             tenant.set(Cluster, change);
         }
         for (authority, change) in history {
-            // Many are refused; what counts is the rate afterwards.
-            let _ = tenant.ask(authority, change);
+            // Many changes are rejected; only the resulting limit matters.
+            let _ = tenant.request(authority, change);
             prop_assert!(tenant.rate(T).is_none_or(|rate| (1..=5).contains(&rate)));
         }
         prop_assert_eq!(Catalog::decode(&tenant.catalog.encode()), Ok(tenant.catalog));
@@ -202,7 +210,7 @@ fn the_stored_form_of_level_16_is_pinned() {
     for (authority, change) in changes {
         let command = Command::new(change, WallMs(1_700_000_000_000)).with_authority(authority);
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
-        catalog.apply(&command).expect("taken");
+        catalog.apply(&command).expect("the change is accepted");
         lines += &format!("{}\n", command.encode());
     }
     expect_file!["../../../../../docs/formats/golden/catalog-changes-scoped.jsonl"]

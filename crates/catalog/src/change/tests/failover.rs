@@ -1,44 +1,49 @@
-//! Who takes the topics of a broker that is away, and what is told of it.
+//! Tests of failover from an unreachable broker, and of the cluster health report.
 
-use super::brokers::{lose, owner, register, take, three};
+use super::brokers::{apply_from, lose, owner, register, three_brokers};
 use super::*;
 use crate::{RaftMemberStatus, Storage, StorageMode};
 
-/// Three brokers with shared storage; the first has the queue `/default/t` and its dead letters.
-pub(super) fn shared() -> Catalog {
-    let mut catalog = three();
+/// Returns a catalog with three brokers and shared storage. Broker 7 owns the queue `/default/t`
+/// and its dead-letter topic.
+pub(super) fn cluster_with_storage() -> Catalog {
+    let mut catalog = three_brokers();
     let (backend, root) = ("filesystem".into(), "/mnt".into());
     let storage =
         Storage { mode: StorageMode::SharedFs, backend, root, options: Default::default() };
-    take(&mut catalog, 7, ConfigureStorage { storage: Some(storage), force: false });
-    take(&mut catalog, 7, queue("/default/t"));
+    apply_from(&mut catalog, 7, ConfigureStorage { storage: Some(storage), force: false });
+    apply_from(&mut catalog, 7, queue("/default/t"));
     catalog
 }
 
-/// What `heir` proposes once it has copied what the catalog gives it now.
-pub(super) fn claim(catalog: &Catalog, heir: u64, end: u64) -> TakeOver {
-    let copied = catalog.topics().filter_map(|(_, it)| {
-        let attempt = it.failover.filter(|failover| failover.successor.0 == heir)?.attempt;
-        Some(CopiedTopic { topic: it.id, epoch: it.epoch, attempt, end: Offset(end) })
+/// Builds the change that `successor` proposes after copying every topic that is failing over to
+/// it.
+pub(super) fn takeover_change(catalog: &Catalog, successor: u64, end: u64) -> TakeOver {
+    let copied = catalog.topics().filter_map(|(_, record)| {
+        let attempt = record.failover.filter(|failover| failover.successor.0 == successor)?.attempt;
+        Some(CopiedTopic { topic: record.id, epoch: record.epoch, attempt, end: Offset(end) })
     });
     TakeOver { incarnation: Incarnation(0), topics: copied.collect() }
 }
 
-fn take_over(catalog: &mut Catalog, heir: u64, end: u64) {
-    let claim = claim(catalog, heir, end);
-    assert_eq!(take(catalog, heir, claim), Outcome::BrokerChanged { moved: 2 });
+fn take_over(catalog: &mut Catalog, successor: u64, end: u64) {
+    let takeover_change = takeover_change(catalog, successor, end);
+    assert_eq!(
+        apply_from(catalog, successor, takeover_change),
+        Outcome::BrokerChanged { moved: 2 }
+    );
 }
 
 #[test]
-fn an_heir_that_is_away_too_is_replaced_and_its_late_claim_changes_nothing() {
-    let mut catalog = shared();
-    take(&mut catalog, 9, lose(7));
-    let late = claim(&catalog, 8, 40);
+fn an_unreachable_successor_is_replaced_and_its_late_takeover_is_ignored() {
+    let mut catalog = cluster_with_storage();
+    apply_from(&mut catalog, 9, lose(7));
+    let late = takeover_change(&catalog, 8, 40);
     assert!(late.topics.len() == 2 && !catalog.has_topics_awaiting_failover(NodeId(7)));
-    take(&mut catalog, 9, lose(8));
+    apply_from(&mut catalog, 9, lose(8));
     assert!(catalog.has_topics_awaiting_failover(NodeId(7)));
-    take(&mut catalog, 9, lose(7));
-    assert_eq!(take(&mut catalog, 8, late), Outcome::BrokerChanged { moved: 0 });
+    apply_from(&mut catalog, 9, lose(7));
+    assert_eq!(apply_from(&mut catalog, 8, late), Outcome::BrokerChanged { moved: 0 });
     assert_eq!(Catalog::decode(&catalog.encode()).as_ref(), Ok(&catalog));
     take_over(&mut catalog, 9, 40);
     assert_eq!(owner(&catalog, "/default/t-dlq"), 9);
@@ -46,44 +51,46 @@ fn an_heir_that_is_away_too_is_replaced_and_its_late_claim_changes_nothing() {
 }
 
 #[test]
-fn offsets_grow_with_each_failover_and_no_copy_takes_the_place_of_a_tail() {
-    let mut catalog = shared();
-    take(&mut catalog, 9, lose(7));
+fn offsets_grow_with_each_failover_and_no_unreplicated_suffix_is_overwritten() {
+    let mut catalog = cluster_with_storage();
+    apply_from(&mut catalog, 9, lose(7));
     take_over(&mut catalog, 8, 40);
-    take(&mut catalog, 7, register("a"));
-    take(&mut catalog, 7, lose(9));
-    take(&mut catalog, 7, lose(8));
+    apply_from(&mut catalog, 7, register("a"));
+    apply_from(&mut catalog, 7, lose(9));
+    apply_from(&mut catalog, 7, lose(8));
     assert!(
-        claim(&catalog, 7, 40).topics.is_empty()
+        takeover_change(&catalog, 7, 40).topics.is_empty()
             && !catalog.has_topics_awaiting_failover(NodeId(8))
     );
     assert!(catalog.awaits_recovery(TopicId(1)));
-    take(&mut catalog, 7, ForgetTails { topics: vec![TopicId(1), TopicId(2)] });
+    apply_from(&mut catalog, 7, ForgetTails { topics: vec![TopicId(1), TopicId(2)] });
     assert!(!catalog.awaits_recovery(TopicId(1)));
-    take(&mut catalog, 7, lose(8));
-    // The second owner has shipped nothing, and may have promised much.
+    apply_from(&mut catalog, 7, lose(8));
+    // The second owner uploaded nothing, but may have acknowledged many messages.
     take_over(&mut catalog, 7, 40);
-    let first = catalog.topic(&topic("/default/t")).map(|it| it.first_offset);
+    let first = catalog.topic(&topic("/default/t")).map(|record| record.first_offset);
     assert_eq!(first, Some(Offset(40 + (2 << 32))));
 }
 
 #[test]
 fn a_cluster_stays_at_its_level_until_it_is_raised() {
-    let mut catalog = three();
+    let mut catalog = three_brokers();
     let newer = Command { level: 12, ..Command::new(lose(7).into(), WallMs(1)) };
     for node in [7, 8, 9] {
-        take(&mut catalog, node, RegisterBroker { level: 12, ..register("a") });
+        apply_from(&mut catalog, node, RegisterBroker { level: 12, ..register("a") });
     }
-    assert!(catalog.check_level(&newer).is_err_and(|it| it.message.contains("finalize-upgrade")));
-    // One goes back, and forth.
-    take(&mut catalog, 9, register("a"));
-    take(&mut catalog, 9, RegisterBroker { level: 12, ..register("a") });
-    take(&mut catalog, 7, FinalizeUpgrade {});
+    assert!(
+        catalog.check_level(&newer).is_err_and(|fault| fault.message.contains("finalize-upgrade"))
+    );
+    // One broker is downgraded and upgraded again.
+    apply_from(&mut catalog, 9, register("a"));
+    apply_from(&mut catalog, 9, RegisterBroker { level: 12, ..register("a") });
+    apply_from(&mut catalog, 7, FinalizeUpgrade {});
     assert_eq!(catalog.check_level(&newer), Ok(()));
 }
 
 #[test]
-fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
+fn failover_is_reported_as_available_only_if_every_broker_can_use_the_shared_directory() {
     let diagnose = |unusable: Option<&[u64]>| {
         let members = [7, 8, 9].map(|node| RaftMemberStatus {
             node: NodeId(node),
@@ -93,7 +100,7 @@ fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
         let refusal = |owner: &u64| (NodeId(*owner), format!("cannot read folder {owner}"));
         let unusable = unusable.map(|owners| owners.iter().map(refusal).collect());
         let checks = [(NodeId(7), unusable)].into();
-        let found = shared().diagnose_with_folders(&members, &checks, WallMs(1));
+        let found = cluster_with_storage().diagnose_with_folders(&members, &checks, WallMs(1));
         let findings = found.findings.iter().map(|finding| finding.description.as_str());
         let findings: Vec<_> = findings.filter(|what| !what.contains("voting")).collect();
         format!("{}: {}\n", found.health, findings.join(" "))
@@ -108,24 +115,26 @@ fn failover_is_promised_only_if_every_broker_can_use_the_shared_directory() {
 }
 
 #[test]
-fn it_is_told_what_a_cluster_survives_and_what_to_do() {
-    let mut catalog = shared();
-    let told = |catalog: &Catalog, alive: &[u64]| {
-        let presence = |node| RaftMemberStatus {
+fn the_health_report_states_fault_tolerance_and_remedies() {
+    let mut catalog = cluster_with_storage();
+    let report = |catalog: &Catalog, alive: &[u64]| {
+        let member = |node| RaftMemberStatus {
             node: NodeId(node),
             is_voter: true,
             is_alive: alive.contains(&node),
         };
-        let found = catalog.diagnose(&[7, 8, 9].map(presence), WallMs(13_000));
-        let lines =
-            found.findings.iter().map(|it| format!("  {} {:?}\n", it.description, it.remedy));
+        let found = catalog.diagnose(&[7, 8, 9].map(member), WallMs(13_000));
+        let lines = found
+            .findings
+            .iter()
+            .map(|finding| format!("  {} {:?}\n", finding.description, finding.remedy));
         format!("{}\n{}", found.health, lines.collect::<String>())
     };
-    let mut all = told(&catalog, &[7, 8, 9]);
-    take(&mut catalog, 7, create("/default/local"));
-    take(&mut catalog, 9, lose(7));
+    let mut all = report(&catalog, &[7, 8, 9]);
+    apply_from(&mut catalog, 7, create("/default/local"));
+    apply_from(&mut catalog, 9, lose(7));
     take_over(&mut catalog, 9, 40);
-    all += &(told(&catalog, &[8, 9]) + &told(&catalog, &[9]));
+    all += &(report(&catalog, &[8, 9]) + &report(&catalog, &[9]));
     expect![[r#"
         healthy
           3 of 3 voting brokers are reachable: the cluster survives the loss of 1 of them. None

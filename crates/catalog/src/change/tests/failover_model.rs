@@ -1,34 +1,38 @@
-//! A failover in every order of its steps, with the real catalog: an owner that may be paused anywhere, two heirs, a leader that
-//! gives up whom it likes, and a queue with its dead letters.
+//! Model-checks failover against the real catalog by exploring every interleaving of its steps. The
+//! model has an owner that may pause at any point, two possible successors, a leader that may
+//! declare a broker dead at any time, and a queue with its dead-letter topic.
 //!
-//! The store is taken at its word, which the model of shipping in the core proves: a fenced log takes nothing more.
+//! It assumes that a fenced log in remote storage accepts no more writes; a separate model of log
+//! uploading checks that.
 //!
-//! Law: whoever owns the topic has every write that was acknowledged after waiting for the store.
+//! Invariant: the topic's owner has every write that was acknowledged after reaching remote
+//! storage.
 
-use super::brokers::{lose, owner, register, take};
-use super::failover::{claim, shared};
+use super::brokers::{apply_from, lose, owner, register};
+use super::failover::{cluster_with_storage, takeover_change};
 use super::*;
 use std::collections::BTreeMap;
 
 const OWNER: u64 = 7;
-const HEIRS: [u64; 2] = [8, 9];
+const SUCCESSORS: [u64; 2] = [8, 9];
 
-/// Mistakes that the model must find.
+/// Protocol bugs that can be injected, to show that the model detects them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Planted {
-    /// The owner tells the catalog first, and begins its next log then.
+enum InjectedBug {
+    /// The owner registers with the catalog before it starts its next log generation.
     RejoinsBeforeItBegins,
-    /// It begins its next log without a word.
+    /// The owner starts its next log generation without registering with the catalog.
     NeverRejoins,
-    /// A write that has waited is acknowledged in whatever epoch.
+    /// The owner acknowledges an uploaded write without checking the topic's epoch.
     EpochUnchecked,
-    /// The heir reads the log without a fence.
+    /// The successor reads the old owner's log without fencing it.
     NoFence,
-    /// It claims whichever failover is pending by then.
+    /// The successor completes whichever failover attempt is pending, not the one that it copied
+    /// for.
     AttemptUnchecked,
 }
 
-/// What the owner does next.
+/// The next step of the topic's original owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Ships,
@@ -36,14 +40,14 @@ enum Owner {
     Rejoins,
 }
 
-/// How far an heir is, with the catalog that it has acted on.
+/// A successor's progress through a failover. The `usize` is the index of the catalog it acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Heir {
+enum Successor {
     Idle,
     Knows(usize),
-    /// It has found that this is the newest log.
+    /// The successor has identified this log generation as the owner's newest.
     Found(usize, u8),
-    /// It has so many writes.
+    /// The successor has copied this many writes.
     Copied(usize, u8),
 }
 
@@ -51,13 +55,13 @@ enum Heir {
 struct World {
     catalog: usize,
     owner: Owner,
-    /// Whether the owner's log refuses the topic.
+    /// Whether the original owner rejects writes, having learned that the topic failed over.
     refuses: bool,
-    /// The owner's newest log in the store, and whether it has a fence.
+    /// The owner's newest log generation in remote storage, and whether it is fenced.
     log: (u8, bool),
     acknowledged: u8,
-    heirs: [Heir; 2],
-    /// The writes that the heir has who got the topic.
+    successors: [Successor; 2],
+    /// Number of writes that the new owner has; `None` until the failover completes.
     taken: Option<u8>,
     losses: u8,
 }
@@ -66,12 +70,13 @@ struct World {
 enum Proposal {
     Lose(u64),
     Register(u64),
-    Claim(u64, usize),
+    TakeOver(u64, usize),
 }
 
-/// Catalogs by number, as far fewer of them are reached than worlds.
+/// The model checker's state. Catalogs are stored once and referred to by index, because there are
+/// far fewer distinct catalogs than model states.
 struct Model {
-    planted: Option<Planted>,
+    bug: Option<InjectedBug>,
     catalogs: Vec<Catalog>,
     steps: BTreeMap<(usize, Proposal), usize>,
 }
@@ -82,13 +87,13 @@ impl Model {
         let catalog = *self.steps.entry((world.catalog, proposal)).or_insert_with(|| {
             let mut next = catalogs[world.catalog].clone();
             match proposal {
-                Proposal::Lose(broker) => take(&mut next, 9, lose(broker)),
-                Proposal::Register(broker) => take(&mut next, broker, register("a")),
-                Proposal::Claim(heir, seen) => {
-                    take(&mut next, heir, claim(&catalogs[seen], heir, 0))
+                Proposal::Lose(broker) => apply_from(&mut next, 9, lose(broker)),
+                Proposal::Register(broker) => apply_from(&mut next, broker, register("a")),
+                Proposal::TakeOver(successor, seen) => {
+                    apply_from(&mut next, successor, takeover_change(&catalogs[seen], successor, 0))
                 }
             };
-            catalogs.iter().position(|known| *known == next).unwrap_or_else(|| {
+            catalogs.iter().position(|existing| *existing == next).unwrap_or_else(|| {
                 catalogs.push(next);
                 catalogs.len() - 1
             })
@@ -96,32 +101,32 @@ impl Model {
         World { catalog, ..world }
     }
 
-    fn has(&self, planted: Planted) -> bool {
-        self.planted == Some(planted)
+    fn has(&self, bug: InjectedBug) -> bool {
+        self.bug == Some(bug)
     }
 
     fn owner_steps(&mut self, world: World) -> Vec<World> {
-        let is_swapped = self.has(Planted::RejoinsBeforeItBegins);
+        let is_swapped = self.has(InjectedBug::RejoinsBeforeItBegins);
         let mut next = Vec::new();
         match world.owner {
             Owner::Ships => {
                 if !world.log.1 && !world.refuses && world.acknowledged < 2 {
                     next.push(World { acknowledged: world.acknowledged + 1, ..world });
                 }
-                // It finds the fence, or restarts.
+                // The owner notices that it is fenced, or restarts.
                 let owner = if is_swapped { Owner::Rejoins } else { Owner::Begins };
                 next.extend((world.log.0 < 2).then_some(World { owner, ..world }));
             }
             Owner::Begins => {
-                let is_done = is_swapped || self.has(Planted::NeverRejoins);
+                let is_done = is_swapped || self.has(InjectedBug::NeverRejoins);
                 let owner = if is_done { Owner::Ships } else { Owner::Rejoins };
                 next.push(World { owner, log: (world.log.0 + 1, false), ..world });
             }
             Owner::Rejoins => {
                 let world = self.propose(world, Proposal::Register(OWNER));
-                let tail =
+                let suffix =
                     self.catalogs[world.catalog].unreplicated_suffix(NodeId(OWNER), TopicId(1));
-                let refuses = tail.is_some() && !self.has(Planted::EpochUnchecked);
+                let refuses = suffix.is_some() && !self.has(InjectedBug::EpochUnchecked);
                 let owner = if is_swapped { Owner::Begins } else { Owner::Ships };
                 next.push(World { owner, refuses, ..world });
             }
@@ -129,26 +134,31 @@ impl Model {
         next
     }
 
-    fn heir_step(&mut self, mut world: World, at: usize) -> World {
-        let heir = HEIRS[at];
-        world.heirs[at] = match world.heirs[at] {
-            Heir::Idle if claim(&self.catalogs[world.catalog], heir, 0).topics.is_empty() => {
-                Heir::Idle
+    fn successor_step(&mut self, mut world: World, at: usize) -> World {
+        let successor = SUCCESSORS[at];
+        world.successors[at] = match world.successors[at] {
+            Successor::Idle
+                if takeover_change(&self.catalogs[world.catalog], successor, 0)
+                    .topics
+                    .is_empty() =>
+            {
+                Successor::Idle
             }
-            Heir::Idle => Heir::Knows(world.catalog),
-            Heir::Knows(seen) => Heir::Found(seen, world.log.0),
-            Heir::Found(seen, log) => {
-                world.log.1 |= log == world.log.0 && !self.has(Planted::NoFence);
-                Heir::Copied(seen, world.acknowledged)
+            Successor::Idle => Successor::Knows(world.catalog),
+            Successor::Knows(seen) => Successor::Found(seen, world.log.0),
+            Successor::Found(seen, log) => {
+                world.log.1 |= log == world.log.0 && !self.has(InjectedBug::NoFence);
+                Successor::Copied(seen, world.acknowledged)
             }
-            Heir::Copied(seen, writes) => {
-                let seen = if self.has(Planted::AttemptUnchecked) { world.catalog } else { seen };
-                world = self.propose(world, Proposal::Claim(heir, seen));
+            Successor::Copied(seen, writes) => {
+                let seen =
+                    if self.has(InjectedBug::AttemptUnchecked) { world.catalog } else { seen };
+                world = self.propose(world, Proposal::TakeOver(successor, seen));
                 let owners = ["/default/t", "/default/t-dlq"]
-                    .map(|it| owner(&self.catalogs[world.catalog], it));
+                    .map(|name| owner(&self.catalogs[world.catalog], name));
                 assert_eq!(owners[0], owners[1], "dead letters stay with their queue");
-                world.taken = world.taken.or((owners[0] == heir).then_some(writes));
-                Heir::Idle
+                world.taken = world.taken.or((owners[0] == successor).then_some(writes));
+                Successor::Idle
             }
         };
         world
@@ -156,8 +166,8 @@ impl Model {
 
     fn next(&mut self, world: World) -> Vec<World> {
         let mut next = self.owner_steps(world);
-        next.extend([0, 1].map(|at| self.heir_step(world, at)));
-        for broker in [OWNER, HEIRS[0]] {
+        next.extend([0, 1].map(|at| self.successor_step(world, at)));
+        for broker in [OWNER, SUCCESSORS[0]] {
             next.push(self.propose(world, Proposal::Register(broker)));
             if world.losses < 3 && world.taken.is_none() {
                 next.push(
@@ -172,22 +182,23 @@ impl Model {
     }
 }
 
-/// In how many worlds the topic has failed over, or one in which something is lost.
-fn explore(planted: Option<Planted>) -> Result<usize, World> {
-    let mut model = Model { planted, catalogs: vec![shared()], steps: BTreeMap::new() };
+/// Explores all model states. Returns the number in which the topic has failed over, or as the
+/// error a state in which an acknowledged write is lost.
+fn explore(bug: Option<InjectedBug>) -> Result<usize, World> {
+    let mut model = Model { bug, catalogs: vec![cluster_with_storage()], steps: BTreeMap::new() };
     let first = World {
         catalog: 0,
         owner: Owner::Ships,
         refuses: false,
         log: (0, false),
         acknowledged: 0,
-        heirs: [Heir::Idle; 2],
+        successors: [Successor::Idle; 2],
         taken: None,
         losses: 0,
     };
     let (mut seen, mut open) = (BTreeSet::from([first]), vec![first]);
     while let Some(world) = open.pop() {
-        if world.taken.is_some_and(|has| has < world.acknowledged) {
+        if world.taken.is_some_and(|copied| copied < world.acknowledged) {
             return Err(world);
         }
         open.extend(model.next(world).into_iter().filter(|next| seen.insert(*next)));
@@ -196,16 +207,15 @@ fn explore(planted: Option<Planted>) -> Result<usize, World> {
 }
 
 #[test]
-fn no_order_of_steps_loses_what_was_acknowledged() {
+fn no_interleaving_loses_an_acknowledged_write() {
     let failed_over = explore(None).expect("nothing is lost");
     assert!(failed_over > 1_000, "{failed_over}");
 }
 
 #[test]
-fn each_planted_mistake_loses_something() {
-    use Planted::*;
-    for planted in [RejoinsBeforeItBegins, NeverRejoins, EpochUnchecked, NoFence, AttemptUnchecked]
-    {
-        assert!(explore(Some(planted)).is_err(), "{planted:?}");
+fn each_injected_bug_loses_a_write() {
+    use InjectedBug::*;
+    for bug in [RejoinsBeforeItBegins, NeverRejoins, EpochUnchecked, NoFence, AttemptUnchecked] {
+        assert!(explore(Some(bug)).is_err(), "{planted:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Laws that hold over random histories of commands.
+//! Property tests of the catalog's invariants over random sequences of commands.
 
 use super::*;
 use danube_core::ids::SubscriptionId;
@@ -108,7 +108,8 @@ fn any_expiry() -> impl Strategy<Value = Change> {
     })
 }
 
-/// Registrations, deletions and settings of two subjects, which may refer to each other.
+/// Generates registrations, deletions and settings for two schema subjects, which may reference
+/// each other.
 fn any_schema_change() -> impl Strategy<Value = Change> {
     let name = || prop::sample::select(vec!["a", "b"]);
     let registered =
@@ -159,20 +160,22 @@ fn any_change() -> impl Strategy<Value = Change> {
             AcceptLog { last_start: Incarnation(id), is_empty }.into()
         }),
         4 => operations::any_change(|| any_topic().boxed(), any_subscription()),
-        2 => prop::sample::select(securing::every_change()),
+        2 => prop::sample::select(security::every_change()),
     ]
 }
 
-/// Every number that was ever given, with what it was given to.
+/// Every topic ID, subscription ID and schema version assigned so far, with the name and creation
+/// time of the object that got it.
 #[derive(Default)]
-struct Given {
+struct AssignedIds {
     topics: BTreeMap<TopicId, (TopicName, u64)>,
     subscriptions: BTreeMap<(TopicId, SubscriptionId), (SubscriptionName, u64)>,
     versions: BTreeMap<(SchemaId, u32), (SubjectName, u64)>,
 }
 
-impl Given {
-    /// Times of creation are unique here, so a number that is used again shows another one.
+impl AssignedIds {
+    /// Asserts that no ID was reused. Creation times are unique in these tests, so a reused ID
+    /// would have a different one.
     fn check(&mut self, catalog: &Catalog) {
         for (name, topic) in catalog.topics() {
             let now = (name.clone(), topic.created_at.0);
@@ -193,17 +196,22 @@ impl Given {
     }
 }
 
-/// What a version refers to is there, each meaning is there once, and the history says it all.
+/// Asserts that every schema reference resolves, that no subject has a fingerprint twice, and that
+/// every subject has a history.
 fn check_subjects(catalog: &Catalog) {
     for (name, record) in catalog.subjects() {
         assert_eq!(catalog.subject_by_id(record.id).map(|(found, _)| found), Some(name));
         let mut fingerprints = BTreeSet::new();
         for (_, version) in record.versions.iter() {
-            assert!(fingerprints.insert(version.fingerprint.clone()), "{name} has it twice");
+            assert!(
+                fingerprints.insert(version.fingerprint.clone()),
+                "{name} has a duplicate fingerprint"
+            );
             for (of, number) in &version.references {
-                let known = catalog.subject(of.as_str());
-                let there = known.is_some_and(|known| known.versions.contains_key(number));
-                assert!(there || of == name, "{name} refers to {of} {number}");
+                let referenced = catalog.subject(of.as_str());
+                let exists =
+                    referenced.is_some_and(|referenced| referenced.versions.contains_key(number));
+                assert!(exists || of == name, "{name} refers to {of} {number}");
             }
         }
         assert!(record.revision >= record.versions.size() as u64);
@@ -211,11 +219,11 @@ fn check_subjects(catalog: &Catalog) {
     }
 }
 
-/// Who works off only what is affected misses nothing that a look at everything would find.
+/// Asserts that `affected_since` reports every topic that a full comparison finds changed.
 fn check_affected(now: &Catalog, before: &Catalog) {
     let affected = now.affected_since(before);
     assert!(now.diff_topics(before).is_subset(&affected));
-    let known = |catalog: &Catalog, id: TopicId| {
+    let state_of = |catalog: &Catalog, id: TopicId| {
         let (name, topic) = catalog.topic_by_id(id)?;
         let subject = topic.schema_subject.as_deref().and_then(|name| catalog.subject(name));
         let versions = subject.map(|subject| subject.versions.clone());
@@ -223,12 +231,12 @@ fn check_affected(now: &Catalog, before: &Catalog) {
         Some((name.clone(), topic.clone(), versions, limits))
     };
     for (name, topic) in now.topics().chain(before.topics()) {
-        let is_same = known(now, topic.id) == known(before, topic.id);
-        assert!(is_same || affected.contains(&topic.id), "nobody is told of {name}");
+        let is_same = state_of(now, topic.id) == state_of(before, topic.id);
+        assert!(is_same || affected.contains(&topic.id), "{name} changed but is not reported");
     }
 }
 
-/// Where the documents of a topic are.
+/// Returns the key prefix of a topic's catalog documents.
 fn key(name: &TopicName) -> String {
     format!("/topics/{}/{}", name.namespace(), name.topic().replace('/', "%2F"))
 }
@@ -266,49 +274,49 @@ fn check_invariants(catalog: &Catalog) {
             .iter()
             .map(|name| catalog.topic(name).map(|topic| topic.settings.clone()))
             .collect();
-        assert!(settings.windows(2).all(|pair| pair[0] == pair[1]), "one topic, one setting");
+        assert!(settings.windows(2).all(|pair| pair[0] == pair[1]), "partitions share settings");
     }
 }
 
 proptest! {
     #[test]
-    fn the_laws_hold_after_every_command(
-        changes in prop::collection::vec(any_change(), 1..60), cut in any::<prop::sample::Index>(),
+    fn the_invariants_hold_after_every_command(
+        changes in prop::collection::vec(any_change(), 1..60), snapshot_at in any::<prop::sample::Index>(),
     ) {
-        let cut = cut.index(changes.len());
+        let snapshot_at = snapshot_at.index(changes.len());
         let commands: Vec<Command> = changes
             .into_iter()
             .enumerate()
             .map(|(at, change)| Command::new(change, WallMs(at as u64 + 1)))
             .collect();
-        let (mut catalog, mut given, mut ends) = (Catalog::default(), Given::default(), vec![]);
-        // Another broker reads every command from its stored form, and starts from a snapshot
-        // in the middle.
+        let (mut catalog, mut assigned, mut results) = (Catalog::default(), AssignedIds::default(), vec![]);
+        // A follower decodes every command from its stored form, and is restored from a snapshot
+        // partway through.
         let mut follower = Catalog::default();
         let mut halfway = catalog.clone();
         for (at, command) in commands.iter().enumerate() {
             let before = catalog.clone();
-            let end = catalog.apply(command);
-            if end.is_err() {
+            let result = catalog.apply(command);
+            if result.is_err() {
                 prop_assert_eq!(&catalog, &before, "a refused change changes nothing");
             }
             check_affected(&catalog, &before);
             check_affected(&catalog, &halfway);
-            if at == cut {
+            if at == snapshot_at {
                 halfway = catalog.clone();
                 follower = Catalog::decode(&follower.encode()).expect("our own snapshot");
             }
             let stored = serde_json::from_str(&command.encode().to_string()).expect("our own JSON");
             let read = Command::decode(&stored).expect("our own command");
-            prop_assert_eq!(&follower.apply(&read), &end);
+            prop_assert_eq!(&follower.apply(&read), &result);
             prop_assert_eq!(&follower, &catalog);
-            given.check(&catalog);
+            assigned.check(&catalog);
             check_invariants(&catalog);
-            ends.push(end);
+            results.push(result);
         }
         let mut again = Catalog::default();
         let replayed: Vec<_> = commands.iter().map(|command| again.apply(command)).collect();
-        prop_assert_eq!(replayed, ends);
+        prop_assert_eq!(replayed, results);
         prop_assert_eq!(again.encode(), catalog.encode());
     }
 

@@ -1,37 +1,38 @@
-//! Two topics move among three brokers, in every order of their steps, with the real catalog: an owner that is paused or restarts
-//! anywhere, releases that arrive late, and a leader that changes its mind.
+//! Model-checks the moves of two topics among three brokers against the real catalog, by exploring
+//! every interleaving. The owner may pause or restart at any point, releases may arrive late, and
+//! the leader may reassign a topic during a move.
 //!
-//! Law: whoever gets a topic has every write that was acknowledged.
+//! Invariant: a topic's new owner has every acknowledged write.
 
-use super::brokers::{lose, take};
-use super::failover::shared;
+use super::brokers::{apply_from, lose};
+use super::failover::cluster_with_storage;
 use super::*;
 use std::collections::BTreeMap;
 
 const OWNER: u64 = 7;
 const TARGETS: [u64; 2] = [8, 9];
-/// Assignments, losses and restarts of one history.
+/// Maximum number of assignments, broker losses and restarts in one explored history.
 const EVENTS_MAX: u8 = 3;
 
-/// Mistakes that the model must find.
+/// Protocol bugs that can be injected, to show that the model detects them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Planted {
-    /// A release counts for a later move to the same broker.
+enum InjectedBug {
+    /// A release from an earlier move completes a later move to the same broker.
     MoveUnchecked,
-    /// It counts after its owner has restarted.
+    /// A release is accepted although the owner has restarted since sending it.
     StartUnchecked,
-    /// The owner serves again when its release is not answered.
+    /// The owner resumes serving the topic when its release gets no response.
     GivesUpWaiting,
 }
 
-/// One topic. Numbers are those of the catalogs that were acted upon.
+/// The state of one topic's move. Each `usize` is the index of the catalog that the owner acted on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Moving {
-    /// The owner has stopped it, and sent its log.
+    /// Set once the owner has stopped serving the topic and sent its log to the target.
     stopped: Option<usize>,
-    /// A release on its way.
+    /// Set while a release has been proposed but not yet applied.
     release: Option<usize>,
-    /// Which targets have all that was acknowledged.
+    /// For each target broker, whether it has every acknowledged write.
     is_copied: [bool; 2],
 }
 
@@ -51,14 +52,14 @@ enum Proposal {
 }
 
 struct Model {
-    planted: Option<Planted>,
+    bug: Option<InjectedBug>,
     catalogs: Vec<Catalog>,
     steps: BTreeMap<(usize, Proposal), usize>,
 }
 
 impl Model {
     fn topic(&self, catalog: usize, at: usize) -> &crate::Topic {
-        self.catalogs[catalog].topic_by_id(TopicId(at as u32 + 1)).expect("made").1
+        self.catalogs[catalog].topic_by_id(TopicId(at as u32 + 1)).expect("it exists").1
     }
 
     fn change(&self, now: usize, proposal: Proposal) -> Change {
@@ -72,11 +73,11 @@ impl Model {
                     .into()
             }
             Proposal::Release(at, seen) => {
-                let unless = |planted| if self.planted == Some(planted) { now } else { seen };
-                let assigned_at = self.topic(unless(Planted::MoveUnchecked), at).assigned_at;
+                let unless = |bug| if self.bug == Some(bug) { now } else { seen };
+                let assigned_at = self.topic(unless(InjectedBug::MoveUnchecked), at).assigned_at;
                 let handover = Some(Handover {
                     assigned_at,
-                    incarnation: started(unless(Planted::StartUnchecked)),
+                    incarnation: started(unless(InjectedBug::StartUnchecked)),
                 });
                 let sent = self.topic(seen, at);
                 ReleaseTopic { topic: sent.id, epoch: sent.epoch, to: sent.moving_to, handover }
@@ -89,20 +90,20 @@ impl Model {
         let step = (world.catalog, proposal);
         if !self.steps.contains_key(&step) {
             let mut next = self.catalogs[world.catalog].clone();
-            // One that is refused changes nothing. The clock stands still.
+            // A rejected proposal changes nothing. All proposals have the same timestamp.
             let _ = next.apply(
                 &Command::new(self.change(world.catalog, proposal), WallMs(5))
                     .from_node(NodeId(OWNER)),
             );
-            let known = self.catalogs.iter().position(|known| *known == next);
-            self.steps.insert(step, known.unwrap_or(self.catalogs.len()));
-            self.catalogs.extend(known.is_none().then_some(next));
+            let index = self.catalogs.iter().position(|existing| *existing == next);
+            self.steps.insert(step, index.unwrap_or(self.catalogs.len()));
+            self.catalogs.extend(index.is_none().then_some(next));
         }
         World { catalog: self.steps[&step], ..world }
     }
 
     fn topic_steps(&mut self, world: World, at: usize) -> Vec<World> {
-        let (it, now) = (world.topics[at], self.topic(world.catalog, at));
+        let (state, now) = (world.topics[at], self.topic(world.catalog, at));
         if now.owner.0 != OWNER {
             return Vec::new();
         }
@@ -112,28 +113,32 @@ impl Model {
             world
         };
         let is_target = |target: usize| now.moving_to == Some(NodeId(TARGETS[target]));
-        let dropped = Moving { is_copied: [0, 1].map(|n| it.is_copied[n] && is_target(n)), ..it };
+        let dropped =
+            Moving { is_copied: [0, 1].map(|n| state.is_copied[n] && is_target(n)), ..state };
         let mut next = vec![with(dropped)];
-        match it.stopped {
+        match state.stopped {
             None => {
-                let acknowledged = Moving { is_copied: [false; 2], ..it };
-                let sent =
-                    Moving { stopped: Some(world.catalog), is_copied: [0, 1].map(is_target), ..it };
+                let acknowledged = Moving { is_copied: [false; 2], ..state };
+                let sent = Moving {
+                    stopped: Some(world.catalog),
+                    is_copied: [0, 1].map(is_target),
+                    ..state
+                };
                 next.push(with(acknowledged));
                 next.extend(now.moving_to.map(|_| with(sent)));
             }
             Some(seen) => {
-                next.push(with(Moving { release: Some(seen), ..it }));
+                next.push(with(Moving { release: Some(seen), ..state }));
                 let sent = self.topic(seen, at);
-                let is_called_off =
+                let is_cancelled =
                     (sent.moving_to, sent.assigned_at) != (now.moving_to, now.assigned_at);
-                if is_called_off || self.planted == Some(Planted::GivesUpWaiting) {
-                    next.push(with(Moving { stopped: None, ..it }));
+                if is_cancelled || self.bug == Some(InjectedBug::GivesUpWaiting) {
+                    next.push(with(Moving { stopped: None, ..state }));
                 }
             }
         }
-        let arrived = with(Moving { release: None, ..it });
-        next.extend(it.release.map(|seen| self.propose(arrived, Proposal::Release(at, seen))));
+        let arrived = with(Moving { release: None, ..state });
+        next.extend(state.release.map(|seen| self.propose(arrived, Proposal::Release(at, seen))));
         next
     }
 
@@ -145,25 +150,26 @@ impl Model {
                 next.extend([0, 1].map(|at| self.propose(world, Proposal::Assign(at, to))));
             }
             next.push(self.propose(world, Proposal::Lose));
-            let topics = world.topics.map(|it| Moving { stopped: None, ..it });
+            let topics = world.topics.map(|state| Moving { stopped: None, ..state });
             next.push(self.propose(World { topics, ..world }, Proposal::Restart));
         }
         next
     }
 }
 
-/// How often a topic has moved in all worlds, or one in which something is lost.
-fn explore(planted: Option<Planted>) -> Result<usize, World> {
-    let mut first = shared();
+/// Explores all model states. Returns the total number of completed moves in them, or as the error
+/// a state in which an acknowledged write is lost.
+fn explore(bug: Option<InjectedBug>) -> Result<usize, World> {
+    let mut first = cluster_with_storage();
     for _ in 0..EVENTS_MAX {
-        take(&mut first, OWNER, StartIncarnation {});
+        apply_from(&mut first, OWNER, StartIncarnation {});
     }
     first.level = HANDOVER_LEVEL;
-    let mut model = Model { planted, catalogs: vec![first], steps: BTreeMap::new() };
+    let mut model = Model { bug, catalogs: vec![first], steps: BTreeMap::new() };
     let (mut seen, mut open, mut moved) = (BTreeSet::new(), vec![World::default()], 0);
     while let Some(world) = open.pop() {
         for (at, topic) in world.topics.iter().enumerate() {
-            match TARGETS.iter().position(|it| *it == model.topic(world.catalog, at).owner.0) {
+            match TARGETS.iter().position(|node| *node == model.topic(world.catalog, at).owner.0) {
                 Some(target) if !topic.is_copied[target] => return Err(world),
                 target => moved += usize::from(target.is_some()),
             }
@@ -174,10 +180,12 @@ fn explore(planted: Option<Planted>) -> Result<usize, World> {
 }
 
 #[test]
-fn no_order_of_steps_loses_what_was_acknowledged_and_each_planted_mistake_does() {
+fn no_interleaving_loses_an_acknowledged_write_but_each_injected_bug_does() {
     let moved = explore(None).expect("nothing is lost");
     assert!(moved > 1_000, "{moved}");
-    for planted in [Planted::MoveUnchecked, Planted::StartUnchecked, Planted::GivesUpWaiting] {
-        assert!(explore(Some(planted)).is_err(), "{planted:?}");
+    for bug in
+        [InjectedBug::MoveUnchecked, InjectedBug::StartUnchecked, InjectedBug::GivesUpWaiting]
+    {
+        assert!(explore(Some(bug)).is_err(), "{planted:?}");
     }
 }

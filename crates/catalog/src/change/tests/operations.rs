@@ -1,4 +1,4 @@
-//! Rows and samples of the changes that operators and manifests make.
+//! Test cases and samples for the changes that operators and manifests make.
 
 use super::*;
 use crate::manifest::revision;
@@ -15,12 +15,12 @@ fn policies(name: &str, set: Limits, clear: Vec<Limit>) -> SetNamespacePolicies 
     SetNamespacePolicies { namespace: namespace(name), set, clear }
 }
 
-fn kept(name: &str, ms: u64) -> ConfigureTopic {
+fn set_retention(name: &str, ms: u64) -> ConfigureTopic {
     let set = TopicOverrides { retention_time_ms: Some(ms), ..TopicOverrides::default() };
     ConfigureTopic { topic: topic(name), set, clear: vec![] }
 }
 
-fn fails(target: &str) -> ConfigureTopic {
+fn set_dlq(target: &str) -> ConfigureTopic {
     let target = Some(topic(target));
     let set = TopicOverrides { dead_letter_topic: target, ..TopicOverrides::default() };
     ConfigureTopic { topic: topic("/default/t"), set, clear: vec![] }
@@ -59,15 +59,15 @@ fn branch(ends: &[u64]) -> BranchTopic {
 
 fn branch_rows() -> Vec<Row> {
     let t = "/default/t";
-    let parted = || CreateTopic { partitions: Some(2), ..queue(t) };
+    let partitioned = || CreateTopic { partitions: Some(2), ..queue(t) };
     vec![
         ("branched", vec![queue(t).into()], branch(&[7]).into()),
-        ("branched with its partitions", vec![parted().into()], branch(&[7, 9]).into()),
+        ("branched with its partitions", vec![partitioned().into()], branch(&[7, 9]).into()),
         ("no source: not_found", vec![], branch(&[7]).into()),
-        ("nothing kept: precondition", vec![implicit(t).into()], branch(&[7]).into()),
-        ("other partitions: retry", vec![parted().into()], branch(&[7]).into()),
+        ("not reliable: precondition", vec![implicit(t).into()], branch(&[7]).into()),
+        ("partition count changed: retry", vec![partitioned().into()], branch(&[7]).into()),
         (
-            "taken: already_exists",
+            "target exists: already_exists",
             vec![queue(t).into(), create("/default/again").into()],
             branch(&[7]).into(),
         ),
@@ -75,7 +75,7 @@ fn branch_rows() -> Vec<Row> {
 }
 
 #[test]
-fn a_branch_is_set_up_as_its_source_is_and_nobody_does_that_ones_work_again() {
+fn a_branch_copies_the_settings_and_new_subscriptions_skip_the_shared_messages() {
     let t = topic("/default/t");
     let mut catalog = after(vec![
         queue(t.as_str()).into(),
@@ -83,14 +83,15 @@ fn a_branch_is_set_up_as_its_source_is_and_nobody_does_that_ones_work_again() {
         branch(&[7]).into(),
     ]);
     let again = topic("/default/again");
-    let (source, made) = (catalog.topic(&t).expect("there"), catalog.topic(&again).expect("made"));
-    assert_eq!(made.settings, source.settings);
-    assert!(made.subscriptions.is_empty());
-    assert_eq!(catalog.default_start_offset(&again, made, Offset(0)..Offset(9)), Offset(7));
+    let (source, branched) =
+        (catalog.topic(&t).expect("it exists"), catalog.topic(&again).expect("it exists"));
+    assert_eq!(branched.settings, source.settings);
+    assert!(branched.subscriptions.is_empty());
+    assert_eq!(catalog.default_start_offset(&again, branched, Offset(0)..Offset(9)), Offset(7));
     assert!(catalog.topic(&topic("/default/again-dlq")).is_some());
     assert_eq!(Catalog::decode(&catalog.encode()), Ok(catalog.clone()));
     let delete = Command::new(delete(t.as_str()).into(), WallMs(2));
-    catalog.apply(&delete).expect("taken");
+    catalog.apply(&delete).expect("the change is accepted");
     assert!(catalog.topic(&again).is_some());
 }
 
@@ -100,25 +101,25 @@ pub(super) fn rows() -> Vec<Row> {
 
 fn other_rows() -> Vec<Row> {
     let (t, plain) = ("/default/t", || vec![create("/default/t").into()]);
-    let parted = |count| CreateTopic { partitions: Some(count), ..create(t) };
+    let partitioned = |count| CreateTopic { partitions: Some(count), ..create(t) };
     let shared = SubscriptionType::Shared;
     let live = || vec![implicit(t).into()];
     let size = limits(Limit::MaxMessageSize, 0);
     let rate = limits(Limit::MaxPublishRate, 5);
-    let made = after(vec![CreateNamespace { name: namespace("agents") }.into()]);
-    let known = revision(&made, &ObjectKey::Namespace(namespace("agents")));
+    let with_namespace = after(vec![CreateNamespace { name: namespace("agents") }.into()]);
+    let current_revision = revision(&with_namespace, &ObjectKey::Namespace(namespace("agents")));
     let forgotten = ApplyStep {
         record: None,
         changes: vec![DeleteNamespace { name: namespace("agents") }.into()],
-        ..agents(known)
+        ..agents(current_revision)
     };
     let too_many = (0..=APPLY_STEPS_MAX).map(|_| agents(None)).collect();
     let nested = steps(vec![ApplyStep { changes: vec![steps(vec![]).into()], ..agents(None) }]);
-    let unknown = ConfigureTopic { clear: vec!["max_fun".into()], ..kept(t, 5) };
+    let unknown = ConfigureTopic { clear: vec!["max_fun".into()], ..set_retention(t, 5) };
     let cleared = ConfigureTopic {
         set: TopicOverrides::default(),
         clear: vec!["retention_time_ms".into()],
-        ..kept(t, 5)
+        ..set_retention(t, 5)
     };
     let sizeless = TopicOverrides { limits: size.clone(), ..TopicOverrides::default() };
     vec![
@@ -130,32 +131,36 @@ fn other_rows() -> Vec<Row> {
         ),
         ("unknown namespace: not_found", vec![], policies("agents", rate, vec![]).into()),
         ("limits: invalid", vec![], policies("default", size, vec![]).into()),
-        ("set", plain(), kept(t, 5).into()),
-        ("set on partitions", vec![parted(2).into()], kept(t, 5).into()),
-        ("cleared", vec![create(t).into(), kept(t, 5).into()], cleared.into()),
-        ("unknown topic: not_found", vec![], kept(t, 5).into()),
+        ("set", plain(), set_retention(t, 5).into()),
+        ("set on partitions", vec![partitioned(2).into()], set_retention(t, 5).into()),
+        ("cleared", vec![create(t).into(), set_retention(t, 5).into()], cleared.into()),
+        ("unknown topic: not_found", vec![], set_retention(t, 5).into()),
         ("unknown setting: invalid", plain(), unknown.into()),
-        ("settings: invalid", plain(), ConfigureTopic { set: sizeless, ..kept(t, 5) }.into()),
-        ("not reliable: precondition", live(), kept(t, 5).into()),
-        ("set, making dead letters", plain(), fails("/default/failed").into()),
-        ("its own dead letters: invalid", plain(), fails(t).into()),
+        (
+            "settings: invalid",
+            plain(),
+            ConfigureTopic { set: sizeless, ..set_retention(t, 5) }.into(),
+        ),
+        ("not reliable: precondition", live(), set_retention(t, 5).into()),
+        ("set, creating the dead-letter topic", plain(), set_dlq("/default/failed").into()),
+        ("its own dead letters: invalid", plain(), set_dlq(t).into()),
         ("set", plain(), intent(t, Intent::AuditLog).into()),
-        ("set on partitions", vec![parted(2).into()], intent(t, Intent::AuditLog).into()),
-        ("set, making dead letters", plain(), intent(t, Intent::TaskQueue).into()),
+        ("set on partitions", vec![partitioned(2).into()], intent(t, Intent::AuditLog).into()),
+        ("set, creating the dead-letter topic", plain(), intent(t, Intent::TaskQueue).into()),
         ("unknown topic: not_found", vec![], intent(t, Intent::AuditLog).into()),
         (
             "one partition: invalid",
-            vec![parted(2).into()],
+            vec![partitioned(2).into()],
             intent("/default/t-part-0", Intent::AuditLog).into(),
         ),
         ("other delivery: precondition", plain(), intent(t, Intent::Realtime).into()),
-        ("added", vec![parted(1).into()], add(t, 3).into()),
-        ("unchanged", vec![parted(2).into()], add(t, 2).into()),
+        ("added", vec![partitioned(1).into()], add(t, 3).into()),
+        ("unchanged", vec![partitioned(2).into()], add(t, 2).into()),
         ("no partitions: precondition", plain(), add(t, 2).into()),
-        ("fewer: precondition", vec![parted(3).into()], add(t, 2).into()),
-        ("too many: invalid", vec![parted(3).into()], add(t, 1025).into()),
+        ("fewer: precondition", vec![partitioned(3).into()], add(t, 2).into()),
+        ("too many: invalid", vec![partitioned(3).into()], add(t, 1025).into()),
         ("created", plain(), subscribe(t, shared).into()),
-        ("created on partitions", vec![parted(2).into()], subscribe(t, shared).into()),
+        ("created on partitions", vec![partitioned(2).into()], subscribe(t, shared).into()),
         (
             "type set",
             vec![create(t).into(), subscribe(t, shared).into()],
@@ -182,7 +187,7 @@ fn other_rows() -> Vec<Row> {
         ),
         ("forgotten", vec![steps(vec![agents(None)]).into()], steps(vec![forgotten]).into()),
         ("too many steps: invalid", vec![], steps(too_many).into()),
-        ("steps in a step: invalid", vec![], nested.into()),
+        ("nested steps: invalid", vec![], nested.into()),
     ]
 }
 
@@ -244,13 +249,13 @@ where
 }
 
 #[test]
-fn who_asked_is_remembered_and_the_trail_is_bounded() {
+fn the_audit_trail_records_the_requester_and_is_bounded() {
     let mut catalog = after(vec![create("/default/t").into()]);
-    assert_eq!(catalog.trail().count(), 0, "nobody said who");
+    assert_eq!(catalog.trail().count(), 0, "commands without a requester are not recorded");
     for ms in 0..(crate::TRAIL_LEN_MAX as u64 + 5) {
-        let command = Command::new(kept("/default/t", ms).into(), WallMs(ms)).by("ann");
+        let command = Command::new(set_retention("/default/t", ms).into(), WallMs(ms)).by("ann");
         assert_eq!(command.level, 4);
-        catalog.apply(&command).expect("taken");
+        catalog.apply(&command).expect("the change is accepted");
     }
     let trail: Vec<_> = catalog.trail().collect();
     assert_eq!(trail.len(), crate::TRAIL_LEN_MAX);

@@ -1,4 +1,4 @@
-//! Rows and samples of the changes for tasks.
+//! Test cases and samples for task queue changes.
 
 use super::*;
 use crate::{Schedule, Tombstones};
@@ -18,7 +18,7 @@ fn cancel(root: &str) -> Change {
 pub(super) fn rows() -> Vec<Row> {
     vec![
         ("cancelled", vec![queue(T).into()], cancel("run-7")),
-        ("cancelled before", vec![queue(T).into(), cancel("run-7")], cancel("run-7")),
+        ("already cancelled", vec![queue(T).into(), cancel("run-7")], cancel("run-7")),
         ("unknown topic: not_found", vec![], cancel("run-7")),
         ("no root: invalid", vec![queue(T).into()], cancel("")),
         ("raised", vec![], UseTasks {}.into()),
@@ -41,13 +41,13 @@ pub(super) fn samples() -> Vec<Change> {
 }
 
 #[test]
-fn a_tombstone_ends_with_the_retention_of_its_topic() {
+fn a_tombstone_expires_after_the_topics_retention_time() {
     let set = TopicOverrides { retention_time_ms: Some(100), ..TopicOverrides::default() };
     let keep = ConfigureTopic { topic: topic(T), set, clear: vec![] };
     let mut catalog = Catalog::default();
     let changes = [queue(T).into(), keep.into(), cancel("a"), cancel("b"), cancel("c")];
     for (change, at) in changes.into_iter().zip([0, 0, 10, 50, 150]) {
-        catalog.apply(&Command::new(change, WallMs(at))).expect("taken");
+        catalog.apply(&Command::new(change, WallMs(at))).expect("the change is accepted");
     }
     let mut backlogged = catalog.clone();
     let late = CancelTree {
@@ -56,9 +56,9 @@ fn a_tombstone_ends_with_the_retention_of_its_topic() {
         reason: String::new(),
         keeps_expired: true,
     };
-    backlogged.apply(&Command::new(late.into(), WallMs(1_000))).expect("taken");
-    assert!(backlogged.topic(&topic(T)).expect("made").cancelled.get("b").is_some());
-    let cancelled = &catalog.topic(&topic(T)).expect("made").cancelled;
+    backlogged.apply(&Command::new(late.into(), WallMs(1_000))).expect("the change is accepted");
+    assert!(backlogged.topic(&topic(T)).expect("it exists").cancelled.get("b").is_some());
+    let cancelled = &catalog.topic(&topic(T)).expect("it exists").cancelled;
     assert_eq!(["a", "b", "c"].map(|root| cancelled.get(root).is_some()), [false, true, true]);
     let stored = serde_json::to_string(cancelled).expect("plain data");
     expect_test::expect![[r#"[{"number":2,"root":"b","at":50,"reason":"its user left"},{"number":3,"root":"c","at":150,"reason":"its user left"}]"#]].assert_eq(&stored);

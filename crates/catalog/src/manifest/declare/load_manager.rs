@@ -3,7 +3,7 @@
 
 use super::parser::{MapEntries, Parser};
 use super::scalar_text;
-use super::words::{boolean, number, one_of};
+use super::scalars::{boolean, number, one_of};
 use crate::object_fields;
 use crate::{LoadManager, ObjectKey, PROFILES, STRATEGIES};
 
@@ -53,7 +53,7 @@ impl<'a> Parser<'a> {
         let blacklist = self
             .list(keys, "blacklist_topics")
             .iter()
-            .map(|it| scalar_text(it).unwrap_or_default());
+            .map(|node| scalar_text(node).unwrap_or_default());
         LoadManager {
             rebalance: self.optional(keys, "enabled", boolean),
             profile: profile.map(str::to_owned),

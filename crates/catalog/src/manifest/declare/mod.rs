@@ -3,16 +3,16 @@
 //! Up to [`PROBLEMS_MAX`] problems are reported together, each with its file, line and entry.
 
 mod load_manager;
-mod official;
 mod parser;
+mod scalars;
 mod security;
 mod tasks;
 mod topic;
-mod words;
+mod upstream;
 mod write_buffer;
 
 use self::parser::{MapEntries, Parser};
-use self::words::number;
+use self::scalars::number;
 use super::Problem;
 use super::node::{Node, NodeValue, SourceLocation};
 use super::read::{NODES_MAX, read_within};
@@ -87,17 +87,17 @@ pub struct SchemaSource {
 }
 
 impl Manifest {
-    /// Reads and parses the files of a manifest, each given by its name and its text. `definitions`
-    /// is as for [`Manifest::parse`].
+    /// Parses a manifest from its files, each given as a name and its text. `definitions` maps each
+    /// file name that a schema references to its contents.
     ///
     /// # Errors
-    /// The first [`PROBLEMS_MAX`] problems.
+    /// The first [`PROBLEMS_MAX`] syntax or validation problems found.
     pub fn read<'a>(
         files: impl IntoIterator<Item = (&'a str, &'a str)>,
         owner: Option<&str>,
         definitions: &BTreeMap<String, String>,
     ) -> Result<Manifest, Vec<Problem>> {
-        let (mut documents, mut problems, mut cut_short) = (Vec::new(), Vec::new(), None);
+        let (mut documents, mut problems, mut limit_error) = (Vec::new(), Vec::new(), None);
         let (mut len, mut nodes_left) = (0, NODES_MAX);
         for (name, text) in files {
             len += text.len();
@@ -108,21 +108,21 @@ impl Manifest {
             match read_within(name, text, &mut nodes_left) {
                 Ok(read) => {
                     documents.extend(read.nodes);
-                    cut_short = read.cut_short;
+                    limit_error = read.limit_error;
                 }
                 Err(problem) => problems.push(problem),
             }
-            if cut_short.is_some() || problems.len() == PROBLEMS_MAX {
+            if limit_error.is_some() || problems.len() == PROBLEMS_MAX {
                 break;
             }
         }
         if problems.is_empty() {
             match Manifest::parse(&documents, owner, definitions) {
-                Ok(manifest) if cut_short.is_none() => return Ok(manifest),
+                Ok(manifest) if limit_error.is_none() => return Ok(manifest),
                 parsed => problems = parsed.err().unwrap_or_default(),
             }
         }
-        problems.extend(cut_short);
+        problems.extend(limit_error);
         problems.truncate(PROBLEMS_MAX);
         Err(problems)
     }
@@ -131,7 +131,7 @@ impl Manifest {
     /// to its contents.
     ///
     /// # Errors
-    /// The first [`PROBLEMS_MAX`] problems.
+    /// The first [`PROBLEMS_MAX`] validation problems found.
     pub fn parse(
         documents: &[Node],
         owner: Option<&str>,
@@ -221,16 +221,16 @@ impl<'a> Parser<'a> {
         if document.value == NodeValue::Null {
             return;
         }
-        let known =
-            [&KEYS[..], &official::STORAGE, &[write_buffer::KEY, load_manager::KEY]].concat();
-        let Some(keys) = self.keys(document, "", &known) else { return };
+        let allowed_keys =
+            [&KEYS[..], &upstream::STORAGE, &[write_buffer::KEY, load_manager::KEY]].concat();
+        let Some(keys) = self.keys(document, "", &allowed_keys) else { return };
         self.storage(&keys);
         self.write_buffer(&keys);
         self.load_manager(&keys);
         self.optional(&keys, "apiVersion", |version| match version {
             API_VERSION => Ok(()),
             other => Err(Fault::invalid(format!(
-                "`{}` is not known; this version reads {API_VERSION}",
+                "`{}` is not supported; this version reads {API_VERSION}",
                 other.escape_debug()
             ))),
         });
@@ -239,8 +239,9 @@ impl<'a> Parser<'a> {
         {
             let owner = self.optional(&metadata, "owner", |owner| Ok(owner.to_owned()));
             match (&self.owner, owner) {
-                (Some(known), Some(owner)) if *known != owner => {
-                    let why = format!("two owners, `{known}` and `{owner}`; apply them separately");
+                (Some(previous), Some(owner)) if *previous != owner => {
+                    let why =
+                        format!("two owners, `{previous}` and `{owner}`; apply them separately");
                     self.report_at(metadata.at, "metadata", why);
                 }
                 (None, owner) => self.owner = owner,
@@ -312,7 +313,9 @@ impl<'a> Parser<'a> {
         for name in names {
             let value = self.optional(&policies, name, number::<u32>);
             if name == Limit::MaxMessageSize.as_str() && value == Some(0) {
-                let why = format!("`{name}` is 0, so no message could be published; give bytes");
+                let why = format!(
+                    "`{name}` is 0, so no message could be published; give a size in bytes"
+                );
                 self.report_at(&node.at, &keys.entry, why);
             }
             self.put(fields, &policy(name), value);
@@ -341,13 +344,13 @@ impl<'a> Parser<'a> {
         self.definitions_len += file.map_or(0, String::len);
         if self.definitions_len > FILE_DEFINITIONS_LEN_MAX {
             let why = format!(
-                "the definitions in files have more than {FILE_DEFINITIONS_LEN_MAX} bytes together; \
-                 split the manifest"
+                "the definitions in files have more than {FILE_DEFINITIONS_LEN_MAX} bytes \
+                 together; split the manifest"
             );
             return self.report_at(&node.at, &keys.entry, why);
         }
         let has = |key: &str| keys.pairs.contains_key(key);
-        let needs = !matches!(
+        let needs_definition = !matches!(
             schema_type,
             Some(SchemaType::String | SchemaType::Number | SchemaType::Bytes) | None
         );
@@ -355,9 +358,9 @@ impl<'a> Parser<'a> {
             (true, true) => self.report_at(
                 &node.at,
                 &keys.entry,
-                "`definition` and `file` are both there; leave one out",
+                "`definition` and `file` are both set; remove one",
             ),
-            (false, false) if needs => {
+            (false, false) if needs_definition => {
                 self.report_at(
                     &node.at,
                     &keys.entry,

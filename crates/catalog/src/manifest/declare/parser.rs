@@ -2,7 +2,7 @@
 //!
 //! Parsing continues after an error, so that up to [`PROBLEMS_MAX`] are reported at once.
 
-use super::words::nearest;
+use super::scalars::nearest;
 use super::{DeclaredObject, OBJECTS_MAX, PROBLEMS_MAX, scalar_text};
 use crate::Fields;
 use crate::manifest::Problem;
@@ -52,18 +52,18 @@ impl<'a> Parser<'a> {
         });
     }
 
-    /// Returns whether the manifest is refused and reading on would report nothing more.
+    /// Returns whether parsing should stop, because the limit on problems or on objects is reached.
     pub(super) fn has_stopped(&self) -> bool {
         self.problems.len() >= PROBLEMS_MAX || self.objects.len() > OBJECTS_MAX
     }
 
-    /// Reads a map, reporting duplicate keys and keys not in `known`. An empty `known` allows any
-    /// key.
+    /// Reads a map, reporting duplicate keys and keys not in `allowed_keys`. An empty
+    /// `allowed_keys` allows any key.
     pub(super) fn keys(
         &mut self,
         node: &'a Node,
         entry: &str,
-        known: &[&str],
+        allowed_keys: &[&str],
     ) -> Option<MapEntries<'a>> {
         if self.has_stopped() {
             return None;
@@ -75,7 +75,7 @@ impl<'a> Parser<'a> {
                 format!(
                     "found {}, expected a map with keys: {}",
                     node.value.kind(),
-                    known.join(", ")
+                    allowed_keys.join(", ")
                 ),
             );
             return None;
@@ -89,14 +89,14 @@ impl<'a> Parser<'a> {
                 self.report_at(
                     &key.at,
                     entry,
-                    format!("a key is {}, not a word", key.value.kind()),
+                    format!("a key is {}; expected a string", key.value.kind()),
                 );
                 continue;
             };
-            if !known.contains(&name) && !known.is_empty() {
-                let near = nearest(name, known);
+            if !allowed_keys.contains(&name) && !allowed_keys.is_empty() {
+                let near = nearest(name, allowed_keys);
                 let hint = near.map_or_else(
-                    || format!("known are {}", known.join(", ")),
+                    || format!("known are {}", allowed_keys.join(", ")),
                     |near| format!("did you mean `{near}`?"),
                 );
                 self.report_at(
@@ -111,7 +111,7 @@ impl<'a> Parser<'a> {
                 self.report_at(
                     &key.at,
                     entry,
-                    format!("key `{name}` is there twice, first in line {line}"),
+                    format!("key `{name}` is duplicated; it first appears on line {line}"),
                 );
                 continue;
             }

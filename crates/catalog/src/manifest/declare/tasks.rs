@@ -58,8 +58,8 @@ impl<'a> Parser<'a> {
         &mut self,
         keys: &MapEntries<'a>,
         name: &str,
-        known: &[&str],
+        allowed_keys: &[&str],
     ) -> Option<MapEntries<'a>> {
-        self.keys(keys.pairs.get(name)?.1, &keys.entry, known)
+        self.keys(keys.pairs.get(name)?.1, &keys.entry, allowed_keys)
     }
 }

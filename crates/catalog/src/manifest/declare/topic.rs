@@ -1,8 +1,8 @@
 //! Parses the topics, subscriptions and templates of a manifest.
 
-use super::official;
 use super::parser::{MapEntries, Parser};
-use super::words::{boolean, number, one_of, topic_name};
+use super::scalars::{boolean, number, one_of, topic_name};
+use super::upstream;
 use crate::manifest::node::{Node, NodeValue};
 use crate::{Fields, ObjectKey};
 use danube_core::fault::Fault;
@@ -31,13 +31,13 @@ const SETTINGS: [&str; 10] = [
 impl<'a> Parser<'a> {
     pub(super) fn topic(&mut self, node: &'a Node) {
         let own = ["name", "partitions", "subscriptions", "schedules"];
-        let keys = [&SETTINGS[..], &own, &official::TOPIC].concat();
+        let keys = [&SETTINGS[..], &own, &upstream::TOPIC].concat();
         let Some(mut keys) = self.keys(node, "topic", &keys) else { return };
         let Some(name) = self.required(&keys, "name", topic_name) else { return };
         keys.entry = format!("topic `{name}`");
         let (mut fields, makes_dead_letters) = self.settings(&keys);
         let partitions = self.optional(&keys, "partitions", |text| match number::<u32>(text)? {
-            0 => Err(Fault::invalid("0 partitions; leave it out for a topic without partitions")),
+            0 => Err(Fault::invalid("must be at least 1; omit it for a topic without partitions")),
             count => Ok(count),
         });
         self.put(&mut fields, "partitions", Some(partitions.unwrap_or(0)));
@@ -79,7 +79,7 @@ impl<'a> Parser<'a> {
             && intent.delivery() != delivery
         {
             let why = format!(
-                "intent `{intent}` means delivery {}, and {} is declared; leave one out",
+                "intent `{intent}` means delivery {}, and {} is declared; remove one",
                 intent.delivery().as_str(),
                 delivery.as_str()
             );
@@ -182,9 +182,9 @@ impl<'a> Parser<'a> {
             "max_redelivery_delay_ms",
         ];
         const WORDS: [&str; 2] = ["backoff_strategy", "poison_policy"];
-        let known = [&NUMBERS[..], &WORDS[..], &["dead_letter_topic"]].concat();
+        let allowed_keys = [&NUMBERS[..], &WORDS[..], &["dead_letter_topic"]].concat();
         let Some((_, node)) = keys.pairs.get("failure_policy") else { return };
-        let Some(policy) = self.keys(node, &keys.entry, &known) else { return };
+        let Some(policy) = self.keys(node, &keys.entry, &allowed_keys) else { return };
         for name in NUMBERS {
             let value = self.optional(&policy, name, number::<u64>);
             self.put(fields, &format!("failure_policy.{name}"), value);

@@ -3,7 +3,7 @@
 
 use super::parser::{MapEntries, Parser};
 use super::scalar_text;
-use super::words::{boolean, number, one_of};
+use super::scalars::{boolean, number, one_of};
 use crate::object_fields;
 use crate::{ObjectKey, OnWaitTimeout, WriteBuffer};
 use danube_core::fault::Fault;
@@ -36,17 +36,19 @@ impl<'a> Parser<'a> {
     fn buffer(&mut self, keys: &MapEntries<'a>) -> Result<WriteBuffer, Fault> {
         // A non-scalar entry becomes an empty address, which validation rejects.
         let endpoints =
-            self.list(keys, "endpoints").iter().map(|it| scalar_text(it).unwrap_or_default());
+            self.list(keys, "endpoints").iter().map(|node| scalar_text(node).unwrap_or_default());
         let profile = self.optional(keys, "profile", |text| one_of(text, &["ha", "dev"]));
-        let of = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
+        let defaults = WriteBuffer::of_profile(endpoints.map(str::to_owned).collect(), profile)?;
         let on_wait_timeout = self.optional(keys, "on_wait_timeout", OnWaitTimeout::parse);
         let buffer = WriteBuffer {
-            wait_replicas: self.optional(keys, "wait_replicas", number).unwrap_or(of.wait_replicas),
+            wait_replicas: self
+                .optional(keys, "wait_replicas", number)
+                .unwrap_or(defaults.wait_replicas),
             wait_timeout_ms: self
                 .optional(keys, "wait_timeout_ms", number)
-                .unwrap_or(of.wait_timeout_ms),
-            on_wait_timeout: on_wait_timeout.unwrap_or(of.on_wait_timeout),
-            ..of
+                .unwrap_or(defaults.wait_timeout_ms),
+            on_wait_timeout: on_wait_timeout.unwrap_or(defaults.on_wait_timeout),
+            ..defaults
         };
         buffer.check().map(|()| buffer)
     }

@@ -23,17 +23,17 @@ pub(super) fn limits(difference: &ObjectDiff<'_>) -> (Limits, Vec<Limit>) {
     (set, clear)
 }
 
-pub(super) fn work(
+pub(super) fn plan(
     name: &NamespaceName,
     difference: &ObjectDiff<'_>,
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if difference.live.is_none() {
-        work.changes.push(CreateNamespace { name: name.clone() }.into());
+        planned.changes.push(CreateNamespace { name: name.clone() }.into());
     }
     let (set, clear) = limits(difference);
     if !set.is_empty() || !clear.is_empty() {
-        work.changes.push(SetNamespacePolicies { namespace: name.clone(), set, clear }.into());
+        planned.changes.push(SetNamespacePolicies { namespace: name.clone(), set, clear }.into());
     }
-    Ok(work)
+    Ok(planned)
 }

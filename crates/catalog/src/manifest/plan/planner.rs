@@ -73,7 +73,7 @@ impl<'a> Planner<'a> {
         declared: &DeclaredObject,
         resolve_schema: &mut SchemaResolver<'_>,
     ) -> PlanItem {
-        match self.work(declared, resolve_schema) {
+        match self.plan_object(declared, resolve_schema) {
             Ok(item) => item,
             Err(fault) => PlanItem {
                 action: Action::Conflict,
@@ -88,7 +88,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn work(
+    fn plan_object(
         &mut self,
         declared: &DeclaredObject,
         resolve_schema: &mut SchemaResolver<'_>,
@@ -134,21 +134,21 @@ impl<'a> Planner<'a> {
             (Some(_), true) => Action::Unchanged,
             (Some(_), false) => Action::Update,
         };
-        let work = match (self.changes(&difference, facts.as_ref()), key) {
+        let planned = match (self.changes(&difference, facts.as_ref()), key) {
             (Err(_), ObjectKey::Topic(name))
                 if action == Action::Update && self.options.replace.contains(name) =>
             {
                 action = Action::Replace;
                 self.replacement(name, &difference)?
             }
-            (work, _) => work?,
+            (planned, _) => planned?,
         };
         let ObjectDiff { wanted, changes, live, .. } = difference;
         let has_step = action != Action::Unchanged || !is_recorded;
         let step = has_step.then(|| ApplyStep {
             object: key.clone(),
             expects,
-            changes: work.changes,
+            changes: planned.changes,
             record: Some(wanted),
         });
         if let Some(step) = &step {
@@ -160,7 +160,7 @@ impl<'a> Planner<'a> {
             at: Some(declared.at.clone()),
             fields: changes,
             why: String::new(),
-            warnings: [work.warnings, reclaimed].concat(),
+            warnings: [planned.warnings, reclaimed].concat(),
             start: declared.start.filter(|_| live.is_none()),
             step,
         })
@@ -175,15 +175,15 @@ impl<'a> Planner<'a> {
     ) -> Result<PlannedChanges, Fault> {
         let key = &difference.declared.key;
         match key {
-            ObjectKey::Namespace(name) => namespace::work(name, difference),
+            ObjectKey::Namespace(name) => namespace::plan(name, difference),
             ObjectKey::Schema(subject) => {
-                schema::work(subject, difference, facts, &self.options.by)
+                schema::plan(subject, difference, facts, &self.options.by)
             }
-            ObjectKey::Template(pattern) => template::work(&self.scratch, pattern, difference),
-            ObjectKey::Topic(name) => topic::work(&self.scratch, name, difference, self.options),
+            ObjectKey::Template(pattern) => template::plan(&self.scratch, pattern, difference),
+            ObjectKey::Topic(name) => topic::plan(&self.scratch, name, difference, self.options),
             ObjectKey::Subscription(name, subscription) => {
                 let busy = self.busy.get(key).map(String::as_str);
-                subscription::work(&self.scratch, name, subscription, difference, busy)
+                subscription::plan(&self.scratch, name, subscription, difference, busy)
             }
             ObjectKey::Role(name) => security::role(name, difference, &self.options.super_admins),
             ObjectKey::Binding(key) => {
@@ -205,19 +205,19 @@ impl<'a> Planner<'a> {
         let declared = difference.declared;
         if let (Some(why), false) = (self.busy.get(&declared.key), self.options.force) {
             return Err(Fault::precondition(format!(
-                "{why}, which a replacement loses; give --force to replace it all the same"
+                "{why}, which would be lost; give --force to replace it anyway"
             )));
         }
         let fresh = differences(declared, None, difference.wanted.clone(), None);
-        let mut work = topic::work(&self.scratch, name, &fresh, self.options)?;
-        work.changes.insert(0, DeleteTopic { name: name.clone() }.into());
-        work.warnings
-            .push("what is in the old topic, and its subscriptions, go with it".to_owned());
-        Ok(work)
+        let mut planned = topic::plan(&self.scratch, name, &fresh, self.options)?;
+        planned.changes.insert(0, DeleteTopic { name: name.clone() }.into());
+        planned.warnings.push("the old topic's messages and subscriptions are deleted".to_owned());
+        Ok(planned)
     }
 
-    /// Plans updating the policy values that a topic's subscriptions inherited from its old intent
-    /// in `before`. Values set by an operator or the manifest are kept.
+    /// Plans the failure policy updates for the subscriptions of a topic whose intent changes.
+    /// Values inherited from the old intent (in the catalog `before`) follow the new one; values
+    /// set by an operator or the manifest are kept.
     pub(super) fn inherit(
         &mut self,
         before: &Catalog,
@@ -285,7 +285,7 @@ impl<'a> Planner<'a> {
     pub(super) fn prune(&mut self, key: ObjectKey) -> PlanItem {
         let expects = revision(&self.scratch, &key);
         let busy = self.busy.get(&key).cloned().or_else(|| self.subscribed(&key));
-        let stays = match &key {
+        let is_built_in = match &key {
             ObjectKey::Namespace(name) => BUILT_IN_NAMESPACES.contains(&name.as_str()),
             ObjectKey::Role(name) => BUILT_IN_ROLES.iter().any(|(own, _)| *own == name.as_str()),
             ObjectKey::Topic(name) => is_audit_topic(name),
@@ -293,8 +293,8 @@ impl<'a> Planner<'a> {
         };
         let changes = match (&expects, busy.filter(|_| !self.options.force)) {
             (None, _) => Ok(Vec::new()),
-            _ if stays => Ok(Vec::new()),
-            (Some(_), Some(why)) => Err(format!("{why}; give --force to remove it all the same")),
+            _ if is_built_in => Ok(Vec::new()),
+            (Some(_), Some(why)) => Err(format!("{why}; give --force to remove it anyway")),
             (Some(_), None) => Ok(vec![removal(&key, self.options)]),
         };
         let step = changes.map(|changes| ApplyStep {
@@ -308,13 +308,13 @@ impl<'a> Planner<'a> {
             Err(fault) => Err(fault.message),
         });
         let (action, why, step) = match step {
-            Ok(step) if stays => (Action::Unchanged, String::new(), Some(step)),
+            Ok(step) if is_built_in => (Action::Unchanged, String::new(), Some(step)),
             Ok(step) => (Action::Prune, String::new(), Some(step)),
             Err(why) => (Action::Blocked, why, None),
         };
         let warnings = match &step {
-            Some(_) if stays => vec!["it is built in, and stays".to_owned()],
-            Some(step) if step.changes.is_empty() => vec!["it is gone already".to_owned()],
+            Some(_) if is_built_in => vec!["it is built in and is not deleted".to_owned()],
+            Some(step) if step.changes.is_empty() => vec!["it was already deleted".to_owned()],
             _ => Vec::new(),
         };
         PlanItem {
@@ -373,27 +373,29 @@ fn differences<'a>(
 
 /// Plans a change to the remote storage configuration.
 fn storage(difference: &ObjectDiff<'_>, options: &PlanOptions) -> PlannedChanges {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if let Some(declared) = difference.declared.storage.clone()
         && !difference.changes.is_empty()
     {
         let force = declared.force || options.force;
-        work.changes.push(ConfigureStorage { force, ..declared }.into());
+        planned.changes.push(ConfigureStorage { force, ..declared }.into());
     }
-    work
+    planned
 }
 
 /// Plans enabling, reconfiguring or disabling the write buffer.
 fn write_buffer(difference: &ObjectDiff<'_>) -> PlannedChanges {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     let buffer = difference.declared.write_buffer.as_deref().cloned();
     if !difference.changes.is_empty() {
         if buffer.is_none() {
-            work.warnings.push("topics with wal_buffered have wal_shipped from then on".to_owned());
+            planned.warnings.push(
+                "topics with persistence wal_buffered are downgraded to wal_shipped".to_owned(),
+            );
         }
-        work.changes.push(ConfigureWriteBuffer { buffer }.into());
+        planned.changes.push(ConfigureWriteBuffer { buffer }.into());
     }
-    work
+    planned
 }
 
 /// Plans a change to the load manager settings.

@@ -1,4 +1,5 @@
-//! Finds fields that already have the declared value but must be set again.
+//! Finds manifest fields that already have the declared value but must be written again, so that
+//! the manifest takes them over from the user who set them.
 
 use super::FieldChange;
 use super::planner::ObjectDiff;
@@ -8,8 +9,12 @@ use crate::settings::{LIMITS, Limit};
 use crate::{Catalog, ObjectKey};
 use danube_core::name::PrincipalName;
 
-/// Adds to `difference` the limits that a narrower authority has set, and could therefore lift, and
-/// the schedules whose creator may no longer publish. Returns a warning for each.
+/// Marks fields as changed in `difference` although their values match the manifest, so that the
+/// plan writes them again. Returns a warning for each.
+///
+/// This applies to a declared limit that was set by a namespace or topic administrator, who could
+/// otherwise still remove it, and to a declared schedule that is suspended because its creator
+/// lost the right to publish.
 pub(super) fn fields(
     catalog: &Catalog,
     difference: &mut ObjectDiff<'_>,

@@ -13,13 +13,13 @@ pub(super) fn declared_mode(declared: &DeclaredObject) -> Option<Compatibility> 
     declared.fields.get("compatibility").and_then(Value::as_str)?.parse().ok()
 }
 
-pub(super) fn work(
+pub(super) fn plan(
     subject: &SubjectName,
     difference: &ObjectDiff<'_>,
     facts: Option<&SchemaFacts>,
     by: &str,
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if let (true, Some(facts), Some(source)) =
         (difference.has("fingerprint"), facts, &difference.declared.schema)
     {
@@ -35,7 +35,7 @@ pub(super) fn work(
             by: by.to_owned(),
             expects: facts.expects,
         };
-        work.changes.push(register.into());
+        planned.changes.push(register.into());
     }
     if difference.has("compatibility") {
         match declared_mode(difference.declared) {
@@ -47,12 +47,14 @@ pub(super) fn work(
                     protobuf: None,
                     by: by.to_owned(),
                 };
-                work.changes.push(set.into());
+                planned.changes.push(set.into());
             }
             None => {
-                work.warnings.push("compatibility is no longer declared, and stays".to_owned());
+                planned.warnings.push(
+                    "compatibility is no longer declared; its current value is kept".to_owned(),
+                );
             }
         }
     }
-    Ok(work)
+    Ok(planned)
 }

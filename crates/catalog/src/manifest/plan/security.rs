@@ -15,13 +15,13 @@ pub(super) fn role(
     difference: &ObjectDiff<'_>,
     super_admins: &[PrincipalName],
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if !difference.changes.is_empty() {
         let permissions = Permissions::parse(&words(&difference.wanted, "permissions"))?;
         let role = Role { name: name.clone(), permissions };
-        work.changes.push(CreateRole { role, super_admins: super_admins.to_vec() }.into());
+        planned.changes.push(CreateRole { role, super_admins: super_admins.to_vec() }.into());
     }
-    Ok(work)
+    Ok(planned)
 }
 
 pub(super) fn binding(
@@ -29,13 +29,13 @@ pub(super) fn binding(
     difference: &ObjectDiff<'_>,
     super_admins: &[PrincipalName],
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if difference.changes.is_empty() {
-        return Ok(work);
+        return Ok(planned);
     }
     if difference.live.is_some() {
         let super_admins = super_admins.to_vec();
-        work.changes.push(DeleteBinding { binding: key.clone(), super_admins }.into());
+        planned.changes.push(DeleteBinding { binding: key.clone(), super_admins }.into());
     }
     let roles = words(&difference.wanted, "roles");
     let binding = Binding {
@@ -44,8 +44,8 @@ pub(super) fn binding(
         roles: roles.iter().map(|role| RoleName::parse(role)).collect::<Result<_, Fault>>()?,
         scope: key.scope.clone(),
     };
-    work.changes.push(CreateBinding { binding }.into());
-    Ok(work)
+    planned.changes.push(CreateBinding { binding }.into());
+    Ok(planned)
 }
 
 fn words(fields: &Fields, field: &str) -> Vec<String> {

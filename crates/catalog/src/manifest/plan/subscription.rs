@@ -14,14 +14,14 @@ use danube_core::policy::{FailurePolicy, SubscriptionType};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-pub(super) fn work(
+pub(super) fn plan(
     catalog: &Catalog,
     topic: &TopicName,
     subscription: &SubscriptionName,
     difference: &ObjectDiff<'_>,
     busy: Option<&str>,
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     if difference.has("type") || difference.live.is_none() {
         if let (Some(why), true) = (busy, difference.live.is_some()) {
             return Err(Fault::precondition(format!(
@@ -35,13 +35,13 @@ pub(super) fn work(
             kind: SubscriptionType::parse(kind)?,
             starts: BTreeMap::new(),
         };
-        work.changes.push(create.into());
+        planned.changes.push(create.into());
     }
     if difference.has("failure_policy.") {
-        let policy = policy(catalog, topic, subscription, difference, &work)?;
+        let policy = policy(catalog, topic, subscription, difference, &planned)?;
         let (topic, subscription) = (topic.clone(), subscription.clone());
         let set = SetFailurePolicy { topic, subscription, policy, by_hand: false };
-        work.changes.push(set.into());
+        planned.changes.push(set.into());
     }
     if difference.has("dispatch.") {
         match difference.new_value("dispatch.max_unacked_messages").and_then(as_u32) {
@@ -51,18 +51,19 @@ pub(super) fn work(
                     subscription: subscription.clone(),
                     max_unacked_messages,
                 };
-                work.changes.push(set.into());
+                planned.changes.push(set.into());
             }
-            None => work
-                .warnings
-                .push("max_unacked_messages is no longer declared, and stays".to_owned()),
+            None => planned.warnings.push(
+                "max_unacked_messages is no longer declared; its current value is kept".to_owned(),
+            ),
         }
     }
-    Ok(work)
+    Ok(planned)
 }
 
-/// Returns each subscription's failure policy with the values inherited in `before` replaced by
-/// those inherited in `after`. Skips policies set by an operator.
+/// Computes the failure policy of each of a topic's subscriptions after its intent changes. A value
+/// that equals the topic's default in the catalog `before` is replaced by the default in `after`.
+/// Policies set by an operator are skipped.
 pub(super) fn inherit(
     before: &Catalog,
     after: &Catalog,
@@ -82,11 +83,12 @@ pub(super) fn inherit(
                 followed.insert(field.clone(), value.clone());
             }
         }
-        serde_json::from_value(Value::Object(followed)).expect("fields of two policies are one")
+        serde_json::from_value(Value::Object(followed))
+            .expect("merging two valid policies gives a valid one")
     };
-    let known = found.subscriptions.iter().filter(|(_, known)| !known.policy_set_manually);
+    let inheriting = found.subscriptions.iter().filter(|(_, record)| !record.policy_set_manually);
     let with_policy =
-        known.filter_map(|(name, known)| Some((name, known.failure_policy.as_ref()?)));
+        inheriting.filter_map(|(name, record)| Some((name, record.failure_policy.as_ref()?)));
     with_policy.map(|(name, policy)| (name.clone(), follow(policy))).collect()
 }
 
@@ -122,15 +124,15 @@ fn policy(
     topic: &TopicName,
     subscription: &SubscriptionName,
     difference: &ObjectDiff<'_>,
-    work: &PlannedChanges,
+    planned: &PlannedChanges,
 ) -> Result<FailurePolicy, Fault> {
     let mut after = catalog.clone();
-    for change in &work.changes {
+    for change in &planned.changes {
         change.apply(&mut after, Stamp::at(WallMs(0)))?;
     }
     let unreliable = || {
         Fault::precondition(format!(
-            "topic `{topic}` is NonReliable: nothing is delivered again there, so a subscription \
+            "topic `{topic}` is NonReliable: it never redelivers messages, so a subscription \
              can have no failure policy"
         ))
     };
@@ -138,8 +140,8 @@ fn policy(
         Fault::not_found(format!("topic `{topic}` does not exist; declare it too"))
     })?;
     let own = first.default_failure_policy(topic).ok_or_else(unreliable)?;
-    let has = first.failure_policy(subscription).cloned().unwrap_or_else(|| own.clone());
-    let mut document = serde_json::to_value(&has).expect("plain data");
+    let current = first.failure_policy(subscription).cloned().unwrap_or_else(|| own.clone());
+    let mut document = serde_json::to_value(&current).expect("plain data");
     let inherited = serde_json::to_value(&own).expect("plain data");
     for change in &difference.changes {
         let Some(field) = change.field.strip_prefix("failure_policy.") else { continue };

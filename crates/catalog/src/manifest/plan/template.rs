@@ -9,16 +9,16 @@ use danube_core::intent::{Delivery, Intent};
 use danube_core::pattern::TopicPattern;
 use serde_json::Value;
 
-pub(super) fn work(
+pub(super) fn plan(
     catalog: &Catalog,
     pattern: &TopicPattern,
     difference: &ObjectDiff<'_>,
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
-    work.warnings.extend(unchecked_payloads(&difference.wanted));
+    planned.warnings.extend(unchecked_payloads(&difference.wanted));
     if difference.live.is_some() && difference.changes.is_empty() {
-        return Ok(work);
+        return Ok(planned);
     }
     // A template is replaced as a whole, so merge the changes into its current fields.
     let mut fields = difference.live.clone().unwrap_or_default();
@@ -29,14 +29,14 @@ pub(super) fn work(
         }
     }
     if difference.live.is_some() {
-        work.warnings.push(
-            "topics that are there keep what they were made with, but for when they expire"
+        planned.warnings.push(
+            "existing topics keep their settings; only the idle expiry also applies to them"
                 .to_owned(),
         );
     }
     let template = template(&fields)?;
-    work.changes.push(SetTemplate { pattern: pattern.clone(), template }.into());
-    Ok(work)
+    planned.changes.push(SetTemplate { pattern: pattern.clone(), template }.into());
+    Ok(planned)
 }
 
 /// Returns the warning for a topic or template that declares `enforce` without payload validation.

@@ -15,22 +15,22 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-pub(super) fn work(
+pub(super) fn plan(
     catalog: &Catalog,
     name: &TopicName,
     difference: &ObjectDiff<'_>,
     options: &PlanOptions,
 ) -> Result<PlannedChanges, Fault> {
-    let mut work = PlannedChanges::default();
+    let mut planned = PlannedChanges::default();
     check_dead_letters(catalog, difference)?;
     match &difference.live {
-        None => work.changes.push(create(name, difference)?.into()),
-        Some(_) => update(name, difference, options, &mut work)?,
+        None => planned.changes.push(create(name, difference)?.into()),
+        Some(_) => update(name, difference, options, &mut planned)?,
     }
-    configure(name, difference, &mut work)?;
-    schema(name, difference, &options.by, &mut work)?;
-    work.warnings.extend(super::template::unchecked_payloads(&difference.wanted));
-    Ok(work)
+    configure(name, difference, &mut planned)?;
+    schema(name, difference, &options.by, &mut planned)?;
+    planned.warnings.extend(super::template::unchecked_payloads(&difference.wanted));
+    Ok(planned)
 }
 
 pub(super) fn check_dead_letters(
@@ -43,7 +43,7 @@ pub(super) fn check_dead_letters(
         {
             Err(Fault::precondition(format!(
                 "its dead-letter topic `{target}` does not exist, and `create` is false; declare \
-                 that topic too, or leave `create` out"
+                 that topic too, or omit `create`"
             )))
         }
         _ => Ok(()),
@@ -84,13 +84,13 @@ fn update(
     name: &TopicName,
     difference: &ObjectDiff<'_>,
     options: &PlanOptions,
-    work: &mut PlannedChanges,
+    planned: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     let live = |field| difference.live.as_ref().and_then(|live| text(live.get(field)));
     if let Some(new) = text(difference.new_value("delivery")) {
         return Err(Fault::precondition(format!(
-            "delivery is {} and cannot become {new}; declare another topic, or give --replace {name} \
-             to make it anew",
+            "delivery is {} and cannot become {new}; declare another topic, or give --replace \
+             {name} to delete and recreate it",
             live("delivery").unwrap_or("unknown")
         )));
     }
@@ -98,46 +98,49 @@ fn update(
         match text(difference.new_value("intent")) {
             Some(intent) => {
                 let intent = Intent::parse(intent)?;
-                let (own, has) = (intent.expand(name).delivery, live("delivery"));
-                if has.is_some_and(|has| has != own.as_str()) {
+                let (own, current) = (intent.expand(name).delivery, live("delivery"));
+                if current.is_some_and(|current| current != own.as_str()) {
                     return Err(Fault::precondition(format!(
                         "delivery is {}, and intent `{intent}` means {}; declare another topic, or \
-                         give --replace {name} to make it anew",
-                        has.unwrap_or_default(),
+                         give --replace {name} to delete and recreate it",
+                        current.unwrap_or_default(),
                         own.as_str()
                     )));
                 }
-                work.changes.push(SetIntent { topic: name.clone(), intent }.into());
+                planned.changes.push(SetIntent { topic: name.clone(), intent }.into());
                 if !options.update_subscriptions {
-                    work.warnings.push(
-                        "subscriptions that exist keep the failure policy that they have; \
-                         --update-subscriptions gives them what the new intent says"
+                    planned.warnings.push(
+                        "existing subscriptions keep their failure policy; use \
+                         --update-subscriptions to apply the new intent's policy"
                             .to_owned(),
                     );
                 }
             }
-            None => work.warnings.push("the intent is no longer declared, and stays".to_owned()),
+            None => planned
+                .warnings
+                .push("the intent is no longer declared; its current value is kept".to_owned()),
         }
     }
     if let Some(wanted) = difference.new_value("partitions").and_then(as_u32) {
         let live = difference.live.as_ref().and_then(|live| live.get("partitions"));
-        let has = live.and_then(as_u32).unwrap_or(0);
-        if has == 0 {
+        let current = live.and_then(as_u32).unwrap_or(0);
+        if current == 0 {
             return Err(Fault::precondition(format!(
                 "it has no partitions and cannot get {wanted}; declare another topic, or give \
-                 --replace {name} to make it anew"
+                 --replace {name} to delete and recreate it"
             )));
         }
-        if wanted < has {
+        if wanted < current {
             let wanted = if wanted == 0 { "none".to_owned() } else { wanted.to_string() };
             return Err(Fault::precondition(format!(
-                "it has {has} partitions, and {wanted} are declared; removing some would lose \
-                 messages, so declare `partitions: {has}`, or give --replace {name} to make it anew"
+                "it has {current} partitions, and {wanted} are declared; removing some would lose \
+                 messages, so declare `partitions: {current}`, or give --replace {name} to delete \
+                 and recreate it"
             )));
         }
-        work.changes.push(AddPartitions { topic: name.clone(), partitions: wanted }.into());
-        work.warnings.push(format!(
-            "with {wanted} partitions instead of {has}, keys move between partitions"
+        planned.changes.push(AddPartitions { topic: name.clone(), partitions: wanted }.into());
+        planned.warnings.push(format!(
+            "with {wanted} partitions instead of {current}, keys move between partitions"
         ));
     }
     Ok(())
@@ -173,7 +176,7 @@ fn group<T: DeserializeOwned>(fields: &Fields, prefix: &str) -> BTreeMap<String,
 fn configure(
     name: &TopicName,
     difference: &ObjectDiff<'_>,
-    work: &mut PlannedChanges,
+    planned: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     let changes = difference.changes.iter();
     let now =
@@ -197,12 +200,13 @@ fn configure(
             clear.push(setting.to_owned());
         }
     }
-    let is_member =
-        |field: &str| ["labels.", "queue.", "schedules."].iter().any(|it| field.starts_with(it));
-    let gone = changes.filter(|change| change.new.is_none() && is_member(&change.field));
-    clear.extend(gone.map(|change| change.field.clone()));
+    let is_member = |field: &str| {
+        ["labels.", "queue.", "schedules."].iter().any(|prefix| field.starts_with(prefix))
+    };
+    let removed = changes.filter(|change| change.new.is_none() && is_member(&change.field));
+    clear.extend(removed.map(|change| change.field.clone()));
     if !set.is_empty() || !clear.is_empty() {
-        work.changes.push(ConfigureTopic { topic: name.clone(), set, clear }.into());
+        planned.changes.push(ConfigureTopic { topic: name.clone(), set, clear }.into());
     }
     Ok(())
 }
@@ -211,14 +215,16 @@ fn schema(
     name: &TopicName,
     difference: &ObjectDiff<'_>,
     by: &str,
-    work: &mut PlannedChanges,
+    planned: &mut PlannedChanges,
 ) -> Result<(), Fault> {
     if !difference.has("schema.") {
         return Ok(());
     }
     let wanted = |field: &str| difference.wanted.get(&format!("schema.{field}"));
     let Some(subject) = text(wanted("subject")) else {
-        work.warnings.push("the schema is no longer declared, and stays".to_owned());
+        planned
+            .warnings
+            .push("the schema is no longer declared; its current value is kept".to_owned());
         return Ok(());
     };
     let change = ConfigureTopicSchema {
@@ -228,6 +234,6 @@ fn schema(
         enable_payload_validation: wanted("payload_validation") == Some(&Value::Bool(true)),
         by: by.to_owned(),
     };
-    work.changes.push(change.into());
+    planned.changes.push(change.into());
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Manifests at the limits of the reader, and against the rules that hold for every route.
+//! Tests of the manifest parser's size limits, and of admission checks and ceilings in plans.
 
 use super::*;
 use crate::change::SetNamespacePolicies;
@@ -10,7 +10,7 @@ fn problems(text: &str) -> Vec<Problem> {
 }
 
 #[test]
-fn the_plan_refuses_what_a_command_could_not_do() {
+fn a_plan_is_subject_to_the_same_admission_checks_as_a_command() {
     let long = "x".repeat(252);
     for (text, why) in [
         ("topics: [{name: t, intent: task_queue, dlq: /system/audit}]", "reserved"),
@@ -22,7 +22,7 @@ fn the_plan_refuses_what_a_command_could_not_do() {
         ("topics: [{name: t, intent: task_queue, retention: {time: 36526d}}]", "100 years"),
     ] {
         let plan = plan_of(&Catalog::default(), text, &PlanOptions::default());
-        assert!(plan.is_refused() && plan.items[0].why.contains(why), "{}", shown(&plan));
+        assert!(plan.is_refused() && plan.items[0].why.contains(why), "{}", render(&plan));
     }
     let owner = format!("metadata: {{owner: {long}}}");
     assert!(problems(&owner)[0].why.contains("not 1 to 64"), "a dry run refuses it too");
@@ -51,7 +51,7 @@ fn a_declared_limit_becomes_a_ceiling_even_if_a_tenant_had_set_the_same_value() 
     let set = [(Limit::MaxPublishRate, 5)].into_iter().collect();
     let own = SetNamespacePolicies { namespace: name.clone(), set, clear: vec![] };
     let command = Command::new(own.into(), WallMs(1)).with_authority(Authority::Namespace);
-    catalog.apply(&command).expect("taken");
+    catalog.apply(&command).expect("the change is accepted");
     let text = "namespaces: [{name: default, policies: {max_publish_rate: 5}}]";
     assert!(apply(&mut catalog, text, &PlanOptions::default()).has_changes());
     assert_eq!(catalog.namespace_limit(&name, Limit::MaxPublishRate).cluster, Some(5));
@@ -78,7 +78,7 @@ fn a_manifest_beyond_a_size_limit_is_refused_and_never_applied_in_part() {
     let mut nodes_left = 5;
     let read = read::read_within("m.yml", "namespaces: [a, b, c, d]", &mut nodes_left);
     assert!(
-        read.expect("YAML").cut_short.is_some_and(|limit| limit.why.contains("keys and values"))
+        read.expect("YAML").limit_error.is_some_and(|limit| limit.why.contains("keys and values"))
     );
     assert!(problems(&" ".repeat(MANIFEST_LEN_MAX + 1))[0].why.contains("12582912 bytes"));
 

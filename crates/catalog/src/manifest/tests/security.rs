@@ -1,4 +1,4 @@
-//! Who may do what, declared.
+//! Tests of roles and role bindings in manifests.
 
 use super::*;
 use crate::access::Permission;
@@ -16,12 +16,12 @@ bindings:
 
 fn may(catalog: &Catalog, who: &str, permission: Permission, on: &str) -> bool {
     let who = Principal::parse(who).expect("well formed");
-    let place = OwnedTarget::parse(on).expect("well formed");
-    catalog.allows(&who, permission, place.target())
+    let resource = OwnedTarget::parse(on).expect("well formed");
+    catalog.allows(&who, permission, resource.target())
 }
 
 #[test]
-fn rights_are_declared_changed_exported_and_pruned_like_topics() {
+fn roles_and_bindings_are_declared_changed_exported_and_pruned_like_topics() {
     let mut catalog = Catalog::default();
     let plan = apply(&mut catalog, ACCESS, &PlanOptions::default());
     expect![[r#"
@@ -34,7 +34,7 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
           principal: - -> "user:bob"
           roles: - -> ["support"]
     "#]]
-    .assert_eq(&shown(&plan));
+    .assert_eq(&render(&plan));
     assert!(may(&catalog, "user:bob", Permission::ReadPayload, "/agents/x"));
     assert!(!apply(&mut catalog, ACCESS, &PlanOptions::default()).has_changes());
     let exported = export(&catalog, &BTreeSet::new(), "apply");
@@ -50,12 +50,12 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
         update binding `topic:/agents/**:helpdesk`
           roles: ["support"] -> ["producer","support"]
     "#]]
-    .assert_eq(&shown(&plan));
+    .assert_eq(&render(&plan));
     assert!(may(&catalog, "user:bob", Permission::Consume, "/agents/x"));
     assert!(may(&catalog, "user:bob", Permission::Produce, "/agents/x"));
 
     let prune = PlanOptions { prune: true, ..PlanOptions::default() };
-    let without_bob = &ACCESS[..ACCESS.find("  - {id: helpdesk").expect("it is there")];
+    let without_bob = &ACCESS[..ACCESS.find("  - {id: helpdesk").expect("it exists")];
     let without_bob = without_bob.replace("support", "help");
     expect![[r#"
         create role `help`
@@ -64,26 +64,26 @@ fn rights_are_declared_changed_exported_and_pruned_like_topics() {
         prune binding `topic:/agents/**:helpdesk`
         prune role `support`
         unchanged namespace `default`
-          warning: it is built in, and stays
+          warning: it is built in and is not deleted
     "#]]
-    .assert_eq(&shown(&apply(&mut catalog, &without_bob, &prune)));
+    .assert_eq(&render(&apply(&mut catalog, &without_bob, &prune)));
     assert!(!may(&catalog, "user:bob", Permission::Lookup, "/agents/x"));
 }
 
 #[test]
-fn no_manifest_takes_away_the_last_administrator() {
+fn a_manifest_cannot_remove_the_last_administrator() {
     let mut catalog = Catalog::default();
     apply(&mut catalog, ACCESS, &PlanOptions::default());
     let prune = PlanOptions { prune: true, ..PlanOptions::default() };
     let plan = plan_of(&catalog, "topics: []", &prune);
     assert!(
-        plan.is_refused() && shown(&plan).contains("without an administrator"),
+        plan.is_refused() && render(&plan).contains("without an administrator"),
         "{}",
-        shown(&plan)
+        render(&plan)
     );
     let less = ACCESS.replace("[admin]", "[producer]");
     assert!(plan_of(&catalog, &less, &PlanOptions::default()).is_refused());
-    // Whom the brokers' configuration allows everything is enough.
+    // A super admin in the broker configuration counts as an administrator.
     let root = PrincipalName::parse("root").expect("well formed");
     let prune = PlanOptions { super_admins: vec![root], ..prune };
     apply(&mut catalog, "topics: []", &prune);
@@ -91,7 +91,7 @@ fn no_manifest_takes_away_the_last_administrator() {
 }
 
 #[test]
-fn rights_that_somebody_gave_by_hand_are_drift() {
+fn a_manually_created_binding_is_reported_as_drift() {
     let mut catalog = Catalog::default();
     apply(&mut catalog, ACCESS, &PlanOptions::default());
     let key = BindingKey::parse("cluster:mine").expect("well formed");
@@ -101,13 +101,13 @@ fn rights_that_somebody_gave_by_hand_are_drift() {
         roles: [RoleName::parse("admin").expect("well formed")].into(),
         scope: key.scope,
     };
-    take(&mut catalog, CreateBinding { binding });
+    apply_change(&mut catalog, CreateBinding { binding });
     let subject = PrincipalName::parse("bob").expect("well formed");
-    take(&mut catalog, RevokeSubject { subject, super_admins: vec![] });
+    apply_change(&mut catalog, RevokeSubject { subject, super_admins: vec![] });
     let drift = drift(&catalog, None);
-    let told: Vec<String> =
-        drift.iter().map(|one| format!("{} {:?}", one.object, one.how)).collect();
-    assert_eq!(told, ["binding `cluster:mine` Unmanaged"]);
+    let reported: Vec<String> =
+        drift.iter().map(|entry| format!("{} {:?}", entry.object, entry.how)).collect();
+    assert_eq!(reported, ["binding `cluster:mine` Unmanaged"]);
     assert_eq!(drift[0].last.as_ref().expect("the trail has it").by, "bob from 10.0.0.7");
     let trail: Vec<String> = catalog.trail().map(|line| line.object.to_string()).collect();
     assert_eq!(trail, ["binding `cluster:mine`", "tokens `bob`"]);
@@ -115,7 +115,7 @@ fn rights_that_somebody_gave_by_hand_are_drift() {
 }
 
 #[test]
-fn what_is_wrong_with_rights_is_told_with_its_place() {
+fn invalid_roles_and_bindings_are_reported_with_their_locations() {
     check_problems(
         "roles:
   - {name: support, permissions: [Look]}

@@ -1,4 +1,4 @@
-//! Rows and samples of the changes that say who may do what.
+//! Test cases and samples for access control changes.
 
 use super::*;
 use crate::access::Permission;
@@ -32,7 +32,7 @@ fn revoke() -> RevokeSubject {
     RevokeSubject { subject: bind(&[]).binding.principal.name, super_admins: vec![] }
 }
 
-/// Those of the rows, and what comes before them.
+/// Returns every change in the access control test cases, including their setup changes.
 pub(super) fn every_change() -> Vec<Change> {
     let all = rows().into_iter().flat_map(|(_, before, change)| before.into_iter().chain([change]));
     all.collect()
@@ -44,27 +44,27 @@ pub(super) fn rows() -> Vec<Row> {
     let mut nothing = support.clone();
     nothing.role.permissions = Permissions::default();
     vec![
-        ("made", vec![], support.clone().into()),
+        ("created", vec![], support.clone().into()),
         ("changed", vec![support.clone().into()], make("support", other).into()),
         ("no permission: invalid", vec![], nothing.into()),
-        ("one of ours: precondition", vec![], make("admin", other).into()),
+        ("built in: precondition", vec![], make("admin", other).into()),
         (
-            "the last administrator loses his rights: precondition",
+            "last administrator: precondition",
             vec![all.into(), bind(&["support"]).into()],
             make("support", other).into(),
         ),
         ("deleted", vec![support.clone().into()], DeleteRole { role: role("support") }.into()),
         ("unknown: not_found", vec![], DeleteRole { role: role("support") }.into()),
-        ("one of ours: precondition", vec![], DeleteRole { role: role("producer") }.into()),
+        ("built in: precondition", vec![], DeleteRole { role: role("producer") }.into()),
         (
-            "somebody has it: precondition",
+            "in use: precondition",
             vec![support.into(), bind(&["support"]).into()],
             DeleteRole { role: role("support") }.into(),
         ),
         ("bound", vec![], bind(&["producer", "consumer"]).into()),
-        ("so already", vec![bind(&["producer"]).into()], bind(&["producer"]).into()),
+        ("already bound", vec![bind(&["producer"]).into()], bind(&["producer"]).into()),
         (
-            "exists otherwise: already_exists",
+            "exists with other content: already_exists",
             vec![bind(&["producer"]).into()],
             bind(&["admin"]).into(),
         ),
@@ -72,13 +72,9 @@ pub(super) fn rows() -> Vec<Row> {
         ("no role: invalid", vec![], bind(&[]).into()),
         ("deleted", vec![bind(&["producer"]).into()], unbind().into()),
         ("unknown: not_found", vec![], unbind().into()),
-        (
-            "that of the last administrator: precondition",
-            vec![bind(&["admin"]).into()],
-            unbind().into(),
-        ),
+        ("last administrator: precondition", vec![bind(&["admin"]).into()], unbind().into()),
         ("revoked", vec![], revoke().into()),
-        ("the last administrator: precondition", vec![bind(&["admin"]).into()], revoke().into()),
+        ("last administrator: precondition", vec![bind(&["admin"]).into()], revoke().into()),
     ]
 }
 

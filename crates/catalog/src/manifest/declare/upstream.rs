@@ -2,7 +2,7 @@
 //! a setting under both names is an error.
 
 use super::parser::{MapEntries, Parser};
-use super::words::boolean;
+use super::scalars::boolean;
 use crate::change::ConfigureStorage;
 use crate::object_fields;
 use crate::{ObjectKey, Storage, StorageMode};
@@ -43,11 +43,11 @@ impl<'a> Parser<'a> {
             STORAGE.into_iter().zip([StorageMode::SharedFs, StorageMode::ObjectStore])
         {
             let Some((_, node)) = keys.pairs.get(name) else { continue };
-            let known: &[&str] = match mode {
+            let allowed_keys: &[&str] = match mode {
                 StorageMode::SharedFs => &["root", "persistence", "force"],
                 StorageMode::ObjectStore => &["backend", "root", "options", "persistence", "force"],
             };
-            let Some(own) = self.keys(node, name, known) else { continue };
+            let Some(own) = self.keys(node, name, allowed_keys) else { continue };
             let text = |text: &str| Ok(text.to_owned());
             let root = self.required(&own, "root", text);
             let backend = match mode {
@@ -76,12 +76,12 @@ impl<'a> Parser<'a> {
     }
 
     /// Reports a problem if both a key and its upstream alias are present.
-    fn reject_duplicate_alias(&mut self, keys: &MapEntries<'a>, own: &str, official: &str) {
+    fn reject_duplicate_alias(&mut self, keys: &MapEntries<'a>, native: &str, alias: &str) {
         if let (Some((first, _)), Some((second, _))) =
-            (keys.pairs.get(own), keys.pairs.get(official))
+            (keys.pairs.get(native), keys.pairs.get(alias))
         {
             let line = first.at.line;
-            let why = format!("`{official}` duplicates `{own}` in line {line}; leave one out");
+            let why = format!("`{alias}` duplicates `{native}` in line {line}; remove one");
             self.report_at(&second.at, &keys.entry, why);
         }
     }

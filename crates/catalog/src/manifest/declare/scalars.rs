@@ -40,14 +40,14 @@ pub(super) fn boolean(text: &str) -> Result<bool, Fault> {
 pub(super) fn one_of(text: &str, choices: &[&'static str]) -> Result<&'static str, Fault> {
     let wanted = text.to_ascii_lowercase().replace('-', "_");
     choices.iter().find(|choice| **choice == wanted).copied().ok_or_else(|| {
-        let known = choices.join(", ");
-        Fault::invalid(format!("`{}` is not known; known are {known}", text.escape_debug()))
+        let names = choices.join(", ");
+        Fault::invalid(format!("`{}` is not known; known are {names}", text.escape_debug()))
     })
 }
 
-/// Returns the closest known key within an edit distance of two.
-pub(super) fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
-    let near = known.iter().map(|key| (distance(name, key), *key));
+/// Returns the entry of `candidates` that is closest to `name`, within an edit distance of two.
+pub(super) fn nearest<'k>(name: &str, candidates: &[&'k str]) -> Option<&'k str> {
+    let near = candidates.iter().map(|key| (distance(name, key), *key));
     near.filter(|(distance, key)| *distance <= 2 && *distance < key.len()).min().map(|(_, key)| key)
 }
 
