@@ -31,12 +31,12 @@ fn apply(catalog: &mut Catalog, text: &str) {
         ..PlanOptions::default()
     };
     let mut schema_facts = |catalog: &Catalog, subject: &SubjectName, _: &SchemaSource, _| {
-        let known = catalog.subject_record(subject.as_str());
+        let record = catalog.subject_record(subject.as_str());
         Ok(SchemaFacts {
             fingerprint: "same".to_owned(),
             references: BTreeMap::new(),
-            expects: known.map_or(0, |known| known.revision),
-            is_known: known.is_some(),
+            expects: record.map_or(0, |record| record.revision),
+            is_known: record.is_some(),
         })
     };
     let plan = manifest::plan(catalog, &manifest, &options, &BTreeMap::new(), &mut schema_facts);

@@ -78,7 +78,7 @@ impl AddPartitions {
 }
 
 fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp) -> Topic {
-    let base = Topic::new(
+    let blank = Topic::new(
         id,
         stamp.at,
         first.delivery,
@@ -102,6 +102,6 @@ fn new_partition_like(first: &Topic, id: danube_core::ids::TopicId, stamp: Stamp
             .collect(),
         pending_policies: first.pending_policies.clone(),
         next_subscription: first.next_subscription,
-        ..base
+        ..blank
     }
 }

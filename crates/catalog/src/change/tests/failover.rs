@@ -27,11 +27,8 @@ pub(super) fn takeover_change(catalog: &Catalog, successor: u64, end: u64) -> Ta
 }
 
 fn take_over(catalog: &mut Catalog, successor: u64, end: u64) {
-    let takeover_change = takeover_change(catalog, successor, end);
-    assert_eq!(
-        apply_from(catalog, successor, takeover_change),
-        Outcome::BrokerChanged { moved: 2 }
-    );
+    let change = takeover_change(catalog, successor, end);
+    assert_eq!(apply_from(catalog, successor, change), Outcome::BrokerChanged { moved: 2 });
 }
 
 #[test]

@@ -216,6 +216,6 @@ fn no_interleaving_loses_an_acknowledged_write() {
 fn each_injected_bug_loses_a_write() {
     use InjectedBug::*;
     for bug in [RejoinsBeforeItBegins, NeverRejoins, EpochUnchecked, NoFence, AttemptUnchecked] {
-        assert!(explore(Some(bug)).is_err(), "{planted:?}");
+        assert!(explore(Some(bug)).is_err(), "{bug:?}");
     }
 }

@@ -186,6 +186,6 @@ fn no_interleaving_loses_an_acknowledged_write_but_each_injected_bug_does() {
     for bug in
         [InjectedBug::MoveUnchecked, InjectedBug::StartUnchecked, InjectedBug::GivesUpWaiting]
     {
-        assert!(explore(Some(bug)).is_err(), "{planted:?}");
+        assert!(explore(Some(bug)).is_err(), "{bug:?}");
     }
 }
